@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use writ_edge_testkit::workload::{Hot, MODES, Mode};
 use writ_edge_core::policy_gate::state::DatabaseState;
-use writ_edge_proxy::journal::SpoolJournal;
-use writ_edge_proxy::metrics::Metrics;
+use writ_edge_proxy::spool::journal::SpoolJournal;
+use writ_edge_proxy::telemetry::metrics::EdgeMetrics;
 use writ_edge_proxy::spool::{Spool, SpoolConfig};
 
 const USAGE: &str = "usage: scaling ROUNDS SECONDS";
@@ -81,7 +81,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             shipped.acknowledge(shipped.last_seq());
         }
     });
-    let journal = SpoolJournal::new(spool, Arc::new(Metrics::default()), None);
+    let journal = SpoolJournal::new(spool, Arc::new(EdgeMetrics::default()), None);
     let bench = Bench { journal, state: writ_edge_testkit::gates::state(), time };
     println!(
         "| mode | one thread | two threads | ratio, smallest / median / largest |\n|---|---|---|---|"

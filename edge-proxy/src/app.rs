@@ -19,34 +19,39 @@ use writ_proto::node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, 
 use writ_proto::usage::process_name;
 use writ_proto::{metrics_port, peer, v1};
 
-use crate::approvals::Approvals;
-use crate::classify;
-use crate::client::{Door, OPENINGS_MAX};
-use crate::connection::Shared;
+use crate::control_plane::approvals::ApprovalClient;
+use crate::database::classifier;
+use crate::accept::acceptor::{ClientAcceptor, OPENINGS_MAX};
+use crate::session::task::SessionServices;
 use crate::database::CensusPorts;
-use crate::drain::Drain;
-use crate::following::keep_following;
-use crate::health::{EdgeHealth, behind_pooler, unreached};
-use crate::journal::SpoolJournal;
-use crate::limits::{Limits, LimitsConfig};
-use crate::login::Authenticator;
+use crate::drain::DrainController;
+use crate::control_plane::commands::keep_following;
+use crate::telemetry::health::{EdgeHealth, behind_pooler, unreached};
+use crate::spool::journal::SpoolJournal;
+use crate::limits::{ResourceLimiter, LimitsConfig};
+use crate::accept::authentication::Authenticator;
 use crate::mask_key::{MaskKey, MaskKeyError};
-use crate::metrics::{self, Health, Metrics};
-use crate::sessions::Sessions;
-use crate::shared_usage::SharedUsage;
-use crate::ship::{self, ShipPorts, ShipStatus};
+use crate::telemetry::metrics;
+use crate::telemetry::metrics::{HealthSource, EdgeMetrics};
+use crate::session::registry::SessionRegistry;
+use crate::control_plane::shared_usage::SharedUsage;
+use crate::spool::shipper;
+use crate::spool::shipper::{ShipPorts, ShipStatus};
 use crate::spool::{Spool, SpoolError};
-use crate::spools::{self, Spools};
-use crate::states::Databases;
-use crate::takeover::cancels::Cancels;
-use crate::takeover::control::{self, Prepared};
-use crate::takeover::new::{self, Offered};
-use crate::takeover::old::{Holdings, Old};
-use crate::takeover::retire::Retiring;
-use crate::takeover::{Role, TakeOverError};
-use crate::telemetry::{self, Exporter, Telemetry};
-use crate::upstream::{Credentials, Opened, Vault, VaultConfig};
-use crate::workers::Workers;
+use crate::spool::directories;
+use crate::spool::directories::SpoolDirectories;
+use crate::database::registry::DatabaseRegistry;
+use crate::takeover::cancel_router::CancelRouter;
+use crate::takeover::control_socket;
+use crate::takeover::control_socket::PendingControlSocket;
+use crate::takeover::successor;
+use crate::takeover::successor::TakeoverOffer;
+use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
+use crate::takeover::retire::RetirementTask;
+use crate::takeover::{ListenerRole, TakeOverError};
+use crate::telemetry::{self, SpanExporter, Telemetry};
+use crate::upstream::{CredentialSources, ConnectionCounters, VaultClient, VaultConfig};
+use crate::session::workers::SessionWorkers;
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
@@ -57,7 +62,7 @@ const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The configuration of an edge process.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct EdgeProcessConfig {
     /// The edge's name, which is also the source name in its audit records.
     pub name: EdgeId,
     /// The environment whose databases the edge serves.
@@ -91,7 +96,7 @@ pub struct Config {
     /// Resource limits for principals and sessions.
     pub limits: LimitsConfig,
     /// Trace export settings. If `None`, no spans are created.
-    pub traces: Option<telemetry::Settings>,
+    pub traces: Option<telemetry::TracingSettings>,
     /// Sources of the passwords that the edge uses to log in to databases.
     pub credentials: CredentialsConfig,
     /// Interval at which each database server is polled for its own session count.
@@ -112,7 +117,7 @@ pub struct CredentialsConfig {
 
 /// The edge's injected dependencies: the clock and the sources of randomness.
 #[derive(Clone)]
-pub struct Ports {
+pub struct EdgePorts {
     /// The current time.
     pub clock: Clock,
     /// Generates session ids that are unique across the fleet.
@@ -176,24 +181,24 @@ pub enum StartError {
 }
 
 /// A running edge.
-pub struct Running {
+pub struct RunningEdge {
     /// The address on which the edge accepts PostgreSQL clients.
     pub address: SocketAddr,
     /// The address of the metrics listener.
     pub metrics_address: Option<SocketAddr>,
     stop: watch::Sender<bool>,
     shipping: CancellationToken,
-    drain: Arc<Drain>,
+    drain: Arc<DrainController>,
     drain_patience: Duration,
-    workers: Arc<Workers>,
+    workers: Arc<SessionWorkers>,
     spool: Spool,
-    databases: Arc<Databases>,
-    traces: Option<Exporter>,
+    databases: Arc<DatabaseRegistry>,
+    traces: Option<SpanExporter>,
     retired: watch::Receiver<bool>,
     tasks: JoinSet<()>,
 }
 
-impl Running {
+impl RunningEdge {
     /// Shuts down gracefully: refuses new clients, drains the sessions, then stops shipping and
     /// closes the spool.
     pub async fn shutdown(mut self) {
@@ -216,7 +221,7 @@ impl Running {
     }
 
     /// Waits until another process has taken over and the last session has ended. The caller should
-    /// then call [`Running::shutdown`].
+    /// then call [`RunningEdge::shutdown`].
     pub async fn retired(&mut self) {
         if self.retired.wait_for(|retired| *retired).await.is_err() {
             // Nothing can take over any more.
@@ -231,31 +236,31 @@ impl Running {
 }
 
 /// Starts an edge.
-pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
+pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<RunningEdge, StartError> {
     let mut offered = match config.take_over {
-        true => new::begin(&config.data_dir, config.name.as_str()).await?,
+        true => successor::begin(&config.data_dir, config.name.as_str()).await?,
         false => None,
     };
-    let serving = match offered.as_mut().and_then(Offered::serving) {
+    let serving = match offered.as_mut().and_then(TakeoverOffer::serving) {
         Some(serving) => serving,
-        None => spools::serve_from(&config.data_dir)?
+        None => directories::serve_from(&config.data_dir)?
             .ok_or_else(|| StartError::Busy(config.data_dir.clone()))?,
     };
-    let mut holdings = Holdings::new(serving);
-    let listener = listen(&mut offered, &mut holdings, Role::Clients, config.listen).await?;
+    let mut holdings = HandoverDescriptors::new(serving);
+    let listener = listen(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
     let metrics_listener = match config.metrics_listen {
-        Some(address) => Some(listen(&mut offered, &mut holdings, Role::Metrics, address).await?),
+        Some(address) => Some(listen(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?),
         None => None,
     };
     let control =
-        Prepared::new(&config.data_dir).map_err(|e| control_error(&config.data_dir, e))?;
+        PendingControlSocket::new(&config.data_dir).map_err(|e| control_error(&config.data_dir, e))?;
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let mask_key =
         MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
     let clock = Arc::clone(&ports.clock);
-    let metrics = Arc::new(Metrics::default());
-    let spools = Spools {
+    let metrics = Arc::new(EdgeMetrics::default());
+    let spools = SpoolDirectories {
         data_dir: config.data_dir.clone(),
         source: config.name.to_string(),
         bytes_max: config.spool_bytes_max,
@@ -272,15 +277,15 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
             "truncated a partially written record at the end of the audit spool"
         );
     }
-    let sessions = Arc::new(Sessions::default());
-    let drain = Arc::new(Drain::open(&config.data_dir, Arc::clone(&sessions))?);
+    let sessions = Arc::new(SessionRegistry::default());
+    let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
     let (identity_sent, identity_seen) = watch::channel(Arc::new(identity.clone()));
     let CredentialsConfig { dir, vault } = config.credentials.clone();
-    let vault = vault.map(Vault::new).transpose().map_err(StartError::Vault)?;
-    let credentials = Credentials { dir, vault, opened: Opened::default() };
-    let databases = Arc::new(Databases::new(
-        classify::port(),
-        Arc::new(classify::Detector::default()),
+    let vault = vault.map(VaultClient::new).transpose().map_err(StartError::Vault)?;
+    let credentials = CredentialSources { dir, vault, opened: ConnectionCounters::default() };
+    let databases = Arc::new(DatabaseRegistry::new(
+        classifier::port(),
+        Arc::new(classifier::SensitiveValueDetector::default()),
         report_port(config.control_plane.clone(), identity_seen.clone()),
         Arc::clone(&metrics),
         Arc::new(credentials),
@@ -309,10 +314,10 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let usage =
         SharedUsage::open(&config.data_dir, process, databases.ledger(), Arc::clone(&clock));
 
-    let shared = Shared {
+    let shared = SessionServices {
         journal: journal.clone(),
         spool: spool.clone(),
-        approvals: Approvals::new(
+        approvals: ApprovalClient::new(
             config.control_plane.clone(),
             identity_seen.clone(),
             Arc::clone(&clock),
@@ -324,10 +329,10 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         clock: Arc::clone(&clock),
         background: Handle::current(),
     };
-    let limits = Arc::new(Limits::new(config.limits));
-    let cancels = Arc::new(Cancels::new(Arc::clone(&sessions), Arc::clone(&clock)));
-    let door = Arc::new(Door {
-        tls: crate::tls::Listener::new(identity_seen.clone()).map_err(StartError::Tls)?,
+    let limits = Arc::new(ResourceLimiter::new(config.limits));
+    let cancels = Arc::new(CancelRouter::new(Arc::clone(&sessions), Arc::clone(&clock)));
+    let door = Arc::new(ClientAcceptor {
+        tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone()).map_err(StartError::Tls)?,
         authenticator: Authenticator::new(clock.clone(), ports.random.clone(), metrics.clone()),
         plaintext: config.plaintext,
         databases: Arc::clone(&databases),
@@ -345,7 +350,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     });
 
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let workers = Arc::new(Workers::start(cores).map_err(StartError::Threads)?);
+    let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
     let (stop, stopped) = watch::channel(false);
     let shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
@@ -370,10 +375,10 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let ours = spools.clone();
     match config.lake_ingest {
         Some(lake) => {
-            let route = ship::lake_route(identity_seen, config_seen, format!("https://{lake}"));
-            tasks.spawn(spools::ship_left_behind(spools, route.clone(), shipping.clone()));
+            let route = shipper::lake_route(identity_seen, config_seen, format!("https://{lake}"));
+            tasks.spawn(directories::ship_left_behind(spools, route.clone(), shipping.clone()));
             let ports = ShipPorts { route, status, metrics: Arc::default() };
-            tasks.spawn(ship::run(spool.clone(), ports, shipping.clone()));
+            tasks.spawn(shipper::run(spool.clone(), ports, shipping.clone()));
             if recovered.fresh {
                 let agreed = status_seen.wait_for(|status| *status != ShipStatus::Connecting);
                 if tokio::time::timeout(FIRST_CONTACT, agreed).await.is_err() {
@@ -405,14 +410,14 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         tasks.spawn(async move { cancels.pass_on(before).await });
     }
     if let Some(listener) = metrics_listener {
-        let router = metrics::router(metrics, Arc::clone(&health) as Arc<dyn Health>);
+        let router = metrics::router(metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
         tasks.spawn(metrics_port::serve(listener, router, stopped.clone()));
     }
     tasks.spawn(accept(listener, Arc::clone(&door), Arc::clone(&workers), stopped));
     let drain_patience = config.drain_patience;
     let (retired, retired_seen) = watch::channel(false);
-    let retiring = Retiring {
-        old: Arc::new(Old::new(
+    let retiring = RetirementTask {
+        old: Arc::new(TakeoverServer::new(
             config.name.to_string(),
             holdings,
             Arc::new(move || health.position()),
@@ -426,7 +431,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         retired,
     };
     tasks.spawn(retiring.run());
-    Ok(Running {
+    Ok(RunningEdge {
         address,
         metrics_address,
         stop,
@@ -444,10 +449,10 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
 
 /// Starts the trace exporter if a collector is configured.
 fn start_traces(
-    config: &Config,
-    ports: &Ports,
-    metrics: &Metrics,
-) -> Result<(Option<Telemetry>, Option<Exporter>), StartError> {
+    config: &EdgeProcessConfig,
+    ports: &EdgePorts,
+    metrics: &EdgeMetrics,
+) -> Result<(Option<Telemetry>, Option<SpanExporter>), StartError> {
     let Some(settings) = &config.traces else { return Ok((None, None)) };
     let ports = (Arc::clone(&ports.clock), Arc::clone(&ports.random));
     let (edge, environment) = (config.name.as_str(), config.environment.as_str());
@@ -462,22 +467,22 @@ fn listen_error(address: SocketAddr, source: std::io::Error) -> StartError {
 
 /// Moves the takeover socket to its final path. A failure is only logged, because clients already
 /// depend on this process.
-fn in_place(control: Prepared) -> Option<UnixListener> {
+fn in_place(control: PendingControlSocket) -> Option<UnixListener> {
     let placed = control.put_in_place();
     let failed = |error: &_| tracing::error!(%error, "could not install the takeover socket; --take-over cannot replace this process");
     placed.inspect_err(failed).ok()
 }
 
 fn control_error(data_dir: &std::path::Path, source: std::io::Error) -> StartError {
-    StartError::Control { path: control::path(data_dir), source }
+    StartError::Control { path: control_socket::path(data_dir), source }
 }
 
 /// Returns a listener for `address`: the one inherited from the running process if there is one,
 /// otherwise a new one. Keeps a duplicate in `holdings` for the next takeover.
 async fn listen(
-    offered: &mut Option<Offered>,
-    holdings: &mut Holdings,
-    role: Role,
+    offered: &mut Option<TakeoverOffer>,
+    holdings: &mut HandoverDescriptors,
+    role: ListenerRole,
     address: SocketAddr,
 ) -> Result<TcpListener, StartError> {
     let failed = |e| listen_error(address, e);
@@ -493,7 +498,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).await.map_err(|e| listen_error(address, e))
 }
 
-fn node_config(config: &Config) -> NodeConfig {
+fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
     NodeConfig {
         kind: v1::NodeKind::Edge,
         name: config.name.to_string(),
@@ -507,12 +512,12 @@ fn node_config(config: &Config) -> NodeConfig {
 }
 
 fn follow_ports(
-    ports: &Ports,
-    databases: &Arc<Databases>,
-    sessions: &Arc<Sessions>,
-    metrics: &Arc<Metrics>,
+    ports: &EdgePorts,
+    databases: &Arc<DatabaseRegistry>,
+    sessions: &Arc<SessionRegistry>,
+    metrics: &Arc<EdgeMetrics>,
     spool: &Spool,
-    drain: &Arc<Drain>,
+    drain: &Arc<DrainController>,
     shipping: &watch::Receiver<ShipStatus>,
 ) -> FollowPorts {
     let (drain, shipping) = (Arc::clone(drain), shipping.clone());
@@ -546,8 +551,8 @@ fn follow_ports(
 
 async fn accept(
     listener: TcpListener,
-    door: Arc<Door>,
-    workers: Arc<Workers>,
+    door: Arc<ClientAcceptor>,
+    workers: Arc<SessionWorkers>,
     mut stopped: watch::Receiver<bool>,
 ) {
     loop {
@@ -583,7 +588,7 @@ async fn accept(
 fn report_port(
     control_plane: String,
     identity: watch::Receiver<Arc<NodeIdentity>>,
-) -> crate::states::ReportPort {
+) -> crate::database::registry::ReportPort {
     Arc::new(move |database: DatabaseName, columns: Vec<ColumnClassification>| {
         let channel = identity.borrow().channel(&control_plane, peer::PeerRole::ControlPlane);
         Box::pin(async move {

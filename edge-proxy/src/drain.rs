@@ -19,8 +19,8 @@ use writ_model::sqlstate;
 use writ_proto::node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
 use writ_proto::v1;
 
-use crate::client::Refused;
-use crate::sessions::{Killed, SessionEvent, Sessions};
+use crate::accept::acceptor::ClientRefusal;
+use crate::session::registry::{TerminationNotice, SessionEvent, SessionRegistry};
 
 /// The file in the data directory that marks the edge as drained.
 const FILE: &str = "drained.json";
@@ -34,7 +34,7 @@ const REMOVED_NEXT_STEP: &str =
 
 /// An operator's order to drain the edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct DrainDirective {
     /// The principal that gave the order.
     pub by: String,
     /// The stated reason. It may be empty.
@@ -43,34 +43,34 @@ pub struct Order {
 
 /// The conditions under which the edge refuses new sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct State {
-    order: Option<Order>,
+struct DrainStatus {
+    order: Option<DrainDirective>,
     ending: bool,
     /// Set if the edge was removed from the fleet. Holds the reason that its sessions end with.
-    removed: Option<Arc<Killed>>,
+    removed: Option<Arc<TerminationNotice>>,
 }
 
 /// Tracks whether the edge is draining, and ends its sessions when it is.
-pub struct Drain {
+pub struct DrainController {
     file: PathBuf,
-    sessions: Arc<Sessions>,
-    state: watch::Sender<State>,
+    sessions: Arc<SessionRegistry>,
+    state: watch::Sender<DrainStatus>,
     deadline: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Drain {
+impl DrainController {
     /// Loads the persisted state, so that a drained edge stays drained after a restart.
-    pub fn open(data_dir: &std::path::Path, sessions: Arc<Sessions>) -> Result<Self, NodeError> {
+    pub fn open(data_dir: &std::path::Path, sessions: Arc<SessionRegistry>) -> Result<Self, NodeError> {
         let file = data_dir.join(FILE);
         // Only a drain writes this file, so an unparsable one counts as drained. The control plane
         // soon sends the real state.
-        let unknown = || Order { by: "unknown".to_owned(), reason: String::new() };
+        let unknown = || DrainDirective { by: "unknown".to_owned(), reason: String::new() };
         let order = read_file(&file)?
             .map(|bytes| serde_json::from_slice(&bytes).unwrap_or_else(|_| unknown()));
-        if let Some(Order { by, .. }) = &order {
+        if let Some(DrainDirective { by, .. }) = &order {
             tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
-        let (state, _) = watch::channel(State { order, ..State::default() });
+        let (state, _) = watch::channel(DrainStatus { order, ..State::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
     }
 
@@ -80,7 +80,7 @@ impl Drain {
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
-        let order = draining.then_some(Order { by, reason });
+        let order = draining.then_some(DrainDirective { by, reason });
         if let Err(error) = self.keep(order.as_ref()) {
             tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
@@ -107,7 +107,7 @@ impl Drain {
         }
     }
 
-    fn keep(&self, order: Option<&Order>) -> Result<(), NodeError> {
+    fn keep(&self, order: Option<&DrainDirective>) -> Result<(), NodeError> {
         match order {
             Some(order) => {
                 let failed = |source| NodeError::File { path: self.file.clone(), source };
@@ -121,7 +121,7 @@ impl Drain {
     /// Handles removal from the fleet. Terminates all sessions, and refuses new ones until the edge
     /// restarts with a new join token.
     pub fn leave(&self, removal: NodeRemoval) {
-        let killed = Arc::new(Killed {
+        let killed = Arc::new(TerminationNotice {
             by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
             event: Some(removal.event),
@@ -164,7 +164,7 @@ impl Drain {
     /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
-        let State { order, ending, removed } = &*self.state.borrow();
+        let DrainStatus { order, ending, removed } = &*self.state.borrow();
         if let Some(killed) = removed {
             return Some(killed.reason.clone());
         }
@@ -178,12 +178,12 @@ impl Drain {
     }
 
     /// Returns an error if the edge is not accepting new sessions.
-    pub(crate) fn admit(&self) -> Result<(), Refused> {
+    pub(crate) fn admit(&self) -> Result<(), ClientRefusal> {
         let hint = match self.removed() {
             Some(_) => REMOVED_NEXT_STEP,
             None => "connect to another edge, or try again when this one is back in service",
         };
-        let refused = |reason| Refused::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
+        let refused = |reason| ClientRefusal::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
         self.reason().map_or(Ok(()), |reason| Err(refused(reason)))
     }
 }
@@ -193,15 +193,15 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::sessions::testing::enter;
+    use crate::session::registry::testing::enter;
 
     fn said(draining: bool, ends_in_ms: u64) -> v1::Drain {
         v1::Drain { draining, ends_in_ms, by: "user:ada".into(), reason: "new kernel".into() }
     }
 
-    fn drain(dir: &std::path::Path) -> (Arc<Drain>, Arc<Sessions>) {
-        let sessions = Arc::new(Sessions::default());
-        let drain = Drain::open(dir, Arc::clone(&sessions)).expect("opened");
+    fn drain(dir: &std::path::Path) -> (Arc<DrainController>, Arc<SessionRegistry>) {
+        let sessions = Arc::new(SessionRegistry::default());
+        let drain = DrainController::open(dir, Arc::clone(&sessions)).expect("opened");
         (Arc::new(drain), sessions)
     }
 

@@ -11,7 +11,7 @@ use writ_edge_core::rate_limit::TokenBucket;
 use writ_model::sqlstate::SqlState;
 use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 
-use crate::client::Refused;
+use crate::accept::acceptor::ClientRefusal;
 
 /// Default limit on the concurrent sessions of one agent.
 pub const SESSIONS_PER_AGENT_MAX: usize = 40;
@@ -60,7 +60,7 @@ impl Default for LimitsConfig {
 
 /// The limit that caused a refusal, used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Limit {
+pub enum LimitKind {
     /// `sessions_max`.
     Sessions,
     /// `sessions_per_principal_max` or `sessions_per_agent_max`.
@@ -73,7 +73,7 @@ pub enum Limit {
     Cancels,
 }
 
-impl Limit {
+impl LimitKind {
     /// Returns the value of the metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -89,7 +89,7 @@ impl Limit {
 
 /// The session counts and the rate limiter of one principal.
 #[derive(Debug)]
-struct Account {
+struct PrincipalCounters {
     sessions: AtomicUsize,
     by_database: Mutex<HashMap<DatabaseName, usize>>,
     rate: Option<Arc<TokenBucket>>,
@@ -97,9 +97,9 @@ struct Account {
 
 /// A guard that counts a session against its principal's limits until it is dropped.
 #[derive(Debug)]
-pub struct Seat(Arc<Account>, Option<DatabaseName>);
+pub struct SessionSlot(Arc<PrincipalCounters>, Option<DatabaseName>);
 
-impl Seat {
+impl SessionSlot {
     /// Returns the principal's statement rate limiter, or `None` if the rate is unlimited.
     #[must_use]
     pub fn rate(&self) -> Option<Arc<TokenBucket>> {
@@ -107,7 +107,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for SessionSlot {
     fn drop(&mut self) {
         self.0.sessions.fetch_sub(1, Ordering::Relaxed);
         if let Some(database) = self.1.take() {
@@ -118,14 +118,14 @@ impl Drop for Seat {
 
 /// Tracks usage against the configured limits.
 #[derive(Debug)]
-pub struct Limits {
+pub struct ResourceLimiter {
     config: LimitsConfig,
-    principals: Mutex<HashMap<PrincipalId, Arc<Account>>>,
-    buffers: Arc<Buffers>,
+    principals: Mutex<HashMap<PrincipalId, Arc<PrincipalCounters>>>,
+    buffers: Arc<BufferBudget>,
     vain_cancels: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
-impl Limits {
+impl ResourceLimiter {
     /// Creates a tracker with no usage.
     #[must_use]
     pub fn new(config: LimitsConfig) -> Self {
@@ -133,16 +133,16 @@ impl Limits {
         Self {
             config,
             principals: Mutex::default(),
-            buffers: Arc::new(Buffers { max, held: AtomicUsize::new(0) }),
+            buffers: Arc::new(BufferBudget { max, held: AtomicUsize::new(0) }),
             vain_cancels: Mutex::default(),
         }
     }
 
     /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
     /// buffer budget is exhausted.
-    pub fn enter(&self, principal: &PrincipalId) -> Result<Seat, (Limit, Refused)> {
+    pub fn enter(&self, principal: &PrincipalId) -> Result<SessionSlot, (LimitKind, ClientRefusal)> {
         if self.buffers.is_full() {
-            return Err((Limit::Buffers, self.buffers.refusal()));
+            return Err((LimitKind::Buffers, self.buffers.refusal()));
         }
         let (max, per_second) = match principal.kind() {
             PrincipalKind::Agent => {
@@ -159,30 +159,30 @@ impl Limits {
         }
         let account = principals.entry(principal.clone()).or_insert_with(|| {
             let rate = (per_second > 0).then(|| Arc::new(TokenBucket::new(per_second)));
-            Arc::new(Account { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
+            Arc::new(PrincipalCounters { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
         });
         // The count only increases while the map is locked, so this check cannot race.
         if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
-            let refused = Refused::new(
+            let refused = ClientRefusal::new(
                 SqlState("53300"),
                 format!("{principal} has reached its limit of {max} sessions on this edge"),
                 "close unused sessions, or use a connection pool in the application",
             );
-            return Err((Limit::PrincipalSessions, refused));
+            return Err((LimitKind::PrincipalSessions, refused));
         }
         account.sessions.fetch_add(1, Ordering::Relaxed);
-        Ok(Seat(Arc::clone(account), None))
+        Ok(SessionSlot(Arc::clone(account), None))
     }
 
     /// Counts a session against its database, which can have `available` sessions. Unless a limit is configured, one principal
     /// gets three quarters of them, so that a DBA can still connect when an application leaks connections.
     pub fn open(
         &self,
-        seat: &mut Seat,
+        seat: &mut SessionSlot,
         principal: &PrincipalId,
         database: &DatabaseName,
         available: usize,
-    ) -> Result<(), (Limit, Refused)> {
+    ) -> Result<(), (LimitKind, ClientRefusal)> {
         if self.config.sessions_per_principal_max.is_some() {
             return Ok(());
         }
@@ -190,14 +190,14 @@ impl Limits {
         let mut by_database = seat.0.by_database.lock();
         let sessions = by_database.entry(database.clone()).or_default();
         if *sessions >= max {
-            let refused = Refused::new(
+            let refused = ClientRefusal::new(
                 SqlState("53300"),
                 format!(
                     "{principal} has {max} of the {available} sessions that {database} allows, the limit for one principal"
                 ),
                 "close unused sessions, or ask an operator to set sessions_per_principal_max",
             );
-            return Err((Limit::PrincipalSessions, refused));
+            return Err((LimitKind::PrincipalSessions, refused));
         }
         *sessions += 1;
         seat.1 = Some(database.clone());
@@ -206,7 +206,7 @@ impl Limits {
 
     /// Returns the buffer budget that all sessions share.
     #[must_use]
-    pub fn buffers(&self) -> &Arc<Buffers> {
+    pub fn buffers(&self) -> &Arc<BufferBudget> {
         &self.buffers
     }
 
@@ -239,12 +239,12 @@ pub fn cancel_rate() -> TokenBucket {
 
 /// The memory budget for the buffers of all sessions.
 #[derive(Debug)]
-pub struct Buffers {
+pub struct BufferBudget {
     max: usize,
     held: AtomicUsize,
 }
 
-impl Buffers {
+impl BufferBudget {
     /// Returns the number of bytes in use.
     #[must_use]
     pub fn held(&self) -> usize {
@@ -261,8 +261,8 @@ impl Buffers {
         self.held() >= self.max
     }
 
-    pub(crate) fn refusal(&self) -> Refused {
-        Refused::new(
+    pub(crate) fn refusal(&self) -> ClientRefusal {
+        ClientRefusal::new(
             SqlState("53200"),
             format!(
                 "this edge's session buffers have reached their limit of {} bytes",
@@ -276,7 +276,7 @@ impl Buffers {
 /// One session's share of the buffer budget. It is released on drop.
 #[derive(Debug)]
 pub struct BufferShare {
-    all: Arc<Buffers>,
+    all: Arc<BufferBudget>,
     /// In units of [`COUNTED_BYTES`].
     units: usize,
 }
@@ -284,7 +284,7 @@ pub struct BufferShare {
 impl BufferShare {
     /// Creates an empty share.
     #[must_use]
-    pub fn new(all: &Arc<Buffers>) -> Self {
+    pub fn new(all: &Arc<BufferBudget>) -> Self {
         Self { all: Arc::clone(all), units: 0 }
     }
 
@@ -304,7 +304,7 @@ impl BufferShare {
         grows
     }
 
-    pub(crate) fn all(&self) -> &Arc<Buffers> {
+    pub(crate) fn all(&self) -> &Arc<BufferBudget> {
         &self.all
     }
 }
@@ -325,7 +325,7 @@ mod tests {
         text.parse().expect("an id")
     }
 
-    fn limit(found: Result<Seat, (Limit, Refused)>) -> (Limit, &'static str) {
+    fn limit(found: Result<SessionSlot, (LimitKind, ClientRefusal)>) -> (LimitKind, &'static str) {
         let (limit, refused) = found.expect_err("a refusal");
         (limit, refused.code.0)
     }
@@ -337,47 +337,47 @@ mod tests {
             sessions_per_agent_max: 1,
             ..LimitsConfig::default()
         };
-        let limits = Limits::new(config);
+        let limits = ResourceLimiter::new(config);
         let ada = id("user:ada");
         let first = limits.enter(&ada).expect("a place");
         let _second = limits.enter(&ada).expect("a place");
-        assert_eq!(limit(limits.enter(&ada)), (Limit::PrincipalSessions, "53300"));
+        assert_eq!(limit(limits.enter(&ada)), (LimitKind::PrincipalSessions, "53300"));
         let _other = limits.enter(&id("user:bob")).expect("control: another principal");
         let _agent = limits.enter(&id("agent:a")).expect("a place");
-        assert_eq!(limit(limits.enter(&id("agent:a"))), (Limit::PrincipalSessions, "53300"));
+        assert_eq!(limit(limits.enter(&id("agent:a"))), (LimitKind::PrincipalSessions, "53300"));
         drop(first);
         let _third = limits.enter(&ada).expect("a place that became free");
-        let unlimited = Limits::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
+        let unlimited = ResourceLimiter::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
         let all: Vec<_> = (0..1_000).map(|_| unlimited.enter(&ada)).collect();
         assert!(all.iter().all(Result::is_ok), "control: no limit");
     }
 
     #[test]
     fn by_default_one_principal_leaves_a_quarter_of_a_database_to_others() {
-        let open = |limits: &Limits, who: &str, database: &str| {
+        let open = |limits: &ResourceLimiter, who: &str, database: &str| {
             let mut seat = limits.enter(&id(who))?;
             limits.open(&mut seat, &id(who), &database.parse().expect("a name"), 8).map(|()| seat)
         };
-        let limits = Limits::new(LimitsConfig::default());
+        let limits = ResourceLimiter::new(LimitsConfig::default());
         let mut seats: Vec<_> =
             (0..6).map(|_| open(&limits, "service:app", "shop").expect("a place")).collect();
         assert_eq!(
             limit(open(&limits, "service:app", "shop")),
-            (Limit::PrincipalSessions, "53300")
+            (LimitKind::PrincipalSessions, "53300")
         );
         open(&limits, "user:ada", "shop").expect("another principal");
         open(&limits, "service:app", "crm").expect("another database");
         seats.pop();
         open(&limits, "service:app", "shop").expect("a place that became free");
         let none = LimitsConfig { sessions_per_principal_max: Some(0), ..LimitsConfig::default() };
-        let unlimited = Limits::new(none);
+        let unlimited = ResourceLimiter::new(none);
         let all: Vec<_> = (0..8).map(|_| open(&unlimited, "service:app", "shop")).collect();
         assert!(all.iter().all(Result::is_ok), "control: the limit is turned off");
     }
 
     #[test]
     fn coming_again_does_not_fill_the_bucket() {
-        let limits = Limits::new(LimitsConfig::default());
+        let limits = ResourceLimiter::new(LimitsConfig::default());
         let agent = id("agent:a");
         let rate = || limits.enter(&agent).expect("a place").rate().expect("a rate");
         while rate().take_now(NOW) {}
@@ -395,7 +395,7 @@ mod tests {
     fn buffers_are_counted_over_all_sessions() {
         let config =
             LimitsConfig { buffer_bytes_max: 4 * COUNTED_BYTES, ..LimitsConfig::default() };
-        let limits = Limits::new(config);
+        let limits = ResourceLimiter::new(config);
         let mut small = BufferShare::new(limits.buffers());
         assert!(!small.set(COUNTED_BYTES - 1), "a short statement is not counted");
         assert!(small.set(3 * COUNTED_BYTES));
@@ -404,7 +404,7 @@ mod tests {
         assert!(!large.all().is_full());
         assert!(large.set(COUNTED_BYTES));
         assert!(large.all().is_full(), "all that they may");
-        assert_eq!(limit(limits.enter(&id("user:ada"))), (Limit::Buffers, "53200"));
+        assert_eq!(limit(limits.enter(&id("user:ada"))), (LimitKind::Buffers, "53200"));
         assert!(!small.set(0));
         assert_eq!(limits.buffers().held(), COUNTED_BYTES);
         drop((small, large));
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn guessing_keys_makes_an_address_unheard_for_a_while() {
-        let limits = Limits::new(LimitsConfig::default());
+        let limits = ResourceLimiter::new(LimitsConfig::default());
         let (guesser, other) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
         for _ in 0..CANCELS_PER_SECOND {
             assert!(limits.hears_cancel(guesser, NOW));
@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn addresses_are_remembered_up_to_a_number() {
-        let limits = Limits::new(LimitsConfig::default());
+        let limits = ResourceLimiter::new(LimitsConfig::default());
         for n in 0..u32::try_from(ADDRESSES_MAX).expect("small") * 2 {
             limits.note_vain_cancel(IpAddr::from(n.to_be_bytes()), NOW);
             assert!(limits.vain_cancels.lock().len() <= ADDRESSES_MAX);

@@ -133,7 +133,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::startup::ClientStream;
+    use crate::accept::handshake::ClientStream;
 
     async fn pair() -> (TcpStream, ClientStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -26,7 +26,7 @@ const WIDE_TYPES: &[&str] = &[
     "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
     "core/sql/src/analyzer.rs: Walk",
     "edge-proxy/core/tests/fuzzing/session/server.rs: Server",
-    "edge-proxy/src/metrics.rs: Metrics",
+    "edge-proxy/src/telemetry/metrics.rs: Metrics",
 ];
 
 /// Which of our crates each may import.

@@ -17,7 +17,7 @@ pub(crate) enum Running {
     #[cfg(feature = "control-plane")]
     ControlPlane(Box<writ_control_plane::app::RunningControlPlane>),
     #[cfg(feature = "edge")]
-    Edge(Box<writ_edge_proxy::app::Running>),
+    Edge(Box<writ_edge_proxy::app::RunningEdge>),
     #[cfg(feature = "lake")]
     Lake(Box<writ_audit_lake::app::Running>),
 }
@@ -114,11 +114,11 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 /// Starts an edge.
 #[cfg(feature = "edge")]
 pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
-    use writ_edge_proxy::app::{Config, CredentialsConfig, Ports, start};
-    use writ_edge_proxy::telemetry::Settings;
+    use writ_edge_proxy::app::{EdgeProcessConfig, CredentialsConfig, EdgePorts, start};
+    use writ_edge_proxy::telemetry::TracingSettings;
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
-    let traces = Settings::read(file.otlp_endpoint, file.otlp_people, variable)
+    let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
     let vault = match (file.vault_address, file.vault_token_file) {
         (None, None) => None,

@@ -9,8 +9,8 @@ use writ_audit::{RecordBody, LoginRole, ServerDatabase, ServerRoles, ServerSessi
 use writ_model::Timestamp;
 use writ_model::config::Database;
 
-use super::{ReadFailure, ask};
-use crate::upstream::{Credentials, Row, Upstream, opened_name};
+use super::{DatabaseReadError, ask};
+use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, opened_name};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
 const COUNTED_WITHIN: Duration = Duration::from_secs(11);
@@ -30,13 +30,13 @@ const ROLES: &str = "SELECT rolname, rolname = session_user, rolsuper, \
 
 /// Appends an audit record, and returns true if it did. Records are accepted only once the lake
 /// supports their type and this process has started its own records.
-pub type Records = Arc<dyn Fn(RecordBody) -> bool + Send + Sync>;
+pub type AuditRecordSink = Arc<dyn Fn(RecordBody) -> bool + Send + Sync>;
 
 /// Settings and dependencies shared by the censuses of all databases.
 #[derive(Clone)]
 pub struct CensusPorts {
     /// The sink for audit records.
-    pub records: Records,
+    pub records: AuditRecordSink,
     /// The time at which this process started counting the connections that it opens.
     pub process_since: Timestamp,
     /// The interval between queries to a server.
@@ -44,10 +44,10 @@ pub struct CensusPorts {
 }
 
 /// The periodic session and role census of one database.
-pub(super) struct Census {
+pub(super) struct ServerCensus {
     ports: CensusPorts,
     database: Database,
-    credentials: Arc<Credentials>,
+    credentials: Arc<CredentialSources>,
     /// Recent values of this process's connection count, oldest first. The front is the newest
     /// value that the server must already have counted.
     before: VecDeque<(Timestamp, u64)>,
@@ -60,19 +60,19 @@ fn is_over(since: Timestamp, now: Timestamp, wait: Duration) -> bool {
     u128::from(now.0.abs_diff(since.0)) >= wait.as_micros()
 }
 
-fn text(row: &Row, at: usize) -> Option<&str> {
+fn text(row: &ResultRow, at: usize) -> Option<&str> {
     std::str::from_utf8(row.get(at)?.as_deref()?).ok()
 }
 
-fn time(row: &Row, at: usize) -> Option<Timestamp> {
+fn time(row: &ResultRow, at: usize) -> Option<Timestamp> {
     text(row, at)?.parse().ok().map(Timestamp)
 }
 
-impl Census {
+impl ServerCensus {
     pub(super) fn new(
         ports: CensusPorts,
         database: Database,
-        credentials: Arc<Credentials>,
+        credentials: Arc<CredentialSources>,
     ) -> Self {
         let (before, asked, roles) = Default::default();
         Self { ports, database, credentials, before, asked, roles }
@@ -81,9 +81,9 @@ impl Census {
     /// Queries the server and records the result, if a census is due.
     pub(super) async fn look(
         &mut self,
-        upstream: &mut Upstream,
+        upstream: &mut UpstreamConnection,
         now: Timestamp,
-    ) -> Result<(), ReadFailure> {
+    ) -> Result<(), DatabaseReadError> {
         let place =
             place(&self.database, &opened_name(&upstream.cancel_key.server, &self.database.dbname));
         let count = self.credentials.opened.at(&place.server);
@@ -114,13 +114,13 @@ impl Census {
 
     async fn roles(
         &mut self,
-        upstream: &mut Upstream,
+        upstream: &mut UpstreamConnection,
         place: ServerDatabase,
         now: Timestamp,
-    ) -> Result<(), ReadFailure> {
+    ) -> Result<(), DatabaseReadError> {
         let rows = ask(upstream, ROLES).await?;
-        let is = |row: &Row, at: usize| text(row, at) == Some("t");
-        let role = |row: &Row| LoginRole {
+        let is = |row: &ResultRow, at: usize| text(row, at) == Some("t");
+        let role = |row: &ResultRow| LoginRole {
             name: text(row, 0).unwrap_or_default().to_owned(),
             superuser: is(row, 2),
             valid_until: time(row, 3),
@@ -152,7 +152,7 @@ fn place(database: &Database, server: &str) -> ServerDatabase {
 }
 
 /// Records, for each server of a database, that this process opens no more connections to it.
-pub(crate) fn end(ports: &CensusPorts, database: &Database, credentials: &Credentials) {
+pub(crate) fn end(ports: &CensusPorts, database: &Database, credentials: &CredentialSources) {
     for server in database.servers().unwrap_or_default() {
         let place = place(database, &opened_name(&server, &database.dbname));
         let count = credentials.opened.at(&place.server);

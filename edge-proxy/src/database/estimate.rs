@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{ReadFailure, ask, only_text, open, quoted};
-use crate::upstream::{ConnectLimits, Parameters, Row, Target};
+use super::{DatabaseReadError, ask, only_text, open, quoted};
+use crate::upstream::{ConnectLimits, QueryParameters, ResultRow, ConnectTarget};
 
 /// The `statement_timeout` for planning.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,19 +25,19 @@ pub struct EstimateRequest<'a> {
     /// The SQL of exactly one statement.
     pub sql: &'a str,
     /// The statement's parameters, or the default value if it has none.
-    pub parameters: Parameters<'a>,
+    pub parameters: QueryParameters<'a>,
 }
 
 /// Returns the number of rows that the planner expects `sql` to touch. For `bind_tail`, see
-/// [`Parameters::bind_tail`].
+/// [`QueryParameters::bind_tail`].
 pub async fn estimate_rows(
-    target: impl Into<Target<'_>>,
+    target: impl Into<ConnectTarget<'_>>,
     role: Option<&str>,
     search_path: &[String],
     sql: &str,
     bind_tail: Option<&[u8]>,
 ) -> Option<f64> {
-    let parameters = Parameters { types: &[], bind_tail: bind_tail.unwrap_or_default() };
+    let parameters = QueryParameters { types: &[], bind_tail: bind_tail.unwrap_or_default() };
     estimate(target, EstimateRequest { search_path, role, sql, parameters }).await
 }
 
@@ -46,7 +46,7 @@ pub async fn estimate_rows(
 ///
 /// Returns `None` on a timeout or if the statement cannot be planned, such as DDL or a statement on
 /// a session's temporary tables.
-pub async fn estimate(target: impl Into<Target<'_>>, request: EstimateRequest<'_>) -> Option<f64> {
+pub async fn estimate(target: impl Into<ConnectTarget<'_>>, request: EstimateRequest<'_>) -> Option<f64> {
     let target = target.into();
     let answer = tokio::time::timeout(ESTIMATE_WAIT_MAX, explain(target, request)).await;
     match answer {
@@ -62,14 +62,14 @@ pub async fn estimate(target: impl Into<Target<'_>>, request: EstimateRequest<'_
 /// Returns the planner's row estimate for `sql`. Uses a generic plan if the statement has
 /// parameters, because their values are unknown.
 pub async fn expected_rows(
-    target: impl Into<Target<'_>>,
+    target: impl Into<ConnectTarget<'_>>,
     role: Option<&str>,
     search_path: &[String],
     sql: &str,
     parameters: u32,
 ) -> Option<u64> {
     let target = target.into();
-    let request = EstimateRequest { search_path, role, sql, parameters: Parameters::default() };
+    let request = EstimateRequest { search_path, role, sql, parameters: QueryParameters::default() };
     let rows = match parameters {
         0 => estimate(target, request).await,
         // More than a Bind message has room for: nobody will ever execute it.
@@ -85,10 +85,10 @@ pub async fn expected_rows(
 }
 
 async fn explain_generic(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     request: EstimateRequest<'_>,
     count: u32,
-) -> Result<f64, ReadFailure> {
+) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
     let mut upstream = open(target, &limits, STATEMENT_TIMEOUT).await?;
     let path = begin_as(request);
@@ -96,7 +96,7 @@ async fn explain_generic(
     ask(&mut upstream, &format!("BEGIN READ ONLY; {path}; {generic}")).await?;
     // As an extended query, so that a second statement would be refused and not run.
     let prepare = format!("PREPARE writ_estimate AS {}", request.sql);
-    upstream.query_with(&prepare, Parameters::default()).await?;
+    upstream.query_with(&prepare, QueryParameters::default()).await?;
     let nulls = vec!["NULL"; usize::try_from(count).unwrap_or(usize::MAX)].join(", ");
     let rows =
         ask(&mut upstream, &format!("EXPLAIN (FORMAT JSON) EXECUTE writ_estimate ({nulls})")).await;
@@ -104,7 +104,7 @@ async fn explain_generic(
     planned_rows(rows?)
 }
 
-async fn explain(target: Target<'_>, request: EstimateRequest<'_>) -> Result<f64, ReadFailure> {
+async fn explain(target: ConnectTarget<'_>, request: EstimateRequest<'_>) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
     let mut upstream = open(target, &limits, STATEMENT_TIMEOUT).await?;
     ask(&mut upstream, &format!("BEGIN READ ONLY; {}", begin_as(request))).await?;
@@ -115,10 +115,10 @@ async fn explain(target: Target<'_>, request: EstimateRequest<'_>) -> Result<f64
     planned_rows(rows?)
 }
 
-fn planned_rows(rows: Vec<Row>) -> Result<f64, ReadFailure> {
+fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
     let json = only_text(rows)?;
-    let explained: Vec<Explained> = serde_json::from_str(&json).map_err(|_| ReadFailure::Shape)?;
-    let plan = &explained.first().ok_or(ReadFailure::Shape)?.plan;
+    let explained: Vec<ExplainOutput> = serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
+    let plan = &explained.first().ok_or(DatabaseReadError::Shape)?.plan;
     Ok(plan.changed_rows().unwrap_or(plan.rows))
 }
 
@@ -144,13 +144,13 @@ fn set_search_path(schemas: &[String]) -> String {
 }
 
 #[derive(Deserialize)]
-struct Explained {
+struct ExplainOutput {
     #[serde(rename = "Plan")]
-    plan: Plan,
+    plan: ExplainPlanNode,
 }
 
 #[derive(Deserialize)]
-struct Plan {
+struct ExplainPlanNode {
     #[serde(rename = "Node Type")]
     node: String,
     #[serde(rename = "Parent Relationship", default)]
@@ -158,10 +158,10 @@ struct Plan {
     #[serde(rename = "Plan Rows")]
     rows: f64,
     #[serde(rename = "Plans", default)]
-    children: Vec<Plan>,
+    children: Vec<ExplainPlanNode>,
 }
 
-impl Plan {
+impl ExplainPlanNode {
     /// Returns the total number of input rows of all ModifyTable nodes, including those in WITH.
     /// Returns `None` if the plan modifies nothing.
     fn changed_rows(&self) -> Option<f64> {
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn rows(json: &str) -> Option<f64> {
-        let explained: Vec<Explained> = serde_json::from_str(json).expect("a plan");
+        let explained: Vec<ExplainOutput> = serde_json::from_str(json).expect("a plan");
         explained.first().and_then(|explained| explained.plan.changed_rows())
     }
 

@@ -2,11 +2,11 @@
 
 use writ_edge_core::policy_gate::restricted::ColumnGrants;
 
-use super::{ReadFailure, ask, only_text};
-use crate::upstream::Upstream;
+use super::{DatabaseReadError, ask, only_text};
+use crate::upstream::UpstreamConnection;
 
 /// Returns the privileges of `role`, including those of PUBLIC. A role that does not exist has none.
-pub(super) async fn read(upstream: &mut Upstream, role: &str) -> Result<ColumnGrants, ReadFailure> {
+pub(super) async fn read(upstream: &mut UpstreamConnection, role: &str) -> Result<ColumnGrants, DatabaseReadError> {
     let role = role.replace('\'', "''");
     let query = format!(
         "SELECT COALESCE(json_object_agg(attrelid, numbers), '{{}}') FROM (
@@ -16,5 +16,5 @@ pub(super) async fn read(upstream: &mut Upstream, role: &str) -> Result<ColumnGr
            GROUP BY a.attrelid) AS granted"
     );
     let json = only_text(ask(upstream, &query).await?)?;
-    serde_json::from_str(&json).map(ColumnGrants).map_err(|_| ReadFailure::Shape)
+    serde_json::from_str(&json).map(ColumnGrants).map_err(|_| DatabaseReadError::Shape)
 }

@@ -1,12 +1,16 @@
 //! Tracks each database's catalog and column classifications, and gets row estimates from its
 //! planner.
 
+pub mod classifier;
+pub mod ddl_tracker;
+pub mod override_bindings;
+pub mod registry;
 mod census;
 mod estimate;
-mod examiner;
+mod sampler_task;
 mod grants;
-mod growth;
-mod reading;
+mod table_growth;
+mod catalog_reader;
 mod sample;
 #[cfg(test)]
 mod tests;
@@ -19,10 +23,10 @@ use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER, ColumnClassification};
 
-use crate::upstream::{ConnectError, ConnectLimits, QueryError, Row, Target, Upstream, connect};
+use crate::upstream::{ConnectError, ConnectLimits, QueryError, ResultRow, ConnectTarget, UpstreamConnection, connect};
 
 pub(crate) use census::end as end_census;
-pub use census::{CensusPorts, Records};
+pub use census::{CensusPorts, AuditRecordSink};
 pub use estimate::{EstimateRequest, estimate, estimate_rows, expected_rows};
 pub use watch::DatabaseWatch;
 
@@ -87,11 +91,11 @@ pub struct TableSample {
 
 /// Classifies the columns of sampled tables. Must be pure. May be slow, because it runs on a
 /// blocking thread.
-pub type Classifier = Arc<dyn Fn(&[TableSample]) -> Vec<ColumnClassification> + Send + Sync>;
+pub type ColumnClassifierFn = Arc<dyn Fn(&[TableSample]) -> Vec<ColumnClassification> + Send + Sync>;
 
 /// An error while reading a database. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
-enum ReadFailure {
+enum DatabaseReadError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("the catalog could not be read: {0}")]
@@ -115,10 +119,10 @@ enum ReadFailure {
 /// The settings are startup parameters. A `SET` would stay behind on a pooler's server connection and break its next client.
 /// Client sessions depend on startup parameters too, so a server that does not apply them is refused.
 async fn open(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     limits: &ConnectLimits,
     statement_timeout: Duration,
-) -> Result<Upstream, ReadFailure> {
+) -> Result<UpstreamConnection, DatabaseReadError> {
     let milliseconds = |timeout: Duration| timeout.as_millis().to_string();
     let startup = [
         ("client_encoding", "UTF8"),
@@ -134,36 +138,36 @@ async fn open(
     ];
     let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut upstream = match connect(target, &startup, limits).await {
-        Err(error) if error.is_from_pooler() => return Err(ReadFailure::Pooler),
+        Err(error) if error.is_from_pooler() => return Err(DatabaseReadError::Pooler),
         connected => connected?,
     };
     let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
     if only_text(ask(&mut upstream, applied).await?)? != "on" {
         upstream.close().await;
-        return Err(ReadFailure::Pooler);
+        return Err(DatabaseReadError::Pooler);
     }
     Ok(upstream)
 }
 
 /// Opens a session that reads a database.
-async fn open_reader(target: Target<'_>) -> Result<Upstream, ReadFailure> {
+async fn open_reader(target: ConnectTarget<'_>) -> Result<UpstreamConnection, DatabaseReadError> {
     open(target, &CONNECT, STATEMENT_TIMEOUT).await
 }
 
 /// Runs one simple query with a timeout. After an error, drop the connection unless the error
 /// reports it as usable.
-async fn ask(upstream: &mut Upstream, sql: &str) -> Result<Vec<Row>, ReadFailure> {
+async fn ask(upstream: &mut UpstreamConnection, sql: &str) -> Result<Vec<ResultRow>, DatabaseReadError> {
     match tokio::time::timeout(ANSWER_WAIT_MAX, upstream.query(sql)).await {
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(ReadFailure::Silent),
+        Err(_) => Err(DatabaseReadError::Silent),
     }
 }
 
 /// Returns the text value of a result that has exactly one row and one column.
-fn only_text(rows: Vec<Row>) -> Result<String, ReadFailure> {
-    let [row]: [Row; 1] = rows.try_into().map_err(|_| ReadFailure::Shape)?;
-    let [value]: [Option<Vec<u8>>; 1] = row.try_into().map_err(|_| ReadFailure::Shape)?;
-    String::from_utf8(value.ok_or(ReadFailure::Shape)?).map_err(|_| ReadFailure::Shape)
+fn only_text(rows: Vec<ResultRow>) -> Result<String, DatabaseReadError> {
+    let [row]: [ResultRow; 1] = rows.try_into().map_err(|_| DatabaseReadError::Shape)?;
+    let [value]: [Option<Vec<u8>>; 1] = row.try_into().map_err(|_| DatabaseReadError::Shape)?;
+    String::from_utf8(value.ok_or(DatabaseReadError::Shape)?).map_err(|_| DatabaseReadError::Shape)
 }
 
 /// Returns `name` as a quoted identifier.

@@ -17,11 +17,11 @@ use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_proto::node::Clock;
 
-use super::census::{Census, CensusPorts};
-use super::examiner::Examination;
-use super::reading::{locked, read_catalog};
-use super::{CONNECT, Classifier, DatabaseView, ReadFailure, ask, grants, only_text, open};
-use crate::upstream::{Credentials, Target, Upstream};
+use super::census::{ServerCensus, CensusPorts};
+use super::sampler_task::TableSamplerHandle;
+use super::catalog_reader::{locked, read_catalog};
+use super::{CONNECT, ColumnClassifierFn, DatabaseView, DatabaseReadError, ask, grants, only_text, open};
+use crate::upstream::{CredentialSources, ConnectTarget, UpstreamConnection};
 
 /// The interval at which the database is polled for catalog changes.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -51,22 +51,22 @@ SELECT LEAST(current_setting('max_connections')::int - current_setting('superuse
 
 /// The reader task's latest observations of the server.
 #[derive(Debug, Default)]
-struct Observed {
+struct ServerObservations {
     as_of: AtomicI64,
     took_micros: AtomicI64,
     connections_max: AtomicUsize,
     is_behind_pooler: AtomicBool,
 }
 
-type Answer = Result<Arc<DatabaseView>, String>;
-type Reply = oneshot::Sender<Answer>;
+type RefreshResult = Result<Arc<DatabaseView>, String>;
+type RefreshReplySender = oneshot::Sender<RefreshResult>;
 
 /// A handle to the task that watches a database. Dropping it aborts the task.
 #[derive(Debug)]
 pub struct DatabaseWatch {
     view: watch::Receiver<Option<Arc<DatabaseView>>>,
-    refreshes: mpsc::Sender<Reply>,
-    observed: Arc<Observed>,
+    refreshes: mpsc::Sender<RefreshReplySender>,
+    observed: Arc<ServerObservations>,
     task: JoinHandle<()>,
 }
 
@@ -82,18 +82,18 @@ impl DatabaseWatch {
     #[must_use]
     pub fn start(
         database: Database,
-        credentials: Arc<Credentials>,
-        classifier: Classifier,
+        credentials: Arc<CredentialSources>,
+        classifier: ColumnClassifierFn,
         clock: Clock,
         census: Option<CensusPorts>,
     ) -> Self {
         let (publish, view) = watch::channel(None);
         let (refreshes, requests) = mpsc::channel(REFRESH_QUEUE_MAX);
-        let observed = Arc::new(Observed::default());
-        let reader = Reader {
-            examination: Examination::start(database.clone(), Arc::clone(&credentials), classifier),
+        let observed = Arc::new(ServerObservations::default());
+        let reader = CatalogReaderTask {
+            examination: TableSamplerHandle::start(database.clone(), Arc::clone(&credentials), classifier),
             census: census
-                .map(|ports| Census::new(ports, database.clone(), Arc::clone(&credentials))),
+                .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
             database,
             credentials,
             clock,
@@ -164,26 +164,26 @@ fn longer_pause(catalog: &Catalog) -> Option<Duration> {
 }
 
 /// The task that reads the database's catalog.
-struct Reader {
+struct CatalogReaderTask {
     database: Database,
-    credentials: Arc<Credentials>,
+    credentials: Arc<CredentialSources>,
     clock: Clock,
-    connection: Option<Upstream>,
+    connection: Option<UpstreamConnection>,
     /// The catalog fingerprint of the published view. Empty before the first view.
     fingerprint: String,
     /// The definitions that could not be read for the published view.
     unread: DefinitionOids,
-    examination: Examination,
-    census: Option<Census>,
+    examination: TableSamplerHandle,
+    census: Option<ServerCensus>,
     /// The findings' change counter at the time of the published view.
     looks: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
     grants: Arc<ColumnGrants>,
-    observed: Arc<Observed>,
+    observed: Arc<ServerObservations>,
 }
 
-impl Reader {
-    async fn run(mut self, mut requests: mpsc::Receiver<Reply>) {
+impl CatalogReaderTask {
+    async fn run(mut self, mut requests: mpsc::Receiver<RefreshReplySender>) {
         let mut ticks = tokio::time::interval(POLL_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut trouble: Option<String> = None;
@@ -223,7 +223,7 @@ impl Reader {
     }
 
     /// Returns the current view, reloading it if the database has changed.
-    async fn read(&mut self) -> Result<Arc<DatabaseView>, ReadFailure> {
+    async fn read(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
             None => self.connect().await?,
@@ -242,22 +242,22 @@ impl Reader {
         Ok(view)
     }
 
-    async fn connect(&self) -> Result<Upstream, ReadFailure> {
-        let target = Target { database: &self.database, credentials: &self.credentials };
+    async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
+        let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
         let opened = open(target, &CONNECT, CATALOG_TIMEOUT).await;
-        let is_pooler = matches!(opened, Err(ReadFailure::Pooler));
+        let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
         self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
         let connections = only_text(ask(&mut upstream, CONNECTIONS_QUERY).await?)?;
-        let connections = connections.parse().map_err(|_| ReadFailure::Shape)?;
+        let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
         self.observed.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
     }
 
     async fn read_from(
         &mut self,
-        upstream: &mut Upstream,
-    ) -> Result<Arc<DatabaseView>, ReadFailure> {
+        upstream: &mut UpstreamConnection,
+    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
         let asked = (self.clock)();
         let fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
@@ -277,9 +277,9 @@ impl Reader {
     /// Reloads the catalog after the database has changed.
     async fn read_anew(
         &mut self,
-        upstream: &mut Upstream,
+        upstream: &mut UpstreamConnection,
         known: Option<&DatabaseView>,
-    ) -> Result<Arc<Catalog>, ReadFailure> {
+    ) -> Result<Arc<Catalog>, DatabaseReadError> {
         let before = known.map(|view| Arc::clone(&view.catalog));
         let wait = if before.is_some() { LOOK_WAIT_MAX } else { FIRST_LOOK_WAIT_MAX };
         let reading = read_catalog(upstream, before, &self.unread).await?;
@@ -296,9 +296,9 @@ impl Reader {
     /// become readable.
     async fn read_the_rest(
         &mut self,
-        upstream: &mut Upstream,
+        upstream: &mut UpstreamConnection,
         catalog: &Arc<Catalog>,
-    ) -> Result<Arc<Catalog>, ReadFailure> {
+    ) -> Result<Arc<Catalog>, DatabaseReadError> {
         if self.unread.is_empty() || self.unread.is_subset(&locked(upstream).await?) {
             return Ok(Arc::clone(catalog));
         }

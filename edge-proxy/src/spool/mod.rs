@@ -7,13 +7,18 @@
 //! the sender of [`Spool::durable`] has been dropped, no more records will become durable, and the
 //! statement must be refused.
 
-mod map;
+pub(crate) mod facts_dedup;
+pub mod journal;
+pub mod shipper;
+pub(crate) mod quotas;
+pub mod directories;
+mod mapped_file;
 mod recover;
 mod segment;
 mod shared;
 mod signal;
-mod state;
-mod supply;
+mod state_file;
+mod segment_allocator;
 #[cfg(test)]
 mod tests;
 
@@ -30,8 +35,8 @@ use tokio::sync::watch;
 use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
 
-use shared::Shared;
-pub use state::all_shipped;
+use shared::SpoolCore;
+pub use state_file::all_shipped;
 
 /// The minimum segment size, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 4096;
@@ -54,7 +59,7 @@ pub struct SpoolConfig {
 
 /// The result of recovering a spool at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Recovered {
+pub struct SpoolRecoveryReport {
     /// The sequence number of the last complete record, or 0 if there is none.
     pub last_seq: u64,
     /// True if the previous run shut down cleanly. False on a fresh disk, which has no such marker.
@@ -220,20 +225,20 @@ pub struct ReadLimits {
 /// A handle to the audit spool. Clones share the spool, and dropping the last one stops its
 /// threads.
 #[derive(Clone)]
-pub struct Spool(Arc<Handle>);
+pub struct Spool(Arc<SpoolThreads>);
 
-struct Handle {
-    shared: Arc<Shared>,
+struct SpoolThreads {
+    shared: Arc<SpoolCore>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl Drop for Handle {
+impl Drop for SpoolThreads {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-impl Handle {
+impl SpoolThreads {
     fn stop(&self) {
         self.shared.committer.stop();
         self.shared.keeper.stop();
@@ -246,7 +251,7 @@ impl Handle {
 
 impl Spool {
     /// Opens or creates the spool directory, and recovers its records.
-    pub fn open(config: SpoolConfig) -> Result<(Self, Recovered), SpoolError> {
+    pub fn open(config: SpoolConfig) -> Result<(Self, SpoolRecoveryReport), SpoolError> {
         Self::open_with(config, Arc::new(Fdatasync))
     }
 
@@ -254,7 +259,7 @@ impl Spool {
     pub fn open_with(
         mut config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
-    ) -> Result<(Self, Recovered), SpoolError> {
+    ) -> Result<(Self, SpoolRecoveryReport), SpoolError> {
         let segment_bytes = config.segment_bytes.max(SEGMENT_BYTES_MIN);
         config.segment_bytes =
             segment_bytes.checked_next_multiple_of(PAGE_BYTES).unwrap_or(u64::MAX);
@@ -264,13 +269,13 @@ impl Spool {
         }
         let dir = config.dir.clone();
         let failed = |source| SpoolError::File { path: dir.clone(), source };
-        let (shared, recovered) = Shared::open(config, sync)?;
+        let (shared, recovered) = SpoolCore::open(config, sync)?;
         let shared = Arc::new(shared);
         let threads = vec![
-            shared.spawn("spool-commit", Shared::commit_loop).map_err(failed)?,
-            shared.spawn("spool-keep", Shared::keep_loop).map_err(failed)?,
+            shared.spawn("spool-commit", SpoolCore::commit_loop).map_err(failed)?,
+            shared.spawn("spool-keep", SpoolCore::keep_loop).map_err(failed)?,
         ];
-        Ok((Self(Arc::new(Handle { shared, threads: Mutex::new(threads) })), recovered))
+        Ok((Self(Arc::new(SpoolThreads { shared, threads: Mutex::new(threads) })), recovered))
     }
 
     /// Appends the record that `encode` writes for the given header, and returns its sequence

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use writ_audit::ChainState;
 
-use super::segment::{Active, Blank, Found, Held, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX};
-use super::state::{State, StateFile};
-use super::{Recovered, SpoolConfig, SpoolError};
+use super::segment::{ActiveSegment, UnplacedSegment, SegmentHeaderCheck, IndexedSegment, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX};
+use super::state_file::{PersistedSpoolState, StateFile};
+use super::{SpoolRecoveryReport, SpoolConfig, SpoolError};
 
 const LOCK_FILE: &str = "lock";
 /// The extension given to a segment that does not continue the chain. The file is kept for manual
@@ -18,23 +18,23 @@ const LOCK_FILE: &str = "lock";
 const TORN_SUFFIX: &str = "torn";
 
 /// The recovered state of a spool directory, ready for appending.
-pub(super) struct Opened {
+pub(super) struct RecoveredSpool {
     pub(super) lock: File,
     pub(super) state: StateFile,
     pub(super) state_file: File,
-    pub(super) held: VecDeque<Held>,
-    pub(super) active: Option<Active>,
+    pub(super) held: VecDeque<IndexedSegment>,
+    pub(super) active: Option<ActiveSegment>,
     pub(super) last: ChainState,
     pub(super) acked: ChainState,
     pub(super) next_index: u64,
-    pub(super) recovered: Recovered,
+    pub(super) recovered: SpoolRecoveryReport,
 }
 
-struct Walk<'a> {
+struct RecoveryScan<'a> {
     source: &'a str,
     dir: &'a Path,
-    held: VecDeque<Held>,
-    active: Option<Active>,
+    held: VecDeque<IndexedSegment>,
+    active: Option<ActiveSegment>,
     last: Option<ChainState>,
     /// True once the chain is broken. No later segment can continue it.
     torn: bool,
@@ -47,7 +47,7 @@ fn io(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
 }
 
 /// Locks the directory for this process and recovers its contents.
-pub(super) fn open(config: &SpoolConfig) -> Result<Opened, SpoolError> {
+pub(super) fn open(config: &SpoolConfig) -> Result<RecoveredSpool, SpoolError> {
     let dir = &config.dir;
     fs::create_dir_all(dir).map_err(io(dir))?;
     let lock = File::create(dir.join(LOCK_FILE)).map_err(io(dir))?;
@@ -56,7 +56,7 @@ pub(super) fn open(config: &SpoolConfig) -> Result<Opened, SpoolError> {
     let (state, state_file, remembered) = StateFile::open(dir).map_err(io(dir))?;
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
-    let mut walk = Walk {
+    let mut walk = RecoveryScan {
         source: &config.source,
         dir,
         held: VecDeque::new(),
@@ -68,7 +68,7 @@ pub(super) fn open(config: &SpoolConfig) -> Result<Opened, SpoolError> {
     for (_, path) in files {
         walk.file(path)?;
     }
-    walk.finish(remembered).map(|found| Opened {
+    walk.finish(remembered).map(|found| RecoveredSpool {
         lock,
         state,
         state_file,
@@ -95,35 +95,35 @@ fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, SpoolError> {
     Ok(files)
 }
 
-struct Finished {
-    held: VecDeque<Held>,
-    active: Option<Active>,
+struct RecoveryScanResult {
+    held: VecDeque<IndexedSegment>,
+    active: Option<ActiveSegment>,
     last: ChainState,
     acked: ChainState,
-    recovered: Recovered,
+    recovered: SpoolRecoveryReport,
 }
 
-impl Walk<'_> {
+impl RecoveryScan<'_> {
     fn file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
-        let Some(blank) = Blank::open(path.clone()).map_err(io(&path))? else {
+        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(io(&path))? else {
             return fs::remove_file(&path).map_err(io(&path));
         };
         match blank.find(self.source) {
-            Found::Unused => blank.discard().map_err(io(&path)),
-            Found::OtherSource => {
+            SegmentHeaderCheck::Unused => blank.discard().map_err(io(&path)),
+            SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
-            Found::Damaged(bytes) if bytes <= SEGMENT_HEADER_BYTES as u64 => {
+            SegmentHeaderCheck::Damaged(bytes) if bytes <= SEGMENT_HEADER_BYTES as u64 => {
                 // The process died while starting this segment, so it holds no record.
                 self.torn = true;
                 self.torn_bytes = self.torn_bytes.saturating_add(bytes);
                 blank.discard().map_err(io(&path))
             }
-            Found::Damaged(bytes) => self.set_aside(&path, bytes),
-            Found::Placed(before) if self.torn || self.last.is_some_and(|last| last != before) => {
+            SegmentHeaderCheck::Damaged(bytes) => self.set_aside(&path, bytes),
+            SegmentHeaderCheck::Placed(before) if self.torn || self.last.is_some_and(|last| last != before) => {
                 self.set_aside(&path, blank.bytes())
             }
-            Found::Placed(before) => {
+            SegmentHeaderCheck::Placed(before) => {
                 let walked = blank.walk(before);
                 self.torn_bytes = self.torn_bytes.saturating_add(walked.torn_bytes);
                 self.torn |= walked.torn_bytes > 0;
@@ -143,7 +143,7 @@ impl Walk<'_> {
         fs::rename(path, &aside).map_err(io(path))
     }
 
-    fn finish(mut self, remembered: Option<State>) -> Result<Finished, SpoolError> {
+    fn finish(mut self, remembered: Option<PersistedSpoolState>) -> Result<RecoveryScanResult, SpoolError> {
         let first = self.held.front().map(|held| held.before);
         let acked = match (remembered, first) {
             (Some(state), _) => state.acked,
@@ -169,13 +169,13 @@ impl Walk<'_> {
         }
         let fresh = last.seq == 0;
         let clean_at = remembered.and_then(|state| state.clean_at);
-        let recovered = Recovered {
+        let recovered = SpoolRecoveryReport {
             last_seq: last.seq,
             clean: clean_at == Some(last.seq) && self.torn_bytes == 0,
             torn_bytes: self.torn_bytes,
             fresh,
         };
-        Ok(Finished { held: self.held, active: self.active, last, acked, recovered })
+        Ok(RecoveryScanResult { held: self.held, active: self.active, last, acked, recovered })
     }
 
     fn drop_all(&mut self) -> Result<(), SpoolError> {

@@ -18,7 +18,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use writ_audit::{ChainHash, ChainState, ChainedRecordRef};
 
-use super::map::{Map, MapWriter, WORD_BYTES};
+use super::mapped_file::{MappedFile, MappedFileWriter, WORD_BYTES};
 
 const MAGIC: &[u8; 8] = b"WRITSPL1";
 /// The size of a segment header: magic, first sequence number, chain hash, source digest and
@@ -81,24 +81,24 @@ pub(super) fn segment_path(dir: &Path, index: u64) -> PathBuf {
 }
 
 /// A mapped segment file that has no position in the chain yet.
-pub(super) struct Blank {
+pub(super) struct UnplacedSegment {
     path: PathBuf,
     file: File,
-    writer: MapWriter,
+    writer: MappedFileWriter,
 }
 
 /// The part of a segment that readers and the commit thread share.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) file: File,
-    pub(super) map: Arc<Map>,
+    pub(super) map: Arc<MappedFile>,
     pub(super) bytes: u64,
     /// The length of the prefix that is known to be durable, in bytes.
     pub(super) synced: AtomicUsize,
 }
 
 /// A segment with its position in the chain and a sparse index of its records.
-pub(super) struct Held {
+pub(super) struct IndexedSegment {
     pub(super) segment: Arc<Segment>,
     /// The chain state before the first record.
     pub(super) before: ChainState,
@@ -108,15 +108,15 @@ pub(super) struct Held {
 }
 
 /// The write position in the last segment, where records are appended.
-pub(super) struct Active {
-    writer: MapWriter,
+pub(super) struct ActiveSegment {
+    writer: MappedFileWriter,
     end: usize,
 }
 
 /// The result of scanning a segment during recovery.
-pub(super) struct Walked {
-    pub(super) held: Held,
-    pub(super) active: Active,
+pub(super) struct SegmentScan {
+    pub(super) held: IndexedSegment,
+    pub(super) active: ActiveSegment,
     /// The chain state after the last complete record.
     pub(super) last: ChainState,
     /// The number of bytes of a torn record that were discarded.
@@ -124,7 +124,7 @@ pub(super) struct Walked {
 }
 
 /// The result of checking an existing segment file's header.
-pub(super) enum Found {
+pub(super) enum SegmentHeaderCheck {
     /// Allocated, but never used.
     Unused,
     /// The header is invalid. Holds the file's length up to its last non-zero byte.
@@ -135,12 +135,12 @@ pub(super) enum Found {
     Placed(ChainState),
 }
 
-impl Blank {
+impl UnplacedSegment {
     /// Creates a fully allocated segment file.
     pub(super) fn create(dir: &Path, index: u64, bytes: u64) -> io::Result<Self> {
         let path = segment_path(dir, index);
         let file = allocate(&path, bytes)?;
-        let writer = MapWriter::new(&file, usize::try_from(bytes).map_err(io::Error::other)?)?;
+        let writer = MappedFileWriter::new(&file, usize::try_from(bytes).map_err(io::Error::other)?)?;
         Ok(Self { path, file, writer })
     }
 
@@ -151,7 +151,7 @@ impl Blank {
         if bytes < SEGMENT_HEADER_BYTES {
             return Ok(None);
         }
-        let writer = MapWriter::new(&file, bytes)?;
+        let writer = MappedFileWriter::new(&file, bytes)?;
         Ok(Some(Self { path, file, writer }))
     }
 
@@ -161,35 +161,35 @@ impl Blank {
     }
 
     /// Reads and checks the header.
-    pub(super) fn find(&self, source: &str) -> Found {
+    pub(super) fn find(&self, source: &str) -> SegmentHeaderCheck {
         let all = self.writer.all();
         let header = all.get(..SEGMENT_HEADER_BYTES).unwrap_or_default();
         let extent = extent(all);
         if extent == 0 {
-            return Found::Unused;
+            return SegmentHeaderCheck::Unused;
         }
         let Some((first, chain)) = read_header(header) else {
-            return Found::Damaged(extent as u64);
+            return SegmentHeaderCheck::Damaged(extent as u64);
         };
         let before = ChainState { seq: first.saturating_sub(1), chain };
         if header == header_bytes(before, source) {
-            Found::Placed(before)
+            SegmentHeaderCheck::Placed(before)
         } else if extent <= SEGMENT_HEADER_BYTES && before.seq == 0 {
             // The header was written, and then the source was renamed.
-            Found::Unused
+            SegmentHeaderCheck::Unused
         } else {
-            Found::OtherSource
+            SegmentHeaderCheck::OtherSource
         }
     }
 
     /// Writes the header, which gives an unused file its position in the chain.
-    pub(super) fn place(mut self, before: ChainState, source: &str) -> (Held, Active) {
+    pub(super) fn place(mut self, before: ChainState, source: &str) -> (IndexedSegment, ActiveSegment) {
         self.writer.write(0, &header_bytes(before, source));
         self.split(before, before.seq, SEGMENT_HEADER_BYTES, Vec::new())
     }
 
     /// Verifies the chain from `before`, and zeroes everything after the last valid record.
-    pub(super) fn walk(mut self, before: ChainState) -> Walked {
+    pub(super) fn walk(mut self, before: ChainState) -> SegmentScan {
         let mut last = before;
         let mut end = SEGMENT_HEADER_BYTES;
         let mut index = Vec::new();
@@ -207,7 +207,7 @@ impl Blank {
             self.writer.publish_recovered(end);
         }
         let (held, active) = self.split(before, last.seq, end, index);
-        Walked { held, active, last, torn_bytes: torn as u64 }
+        SegmentScan { held, active, last, torn_bytes: torn as u64 }
     }
 
     fn split(
@@ -216,11 +216,11 @@ impl Blank {
         last_seq: u64,
         end: usize,
         index: Vec<usize>,
-    ) -> (Held, Active) {
+    ) -> (IndexedSegment, ActiveSegment) {
         let Self { path, file, writer } = self;
         let (map, bytes) = (writer.reader(), writer.len() as u64);
         let segment = Arc::new(Segment { path, file, map, bytes, synced: AtomicUsize::new(0) });
-        (Held { segment, before, last_seq, index }, Active { writer, end })
+        (IndexedSegment { segment, before, last_seq, index }, ActiveSegment { writer, end })
     }
 
     /// Removes the file.
@@ -236,7 +236,7 @@ impl Segment {
     }
 }
 
-impl Held {
+impl IndexedSegment {
     /// Returns the offset of record `seq`, or of the first record after it.
     pub(super) fn place_of(&self, seq: u64) -> usize {
         let nth = seq.saturating_sub(self.before.seq).saturating_sub(1) / INDEX_EVERY;
@@ -269,7 +269,7 @@ impl Held {
     }
 }
 
-impl Active {
+impl ActiveSegment {
     /// Returns true if a payload of this size still fits.
     pub(super) fn fits(&self, payload: usize) -> bool {
         self.writer.len().saturating_sub(self.end) >= entry_bytes(payload)

@@ -16,12 +16,12 @@ use writ_audit::codec::RECORD_BYTES_MAX;
 use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
 
-use super::recover::{self, Opened};
-use super::segment::{Active, Held, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_bytes};
-use super::signal::{Appended, Bell, Durable};
-use super::state::{State, StateFile};
-use super::supply::Supply;
-use super::{ReadLimits, Recovered, SpoolConfig, SpoolError, SpoolFull, SpoolStats, SyncPort};
+use super::recover::{self, RecoveredSpool};
+use super::segment::{ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_bytes};
+use super::signal::{AppendNotifier, WorkSignal, DurabilityNotifier};
+use super::state_file::{PersistedSpoolState, StateFile};
+use super::segment_allocator::SegmentAllocator;
+use super::{ReadLimits, SpoolRecoveryReport, SpoolConfig, SpoolError, SpoolFull, SpoolStats, SyncPort};
 
 /// The maximum capacity that the encoding buffer keeps between records, in bytes.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
@@ -32,21 +32,21 @@ thread_local! {
 }
 
 /// The state shared by the spool's handles and threads.
-pub(super) struct Shared {
+pub(super) struct SpoolCore {
     source: String,
     /// The new source name, if the spool was renamed.
     renamed: OnceLock<String>,
     dir: PathBuf,
     sync: Arc<dyn SyncPort>,
-    supply: Supply,
+    supply: SegmentAllocator,
     state_file: File,
-    pub(super) inner: Mutex<Inner>,
-    pub(super) appended: Appended,
-    pub(super) committer: Bell,
-    pub(super) keeper: Bell,
+    pub(super) inner: Mutex<SpoolState>,
+    pub(super) appended: AppendNotifier,
+    pub(super) committer: WorkSignal,
+    pub(super) keeper: WorkSignal,
     durable: Mutex<Option<watch::Sender<u64>>>,
     pub(super) durable_seen: watch::Receiver<u64>,
-    pub(super) awaited: Durable,
+    pub(super) awaited: DurabilityNotifier,
     /// See [`super::Spool::lake_takes`].
     pub(super) lake_takes: AtomicU8,
     /// Holds the exclusive lock on the directory.
@@ -54,18 +54,18 @@ pub(super) struct Shared {
 }
 
 /// The spool's mutable state, guarded by its lock.
-pub(super) struct Inner {
+pub(super) struct SpoolState {
     last: ChainState,
     pub(super) acked: ChainState,
     clean_at: Option<u64>,
     /// Never empty; records are appended to the last one.
-    held: VecDeque<Held>,
-    active: Active,
+    held: VecDeque<IndexedSegment>,
+    active: ActiveSegment,
     state: StateFile,
     stopped: Option<SpoolFull>,
 }
 
-impl Inner {
+impl SpoolState {
     /// Returns the chain hash after record `seq`, if it is known.
     pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
         if seq == self.acked.seq {
@@ -76,16 +76,16 @@ impl Inner {
     }
 
     fn remember(&mut self) {
-        self.state.write(&State { acked: self.acked, clean_at: self.clean_at });
+        self.state.write(&PersistedSpoolState { acked: self.acked, clean_at: self.clean_at });
     }
 }
 
-impl Shared {
+impl SpoolCore {
     pub(super) fn open(
         config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
-    ) -> Result<(Self, Recovered), SpoolError> {
-        let Opened {
+    ) -> Result<(Self, SpoolRecoveryReport), SpoolError> {
+        let RecoveredSpool {
             lock,
             state,
             state_file,
@@ -98,7 +98,7 @@ impl Shared {
         } = recover::open(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
         let used = held.iter().map(|held| held.segment.bytes).sum();
-        let supply = Supply::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
+        let supply = SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
         let active = match active {
             Some(active) => active,
             None => {
@@ -113,7 +113,7 @@ impl Shared {
         };
         let (durable, durable_seen) = watch::channel(0);
         let lake_takes = AtomicU8::new(state.lake_takes());
-        let inner = Inner { last, acked, clean_at: None, held, active, state, stopped: None };
+        let inner = SpoolState { last, acked, clean_at: None, held, active, state, stopped: None };
         let shared = Self {
             source,
             renamed: OnceLock::new(),
@@ -122,12 +122,12 @@ impl Shared {
             supply,
             state_file,
             inner: Mutex::new(inner),
-            appended: Appended::default(),
-            committer: Bell::default(),
-            keeper: Bell::default(),
+            appended: AppendNotifier::default(),
+            committer: WorkSignal::default(),
+            keeper: WorkSignal::default(),
             durable: Mutex::new(Some(durable)),
             durable_seen,
-            awaited: Durable::default(),
+            awaited: DurabilityNotifier::default(),
             lake_takes,
             _lock: lock,
         };
@@ -220,7 +220,7 @@ impl Shared {
     }
 
     /// Starts a new segment.
-    fn roll(&self, inner: &mut Inner, record_bytes: usize) -> Result<(), SpoolFull> {
+    fn roll(&self, inner: &mut SpoolState, record_bytes: usize) -> Result<(), SpoolFull> {
         let needed = SEGMENT_HEADER_BYTES.saturating_add(entry_bytes(record_bytes)) as u64;
         if record_bytes > RECORD_BYTES_MAX || needed > self.supply.segment_bytes {
             return Err(SpoolFull::TooLarge { bytes: record_bytes });

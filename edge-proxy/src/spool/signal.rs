@@ -9,19 +9,19 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 #[derive(Default)]
-struct Rung {
+struct WorkSignalFlags {
     work: bool,
     stop: bool,
 }
 
 /// Wakes one thread. Signals that arrive before the thread checks are coalesced.
 #[derive(Default)]
-pub(super) struct Bell {
-    rung: Mutex<Rung>,
+pub(super) struct WorkSignal {
+    rung: Mutex<WorkSignalFlags>,
     condvar: Condvar,
 }
 
-impl Bell {
+impl WorkSignal {
     /// Signals that there is work.
     pub(super) fn ring(&self) {
         self.rung.lock().work = true;
@@ -48,13 +48,13 @@ impl Bell {
 /// The highest appended sequence number, which tasks can wait on. Setting it costs two atomic
 /// operations when there are no waiters.
 #[derive(Default)]
-pub(super) struct Appended {
+pub(super) struct AppendNotifier {
     seq: AtomicU64,
     awaited: AtomicBool,
     notify: Notify,
 }
 
-impl Appended {
+impl AppendNotifier {
     /// Sets the sequence number. Called after each append, in order.
     pub(super) fn set(&self, seq: u64) {
         // Sequentially consistent on both sides: either the waiter sees the number, or this sees the waiter.
@@ -85,7 +85,7 @@ impl Appended {
 }
 
 #[derive(Default)]
-struct Waits {
+struct DurabilityWaiters {
     durable: u64,
     over: bool,
     wakers: BTreeMap<u64, Waker>,
@@ -94,9 +94,9 @@ struct Waits {
 /// The tasks that wait for records to become durable. A sync wakes only the tasks whose records it
 /// covered.
 #[derive(Default)]
-pub(super) struct Durable(Mutex<Waits>);
+pub(super) struct DurabilityNotifier(Mutex<DurabilityWaiters>);
 
-impl Durable {
+impl DurabilityNotifier {
     /// Polls until record `seq` is durable, and returns the highest durable sequence number.
     /// Returns `None` if the record will never be confirmed.
     ///

@@ -16,10 +16,10 @@
 //! Before `yours`, closing the connection has no effect on the old process. [`VERSIONS`] lists the
 //! supported protocol versions. Unknown fields are ignored, so adding a field needs no new version.
 
-pub mod cancels;
-pub mod control;
-pub mod new;
-pub mod old;
+pub mod cancel_router;
+pub mod control_socket;
+pub mod successor;
+pub mod predecessor;
 pub mod retire;
 #[cfg(test)]
 mod tests;
@@ -42,7 +42,7 @@ pub const READY_WITHIN: Duration = Duration::from_secs(90);
 /// A message from the new process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "message", rename_all = "snake_case")]
-pub enum FromNew {
+pub enum SuccessorMessage {
     /// A request to take over.
     TakeOver {
         /// The oldest protocol version that the new process supports.
@@ -70,16 +70,16 @@ pub enum FromNew {
 /// A message from the old process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "message", rename_all = "snake_case")]
-pub enum FromOld {
+pub enum PredecessorMessage {
     /// Accepts the takeover. The message carries file descriptors: the listeners in the order
     /// listed, then the serving lock.
     Handing {
         /// The negotiated protocol version.
         version: u32,
         /// The listening sockets.
-        listeners: Vec<Listener>,
+        listeners: Vec<ListenerDescription>,
         /// The state that the new process must catch up with.
-        at: Position,
+        at: EdgeReadiness,
     },
     /// Refuses the takeover.
     Refused {
@@ -93,14 +93,14 @@ pub enum FromOld {
         /// The request ID.
         number: u64,
         /// The outcome.
-        outcome: cancels::Outcome,
+        outcome: cancel_router::CancelRequestOutcome,
     },
 }
 
 /// The purpose of a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
+pub enum ListenerRole {
     /// PostgreSQL clients.
     Clients,
     /// Metrics and health.
@@ -109,9 +109,9 @@ pub enum Role {
 
 /// A listening socket of the old process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listener {
+pub struct ListenerDescription {
     /// The socket's purpose.
-    pub role: Role,
+    pub role: ListenerRole,
     /// The address that it was configured with.
     pub configured: SocketAddr,
 }
@@ -119,7 +119,7 @@ pub struct Listener {
 /// The readiness of an edge process. A new process must catch up with the old one before it takes
 /// over.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct EdgeReadiness {
     /// The epoch of the current configuration (E5), or 0 if there is none.
     pub epoch: u64,
     /// The time of the last contact with the control plane, in microseconds since the Unix epoch.
@@ -128,7 +128,7 @@ pub struct Position {
     pub unready: Vec<String>,
 }
 
-impl Position {
+impl EdgeReadiness {
     /// Describes why this process cannot take over from `old` yet. Returns `None` if it has caught
     /// up.
     #[must_use]

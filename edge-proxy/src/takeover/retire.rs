@@ -7,10 +7,10 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::cancels::Cancels;
-use super::old::Old;
-use crate::client::{Door, STARTUP_TIMEOUT};
-use crate::drain::Drain;
+use super::cancel_router::CancelRouter;
+use super::predecessor::TakeoverServer;
+use crate::accept::acceptor::{ClientAcceptor, STARTUP_TIMEOUT};
+use crate::drain::DrainController;
 
 /// The grace period for clients that connected just before the handover, after which their idle
 /// connections are closed. It lets a program run the statement that it connected for.
@@ -19,27 +19,27 @@ pub const SETTLE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The task that hands this process's work over to a successor and then drains it.
-pub struct Retiring {
+pub struct RetirementTask {
     /// The server that answers takeover requests.
-    pub old: Arc<Old>,
+    pub old: Arc<TakeoverServer>,
     /// The control socket. If `None`, no takeover is possible and this process runs until it is
     /// stopped.
     pub socket: Option<UnixListener>,
     /// The router for cancel requests that the new process forwards.
-    pub cancels: Arc<Cancels>,
+    pub cancels: Arc<CancelRouter>,
     /// Set to true to stop accepting connections.
     pub stop: watch::Sender<bool>,
     /// Ends the sessions.
-    pub drain: Arc<Drain>,
+    pub drain: Arc<DrainController>,
     /// The client acceptor, which reports logins in progress.
-    pub door: Arc<Door>,
+    pub door: Arc<ClientAcceptor>,
     /// The time that sessions get to finish their work.
     pub patience: Duration,
     /// Set to true once another process has taken over and no sessions remain.
     pub retired: watch::Sender<bool>,
 }
 
-impl Retiring {
+impl RetirementTask {
     /// Waits for a process to take over, then drains.
     pub async fn run(self) {
         let Some(socket) = self.socket else {
@@ -70,7 +70,7 @@ impl Retiring {
 
 /// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
 /// starts within [`STARTUP_TIMEOUT`].
-async fn settle(door: &Door) {
+async fn settle(door: &ClientAcceptor) {
     let began = Instant::now();
     let mut quiet_since = began;
     while quiet_since.elapsed() < SETTLE && began.elapsed() < STARTUP_TIMEOUT + SETTLE {

@@ -14,15 +14,15 @@ use tokio::task::JoinHandle;
 use writ_edge_core::wire::startup::CancelRequest;
 use writ_model::{Secret, Timestamp};
 
-use super::cancels::{Cancels, Outcome};
-use super::control::Prepared;
-use super::new::{Offered, begin, begin_as};
-use super::old::{Holdings, Old};
-use super::wire::{MESSAGE_BYTES_MAX, Wire};
+use super::cancel_router::{CancelRouter, CancelRequestOutcome};
+use super::control_socket::PendingControlSocket;
+use super::successor::{TakeoverOffer, begin, begin_as};
+use super::predecessor::{HandoverDescriptors, TakeoverServer};
+use super::wire::{MESSAGE_BYTES_MAX, TakeoverConnection};
 use super::*;
-use crate::sessions::testing::{reach, take_in};
-use crate::sessions::{SessionEvent, Sessions};
-use crate::spools::serve_from;
+use crate::session::registry::testing::{reach, take_in};
+use crate::session::registry::{SessionEvent, SessionRegistry};
+use crate::spool::directories::serve_from;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -30,12 +30,12 @@ const DEADLINE: Duration = Duration::from_secs(20);
 struct Runs {
     dir: tempfile::TempDir,
     address: SocketAddr,
-    task: JoinHandle<Wire>,
+    task: JoinHandle<TakeoverConnection>,
 }
 
-fn position(epoch: u64, unready: &[&str]) -> Position {
+fn position(epoch: u64, unready: &[&str]) -> EdgeReadiness {
     let unready = unready.iter().map(|name| (*name).to_owned()).collect();
-    Position { epoch, last_heard_micros: 5, unready }
+    EdgeReadiness { epoch, last_heard_micros: 5, unready }
 }
 
 async fn runs_as(user: u32) -> Runs {
@@ -43,10 +43,10 @@ async fn runs_as(user: u32) -> Runs {
     let serving = serve_from(dir.path()).expect("a file").expect("nobody else");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("an address");
-    let mut holdings = Holdings::new(serving);
-    holdings.add(Role::Clients, address, &listener).expect("copied");
-    let old = Old::new("edge-1".into(), holdings, Arc::new(|| position(7, &["away"])));
-    let socket = Prepared::new(dir.path()).and_then(Prepared::put_in_place).expect("a socket");
+    let mut holdings = HandoverDescriptors::new(serving);
+    holdings.add(ListenerRole::Clients, address, &listener).expect("copied");
+    let old = TakeoverServer::new("edge-1".into(), holdings, Arc::new(|| position(7, &["away"])));
+    let socket = PendingControlSocket::new(dir.path()).and_then(PendingControlSocket::put_in_place).expect("a socket");
     let task = tokio::spawn(Arc::new(old.of_user(user)).serve(socket));
     Runs { dir, address, task }
 }
@@ -55,14 +55,14 @@ async fn runs() -> Runs {
     runs_as(geteuid().as_raw()).await
 }
 
-async fn offered(dir: &Path) -> Offered {
+async fn offered(dir: &Path) -> TakeoverOffer {
     begin(dir, "edge-1").await.expect("answered").expect("an edge runs")
 }
 
 /// Sends one message to the control socket and returns the reply, or `None` if the peer closes or
 /// resets the connection.
-async fn says(runs: &Runs, message: &FromNew) -> Option<FromOld> {
-    let mut wire = Wire::new(connected(runs).await);
+async fn says(runs: &Runs, message: &SuccessorMessage) -> Option<PredecessorMessage> {
+    let mut wire = TakeoverConnection::new(connected(runs).await);
     wire.send(message, &[]).await.expect("sent");
     let answer = tokio::time::timeout(DEADLINE, wire.receive()).await.expect("in time");
     match answer {
@@ -72,11 +72,11 @@ async fn says(runs: &Runs, message: &FromNew) -> Option<FromOld> {
 }
 
 async fn connected(runs: &Runs) -> UnixStream {
-    control::connect(runs.dir.path()).await.expect("connected").expect("an edge runs")
+    control_socket::connect(runs.dir.path()).await.expect("connected").expect("an edge runs")
 }
 
-fn hello(oldest: u32, newest: u32, edge: &str) -> FromNew {
-    FromNew::TakeOver { oldest, newest, edge: edge.into(), software: "test".into() }
+fn hello(oldest: u32, newest: u32, edge: &str) -> SuccessorMessage {
+    SuccessorMessage::TakeOver { oldest, newest, edge: edge.into(), software: "test".into() }
 }
 
 #[tokio::test]
@@ -88,10 +88,10 @@ async fn who_waits_in_the_queue_is_served_by_the_new_process() {
     let mut offered = offered(runs.dir.path()).await;
     assert!(serve_from(runs.dir.path()).expect("a file").is_none(), "the old one serves");
     let serving = offered.serving().expect("the lock");
-    assert!(offered.listener(Role::Metrics, runs.address).is_none(), "that is for clients");
+    assert!(offered.listener(ListenerRole::Metrics, runs.address).is_none(), "that is for clients");
     let other = ([127, 0, 0, 1], 1).into();
-    assert!(offered.listener(Role::Clients, other).is_none(), "that is another address");
-    let socket = offered.listener(Role::Clients, runs.address).expect("the socket");
+    assert!(offered.listener(ListenerRole::Clients, other).is_none(), "that is another address");
+    let socket = offered.listener(ListenerRole::Clients, runs.address).expect("the socket");
     let before = offered.finish(|| position(8, &["away"])).await.expect("taken over");
     assert!(before.is_some(), "it is still there");
     runs.task.await.expect("taken over");
@@ -110,7 +110,7 @@ async fn one_that_ends_before_it_is_ready_changes_nothing() {
     let runs = runs().await;
     for _ in 0..3 {
         let mut offered = offered(runs.dir.path()).await;
-        drop(offered.listener(Role::Clients, runs.address).expect("the socket"));
+        drop(offered.listener(ListenerRole::Clients, runs.address).expect("the socket"));
         drop(offered);
     }
     assert!(!runs.task.is_finished(), "it goes on");
@@ -137,9 +137,9 @@ async fn who_does_not_speak_the_protocol_is_told_so_and_changes_nothing() {
         (hello(2, 3, "edge-1"), "supports takeover protocol versions 1 to 1, the new one 2 to 3"),
         (hello(0, 0, "edge-1"), "the new one 0 to 0"),
         (hello(1, 1, "edge-2"), "this is edge edge-1, not edge-2"),
-        (FromNew::Ready, "sent Ready before requesting a takeover"),
+        (SuccessorMessage::Ready, "sent Ready before requesting a takeover"),
     ] {
-        let Some(FromOld::Refused { reason }) = says(&runs, &message).await else {
+        let Some(PredecessorMessage::Refused { reason }) = says(&runs, &message).await else {
             panic!("{message:?} is not refused");
         };
         assert!(reason.contains(why), "{reason}");
@@ -155,7 +155,7 @@ async fn who_does_not_speak_the_protocol_is_told_so_and_changes_nothing() {
     }
     assert!(!runs.task.is_finished(), "it goes on");
     let newer = says(&runs, &hello(1, 9, "edge-1")).await;
-    assert!(matches!(newer, Some(FromOld::Handing { version: 1, .. })), "control: {newer:?}");
+    assert!(matches!(newer, Some(PredecessorMessage::Handing { version: 1, .. })), "control: {newer:?}");
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn another_user_gets_nothing() {
     let error = begin_as(user + 1, runs.dir.path(), "edge-1").await.expect_err("a stranger");
     assert!(matches!(error, TakeOverError::Stranger { .. }), "{error}");
     let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
-    let socket = control::path(runs.dir.path());
+    let socket = control_socket::path(runs.dir.path());
     assert_eq!((mode(&socket), mode(socket.parent().expect("a directory"))), (0o600, 0o700));
 }
 
@@ -176,7 +176,7 @@ async fn where_no_edge_runs_there_is_nothing_to_take_over() {
     let deep =
         dir.path().join("a directory with a name ".repeat(8)).join("and another one ".repeat(8));
     assert!(begin(&deep, "edge-1").await.expect("asked").is_none(), "nothing ever ran");
-    let socket = Prepared::new(&deep).and_then(Prepared::put_in_place).expect("a long path");
+    let socket = PendingControlSocket::new(&deep).and_then(PendingControlSocket::put_in_place).expect("a long path");
     drop(socket);
     assert!(begin(&deep, "edge-1").await.expect("asked").is_none(), "the last one was killed");
 }
@@ -185,7 +185,7 @@ async fn where_no_edge_runs_there_is_nothing_to_take_over() {
 async fn where_the_old_one_ends_meanwhile_the_new_one_serves_in_its_place() {
     let runs = runs().await;
     let mut offered = offered(runs.dir.path()).await;
-    let socket = offered.listener(Role::Clients, runs.address).expect("the socket");
+    let socket = offered.listener(ListenerRole::Clients, runs.address).expect("the socket");
     runs.task.abort();
     let _ = runs.task.await;
     let client = TcpStream::connect(runs.address).await.expect("still listened on");
@@ -203,7 +203,7 @@ fn who_takes_over_is_not_behind() {
         (position(9, &["away"]), None),
         (position(6, &[]), Some("it has configuration epoch 6, but the running edge has 7")),
         (
-            Position { last_heard_micros: 4, ..position(7, &[]) },
+            EdgeReadiness { last_heard_micros: 4, ..position(7, &[]) },
             Some("it has not heard from the control plane yet"),
         ),
         (position(7, &["away", "shop"]), Some("it has not read the catalog of shop yet")),
@@ -215,35 +215,35 @@ fn who_takes_over_is_not_behind() {
 #[tokio::test]
 async fn a_message_arrives_whole_with_its_descriptors() {
     let (one, two) = UnixStream::pair().expect("a pair");
-    let (mut one, mut two) = (Wire::new(one), Wire::new(two));
+    let (mut one, mut two) = (TakeoverConnection::new(one), TakeoverConnection::new(two));
     let mut file = tempfile::tempfile().expect("a file");
     file.write_all(b"x").expect("written");
-    let long = FromOld::Refused { reason: "long ".repeat(10_000) };
+    let long = PredecessorMessage::Refused { reason: "long ".repeat(10_000) };
     let sending = async {
         one.send(&long, &[file.as_fd()]).await.expect("sent");
-        one.send(&FromOld::Yours, &[]).await.expect("sent");
-        let too_long = FromOld::Refused { reason: "x".repeat(MESSAGE_BYTES_MAX) };
+        one.send(&PredecessorMessage::Yours, &[]).await.expect("sent");
+        let too_long = PredecessorMessage::Refused { reason: "x".repeat(MESSAGE_BYTES_MAX) };
         assert!(one.send(&too_long, &[]).await.is_err());
     };
     let receiving = async {
-        let (message, descriptors) = two.receive::<FromOld>().await.expect("read").expect("one");
+        let (message, descriptors) = two.receive::<PredecessorMessage>().await.expect("read").expect("one");
         assert_eq!((message, descriptors.len()), (long.clone(), 1));
         let came = std::fs::File::from(descriptors.into_iter().next().expect("one"));
         assert_eq!(came.metadata().expect("a file").len(), 1);
-        let (message, descriptors) = two.receive::<FromOld>().await.expect("read").expect("one");
-        assert_eq!((message, descriptors.len()), (FromOld::Yours, 0));
+        let (message, descriptors) = two.receive::<PredecessorMessage>().await.expect("read").expect("one");
+        assert_eq!((message, descriptors.len()), (PredecessorMessage::Yours, 0));
     };
     tokio::join!(sending, receiving);
     drop(one);
-    assert!(two.receive::<FromOld>().await.expect("read").is_none());
+    assert!(two.receive::<PredecessorMessage>().await.expect("read").is_none());
 }
 
 #[tokio::test]
 async fn a_cancel_reaches_the_process_before_the_one_before() {
     let processes: Vec<_> = (0..3)
         .map(|_| {
-            let sessions = Arc::new(Sessions::default());
-            let cancels = Cancels::new(Arc::clone(&sessions), Arc::new(|| Timestamp(1)));
+            let sessions = Arc::new(SessionRegistry::default());
+            let cancels = CancelRouter::new(Arc::clone(&sessions), Arc::new(|| Timestamp(1)));
             (sessions, Arc::new(cancels))
         })
         .collect();
@@ -251,10 +251,10 @@ async fn a_cancel_reaches_the_process_before_the_one_before() {
     for pair in processes.windows(2) {
         let [(_, old), (_, new)] = pair else { panic!("a pair") };
         let (one, two) = UnixStream::pair().expect("a pair");
-        serving.push(tokio::spawn(Arc::clone(old).serve(Wire::new(one))));
+        serving.push(tokio::spawn(Arc::clone(old).serve(TakeoverConnection::new(one))));
         let new = Arc::clone(new);
         serving.push(tokio::spawn(async move {
-            new.pass_on(Wire::new(two)).await;
+            new.pass_on(TakeoverConnection::new(two)).await;
             Ok(())
         }));
     }
@@ -270,12 +270,12 @@ async fn a_cancel_reaches_the_process_before_the_one_before() {
         // Its end tells whoever asked.
         matches!(event, Some(SessionEvent::Cancel(_)))
     });
-    assert_eq!((outcome, event), (Outcome::Reached, true));
-    assert_eq!(newest.cancel(&request(b"wrong")).await, Outcome::InVain);
+    assert_eq!((outcome, event), (CancelRequestOutcome::Reached, true));
+    assert_eq!(newest.cancel(&request(b"wrong")).await, CancelRequestOutcome::InVain);
     assert!(events.try_recv().is_none(), "with a wrong key it hears nothing");
     for task in serving {
         task.abort();
         let _ = task.await;
     }
-    assert_eq!(newest.cancel(&right).await, Outcome::InVain, "they are gone");
+    assert_eq!(newest.cancel(&right).await, CancelRequestOutcome::InVain, "they are gone");
 }

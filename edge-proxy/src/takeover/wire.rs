@@ -28,7 +28,7 @@ const READ_BYTES: usize = 4 * 1024;
 
 /// A connection between two edge processes.
 #[derive(Debug)]
-pub struct Wire {
+pub struct TakeoverConnection {
     stream: UnixStream,
     read: Vec<u8>,
     descriptors: Vec<OwnedFd>,
@@ -38,7 +38,7 @@ fn broken(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
-impl Wire {
+impl TakeoverConnection {
     /// Wraps a connected socket.
     #[must_use]
     pub fn new(stream: UnixStream) -> Self {

@@ -15,10 +15,10 @@ use writ_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span,
 };
 
-use super::settings::Settings;
-use super::spans::{Finished, text};
-use super::{Random, id};
-use crate::metrics::Counter;
+use super::settings::TracingSettings;
+use super::spans::{FinishedOperation, text};
+use super::{TraceIdRandom, id};
+use crate::telemetry::metrics::Counter;
 
 /// The maximum number of spans per export. The spans of the last statement in a batch may exceed
 /// it.
@@ -33,20 +33,20 @@ const LOG_AGAIN: Duration = Duration::from_secs(60);
 pub const FLUSH_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to the task that exports spans.
-pub struct Exporter {
+pub struct SpanExporter {
     ending: CancellationToken,
     task: JoinHandle<()>,
 }
 
-struct Sending {
+struct SpanExportTask {
     client: TraceServiceClient<Channel>,
     headers: Vec<(AsciiMetadataKey, AsciiMetadataValue)>,
     timeout: Duration,
     delay: Duration,
     resource: Resource,
     people: bool,
-    random: Random,
-    finished: mpsc::Receiver<Finished>,
+    random: TraceIdRandom,
+    finished: mpsc::Receiver<FinishedOperation>,
     ending: CancellationToken,
     exported: Counter,
     dropped: Counter,
@@ -55,17 +55,17 @@ struct Sending {
     lost: u64,
 }
 
-impl Exporter {
+impl SpanExporter {
     pub(super) fn start(
-        settings: &Settings,
+        settings: &TracingSettings,
         resource: Vec<(String, String)>,
-        finished: mpsc::Receiver<Finished>,
-        random: Random,
+        finished: mpsc::Receiver<FinishedOperation>,
+        random: TraceIdRandom,
         (exported, dropped): (Counter, Counter),
     ) -> Result<Self, String> {
         let ending = CancellationToken::new();
         let attributes = resource.into_iter().map(|(key, value)| text(&key, value)).collect();
-        let sending = Sending {
+        let sending = SpanExportTask {
             client: TraceServiceClient::new(settings.connection()?.connect_lazy()),
             headers: settings.metadata()?,
             timeout: settings.timeout,
@@ -94,7 +94,7 @@ impl Exporter {
     }
 }
 
-impl Sending {
+impl SpanExportTask {
     async fn run(mut self) {
         loop {
             let spans = self.batch().await;
@@ -128,7 +128,7 @@ impl Sending {
         spans
     }
 
-    fn add(&self, finished: Finished, spans: &mut Vec<Span>) {
+    fn add(&self, finished: FinishedOperation, spans: &mut Vec<Span>) {
         spans.extend(finished.spans(self.people, || id(&self.random)));
     }
 

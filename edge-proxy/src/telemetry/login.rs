@@ -8,12 +8,12 @@ use writ_audit::SessionProfile;
 use writ_model::Timestamp;
 use writ_model::sqlstate::SqlState;
 
-use super::spans::{Finished, Interval, LoginFacts, Part, What};
-use super::{Place, Telemetry};
+use super::spans::{FinishedOperation, TimeInterval, LoginSpanData, TimedPhase, PhaseKind};
+use super::{SpanIds, Telemetry};
 
 /// A completed step of a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum LoginTraceStep {
     /// The TLS handshake and the startup message.
     Tls,
     /// Authenticating the client.
@@ -23,21 +23,21 @@ pub enum Step {
 }
 
 /// The timing of a login in progress.
-pub struct Login {
+pub struct LoginTrace {
     began: Instant,
-    trace: Option<Box<Trace>>,
+    trace: Option<Box<SampledLogin>>,
 }
 
-struct Trace {
+struct SampledLogin {
     telemetry: Telemetry,
-    place: Place,
+    place: SpanIds,
     client: IpAddr,
     began: Timestamp,
     last: Timestamp,
-    parts: Vec<Part>,
+    parts: Vec<TimedPhase>,
 }
 
-impl Login {
+impl LoginTrace {
     /// Starts timing the login of a client that has just connected.
     #[must_use]
     pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
@@ -46,7 +46,7 @@ impl Login {
             let now = telemetry.now();
             let (telemetry, client) = (telemetry.clone(), client.ip());
             let parts = Vec::new();
-            Some(Box::new(Trace { telemetry, place, client, began: now, last: now, parts }))
+            Some(Box::new(SampledLogin { telemetry, place, client, began: now, last: now, parts }))
         });
         Self { began: Instant::now(), trace }
     }
@@ -58,15 +58,15 @@ impl Login {
     }
 
     /// Ends `step` and starts the next one.
-    pub fn step(&mut self, step: Step) {
+    pub fn step(&mut self, step: LoginTraceStep) {
         let Some(trace) = &mut self.trace else { return };
         let what = match step {
-            Step::Tls => What::Tls,
-            Step::Authentication => What::Authentication,
-            Step::Connection => What::Connection,
+            LoginTraceStep::Tls => PhaseKind::Tls,
+            LoginTraceStep::Authentication => PhaseKind::Authentication,
+            LoginTraceStep::Connection => PhaseKind::Connection,
         };
         let now = trace.telemetry.now();
-        trace.parts.push(Part { what, when: Interval { from: trace.last, to: now } });
+        trace.parts.push(TimedPhase { what, when: TimeInterval { from: trace.last, to: now } });
         trace.last = now;
     }
 
@@ -87,11 +87,11 @@ impl Login {
         });
     }
 
-    fn end(&mut self, how: impl FnOnce(&mut LoginFacts)) {
+    fn end(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
         let Some(trace) = self.trace.take() else { return };
-        let Trace { telemetry, place, client, began, parts, .. } = *trace;
-        let when = Interval { from: began, to: telemetry.now() };
-        let mut facts = LoginFacts {
+        let SampledLogin { telemetry, place, client, began, parts, .. } = *trace;
+        let when = TimeInterval { from: began, to: telemetry.now() };
+        let mut facts = LoginSpanData {
             place,
             client,
             session: None,
@@ -102,6 +102,6 @@ impl Login {
             parts,
         };
         how(&mut facts);
-        telemetry.finish(Finished::Login(Box::new(facts)));
+        telemetry.finish(FinishedOperation::Login(Box::new(facts)));
     }
 }

@@ -5,6 +5,8 @@
 //! it without blocking. A span holds the principal, the kind of operation, the duration and the
 //! outcome. It never holds SQL, values or error messages.
 
+pub(crate) mod health;
+pub mod metrics;
 mod export;
 mod login;
 mod session;
@@ -20,38 +22,38 @@ use writ_edge_core::trace_context::TraceContext;
 use writ_model::Timestamp;
 use writ_proto::node::Clock;
 
-use crate::metrics::Counter;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Counter;
+use crate::telemetry::metrics::EdgeMetrics;
 
-pub use export::{Exporter, FLUSH_MAX};
-pub use login::{Login, Step};
-pub use session::{SessionTrace, Waits};
-pub use settings::{Root, Sampler, Settings};
+pub use export::{SpanExporter, FLUSH_MAX};
+pub use login::{LoginTrace, LoginTraceStep};
+pub use session::{SessionTrace, SessionWaits};
+pub use settings::{RootSampler, TraceSampler, TracingSettings};
 
-use spans::Finished;
+use spans::FinishedOperation;
 
 /// The maximum number of finished logins and statements queued for export. Further ones are dropped
 /// and counted.
 pub const FINISHED_MAX: usize = 8_192;
 
 /// Fills a buffer with cryptographically secure random bytes.
-pub type Random = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+pub type TraceIdRandom = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// The handle through which sessions queue finished spans. Cheap to clone.
 #[derive(Clone)]
-pub struct Telemetry(Arc<Shared>);
+pub struct Telemetry(Arc<TelemetryState>);
 
-struct Shared {
-    sender: mpsc::Sender<Finished>,
+struct TelemetryState {
+    sender: mpsc::Sender<FinishedOperation>,
     dropped: Counter,
     clock: Clock,
-    random: Random,
-    sampler: Sampler,
+    random: TraceIdRandom,
+    sampler: TraceSampler,
 }
 
 /// The trace ID, span ID and parent span ID of a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct SpanIds {
     trace: [u8; 16],
     span: [u8; 8],
     /// The parent span, such as the client's.
@@ -61,20 +63,20 @@ struct Place {
 impl Telemetry {
     /// Starts exporting spans. The error describes the invalid setting.
     pub fn start(
-        settings: &Settings,
+        settings: &TracingSettings,
         edge: &str,
         environment: &str,
-        (clock, random): (Clock, Random),
-        metrics: &Metrics,
-    ) -> Result<(Self, Exporter), String> {
+        (clock, random): (Clock, TraceIdRandom),
+        metrics: &EdgeMetrics,
+    ) -> Result<(Self, SpanExporter), String> {
         let (sender, finished) = mpsc::channel(FINISHED_MAX);
         let resource = settings.resource(edge, environment);
         let counters = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
         let exporter =
-            Exporter::start(settings, resource, finished, Arc::clone(&random), counters)?;
+            SpanExporter::start(settings, resource, finished, Arc::clone(&random), counters)?;
         let dropped = metrics.spans_dropped.clone();
         let sampler = settings.sampler;
-        Ok((Self(Arc::new(Shared { sender, dropped, clock, random, sampler })), exporter))
+        Ok((Self(Arc::new(TelemetryState { sender, dropped, clock, random, sampler })), exporter))
     }
 
     fn now(&self) -> Timestamp {
@@ -87,16 +89,16 @@ impl Telemetry {
     }
 
     /// Allocates the IDs of a new span. Returns `None` if its trace is not sampled.
-    fn place(&self, parent: Option<&TraceContext>) -> Option<Place> {
+    fn place(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
         let random = &self.0.random;
         let trace = parent.map_or_else(|| id(random), |parent| parent.trace);
         let kept = self.0.sampler.keeps(&trace, parent);
         let parent = parent.map(|parent| parent.span);
-        kept.then(|| Place { trace, span: id(random), parent })
+        kept.then(|| SpanIds { trace, span: id(random), parent })
     }
 
     /// Queues a finished login or statement for export, or drops it if the queue is full.
-    fn finish(&self, finished: Finished) {
+    fn finish(&self, finished: FinishedOperation) {
         if let Err(
             mpsc::error::TrySendError::Full(lost) | mpsc::error::TrySendError::Closed(lost),
         ) = self.0.sender.try_send(finished)
@@ -107,7 +109,7 @@ impl Telemetry {
 }
 
 /// Returns a random ID that is not all zeros.
-fn id<const N: usize>(random: &Random) -> [u8; N] {
+fn id<const N: usize>(random: &TraceIdRandom) -> [u8; N] {
     let mut bytes = [0; N];
     random(&mut bytes);
     if bytes == [0; N]

@@ -8,8 +8,8 @@ use writ_edge_core::trace_context;
 use writ_model::Timestamp;
 use writ_model::server::ServerAddress;
 
-use super::spans::{Finished, Interval, Part, ServerFacts, SessionFacts, StatementFacts, What};
-use super::{Place, Telemetry};
+use super::spans::{FinishedOperation, TimeInterval, TimedPhase, ServerSpanData, SessionSpanData, StatementSpanData, PhaseKind};
+use super::{SpanIds, Telemetry};
 
 /// The maximum number of statements per session that await an outcome. Further ones get no span.
 const OPEN_MAX: usize = 1_024;
@@ -18,7 +18,7 @@ const PARTS_MAX: usize = 16;
 
 /// The things that a session is waiting for at the end of an event loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Waits {
+pub struct SessionWaits {
     /// Client input has been received but not yet processed.
     pub in_line: bool,
     /// A statement waits for its approval.
@@ -31,25 +31,25 @@ pub struct Waits {
 #[derive(Clone)]
 pub struct SessionTrace {
     telemetry: Telemetry,
-    session: Arc<SessionFacts>,
-    server: Option<Arc<ServerFacts>>,
-    open: VecDeque<Open>,
+    session: Arc<SessionSpanData>,
+    server: Option<Arc<ServerSpanData>>,
+    open: VecDeque<PendingStatementSpan>,
     /// The time since which client input has been waiting.
     arrived: Option<Timestamp>,
-    waiting: Option<(What, Timestamp)>,
+    waiting: Option<(PhaseKind, Timestamp)>,
     /// Completed waits that belong to the next statement.
-    waited: Vec<Part>,
+    waited: Vec<TimedPhase>,
     last_outcome: Timestamp,
 }
 
 /// A statement that has been decided and awaits its outcome.
 #[derive(Clone)]
-struct Open {
-    place: Place,
+struct PendingStatementSpan {
+    place: SpanIds,
     id: String,
     arrived: Timestamp,
     decided: Timestamp,
-    parts: Vec<Part>,
+    parts: Vec<TimedPhase>,
     decision: &'static str,
     effect: StatementEffect,
     protocol: ProtocolKind,
@@ -77,19 +77,19 @@ impl Telemetry {
 impl SessionTrace {
     /// Sets the server that the session is connected to, and the database's name on that server.
     pub fn at_server(&mut self, dbname: &str, server: &ServerAddress) {
-        let same = |now: &Arc<ServerFacts>| now.host == server.host && now.port == server.port;
+        let same = |now: &Arc<ServerSpanData>| now.host == server.host && now.port == server.port;
         if !self.server.as_ref().is_some_and(same) {
             let (host, port) = (server.host.clone(), server.port);
-            self.server = Some(Arc::new(ServerFacts { host, port, dbname: dbname.to_owned() }));
+            self.server = Some(Arc::new(ServerSpanData { host, port, dbname: dbname.to_owned() }));
         }
     }
 
     /// Records the end of an event loop iteration that started at `began`.
-    pub fn turn_ended(&mut self, began: Timestamp, waits: Waits) {
+    pub fn turn_ended(&mut self, began: Timestamp, waits: SessionWaits) {
         self.arrived = waits.in_line.then(|| self.arrived.unwrap_or(began));
         let waiting = match waits {
-            Waits { connection: true, .. } => Some(What::Connection),
-            Waits { held: true, .. } => Some(What::Approval),
+            SessionWaits { connection: true, .. } => Some(PhaseKind::Connection),
+            SessionWaits { held: true, .. } => Some(PhaseKind::Approval),
             _ => None,
         };
         if self.waiting.map(|(what, _)| what) != waiting {
@@ -102,7 +102,7 @@ impl SessionTrace {
         if let Some((what, from)) = self.waiting.take()
             && self.waited.len() < PARTS_MAX
         {
-            self.waited.push(Part { what, when: Interval { from, to: to.max(from) } });
+            self.waited.push(TimedPhase { what, when: TimeInterval { from, to: to.max(from) } });
         }
     }
 
@@ -119,7 +119,7 @@ impl SessionTrace {
         parts.retain(|part| part.when.to >= arrived);
         let decided = self.telemetry.now();
         parts.push(deciding(arrived.max(self.last_outcome.min(at)), decided, &parts));
-        self.open.push_back(Open {
+        self.open.push_back(PendingStatementSpan {
             place,
             id: intent.statement.to_owned(),
             arrived,
@@ -144,12 +144,12 @@ impl SessionTrace {
         if open.effect == StatementEffect::Forwarded {
             run(&mut open, at, outcome.duration_us);
         }
-        self.telemetry.finish(Finished::Statement(Box::new(StatementFacts {
+        self.telemetry.finish(FinishedOperation::Statement(Box::new(StatementSpanData {
             place: open.place,
             session: Arc::clone(&self.session),
             server: self.server.clone(),
             id: open.id,
-            when: Interval { from: open.arrived, to: at },
+            when: TimeInterval { from: open.arrived, to: at },
             parts: open.parts,
             decision: open.decision,
             effect: open.effect,
@@ -167,23 +167,23 @@ impl SessionTrace {
 
 /// Returns the decision phase, which starts after any earlier waits and ends when approval is
 /// requested, if it is.
-fn deciding(from: Timestamp, decided: Timestamp, waits: &[Part]) -> Part {
-    let asked = waits.iter().find(|part| part.what == What::Approval);
+fn deciding(from: Timestamp, decided: Timestamp, waits: &[TimedPhase]) -> TimedPhase {
+    let asked = waits.iter().find(|part| part.what == PhaseKind::Approval);
     let to = asked.map_or(decided, |part| part.when.from);
     let before = waits.iter().map(|part| part.when.to).filter(|end| *end <= to);
     let from = before.fold(from, Timestamp::max).min(to);
-    Part { what: What::Decide, when: Interval { from, to } }
+    TimedPhase { what: PhaseKind::Decide, when: TimeInterval { from, to } }
 }
 
 /// Adds the phases of waiting for the audit record and of execution in the database.
-fn run(open: &mut Open, at: Timestamp, duration_us: u64) {
+fn run(open: &mut PendingStatementSpan, at: Timestamp, duration_us: u64) {
     let took = i64::try_from(duration_us).unwrap_or(i64::MAX);
     let started = Timestamp(at.0.saturating_sub(took)).max(open.decided);
     if started > open.decided {
-        let when = Interval { from: open.decided, to: started };
-        open.parts.push(Part { what: What::Record, when });
+        let when = TimeInterval { from: open.decided, to: started };
+        open.parts.push(TimedPhase { what: PhaseKind::Record, when });
     }
     let waits = open.parts.iter().map(|part| part.when.to).filter(|end| *end <= at);
     let from = waits.fold(started, Timestamp::max).min(at);
-    open.parts.push(Part { what: What::Database, when: Interval { from, to: at } });
+    open.parts.push(TimedPhase { what: PhaseKind::Database, when: TimeInterval { from, to: at } });
 }

@@ -26,7 +26,7 @@ const SERVICE_NAME: &str = "writ-edge";
 
 /// Settings for recording and exporting spans.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct TracingSettings {
     /// `http://host:port` or `https://host:port` of the collector.
     pub endpoint: String,
     /// A PEM file of CAs that verify the collector's certificate. `None` means the system's CAs.
@@ -38,14 +38,14 @@ pub struct Settings {
     /// The time that finished spans wait to be batched.
     pub delay: Duration,
     /// The trace sampler.
-    pub sampler: Sampler,
+    pub sampler: TraceSampler,
     /// Resource attributes, which override the process's defaults.
     pub resource: Vec<(String, String)>,
     /// If true, spans include the principal and the client address.
     pub people: bool,
 }
 
-impl Settings {
+impl TracingSettings {
     /// Returns settings that sample every trace and export to `endpoint`.
     #[must_use]
     pub fn new(endpoint: String) -> Self {
@@ -55,7 +55,7 @@ impl Settings {
             headers: Vec::new(),
             timeout: EXPORT_TIMEOUT,
             delay: EXPORT_DELAY,
-            sampler: Sampler { root: Root::Always, parent_based: true },
+            sampler: TraceSampler { root: RootSampler::Always, parent_based: true },
             resource: Vec::new(),
             people: true,
         }
@@ -105,7 +105,7 @@ impl Settings {
                 .map_or(EXPORT_TIMEOUT, |some| some.min(EXPORT_TIMEOUT_MAX)),
             delay: milliseconds("OTEL_BSP_SCHEDULE_DELAY", said("OTEL_BSP_SCHEDULE_DELAY"))?
                 .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
-            sampler: Sampler::read(said("OTEL_TRACES_SAMPLER"), said("OTEL_TRACES_SAMPLER_ARG"))?,
+            sampler: TraceSampler::read(said("OTEL_TRACES_SAMPLER"), said("OTEL_TRACES_SAMPLER_ARG"))?,
             resource,
             people,
             ..Self::new(endpoint)
@@ -179,16 +179,16 @@ impl Settings {
 
 /// Decides which traces are sampled.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Sampler {
+pub struct TraceSampler {
     /// The sampler for traces that start at the edge.
-    pub root: Root,
+    pub root: RootSampler,
     /// If true, a client's trace is sampled according to the client's own sampling flag.
     pub parent_based: bool,
 }
 
 /// The sampler for traces that start at the edge.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Root {
+pub enum RootSampler {
     /// Samples all traces.
     Always,
     /// Samples no traces.
@@ -198,7 +198,7 @@ pub enum Root {
     Share(f64),
 }
 
-impl Sampler {
+impl TraceSampler {
     fn read(name: Option<String>, argument: Option<String>) -> Result<Self, String> {
         let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
         let (parent_based, root) = match name.strip_prefix("parentbased_") {
@@ -206,13 +206,13 @@ impl Sampler {
             None => (false, name.as_str()),
         };
         let root = match root {
-            "always_on" => Root::Always,
-            "always_off" => Root::Never,
+            "always_on" => RootSampler::Always,
+            "always_off" => RootSampler::Never,
             "traceidratio" => {
                 let text = argument.unwrap_or_else(|| "1".to_owned());
                 let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
                 let next = "a number from 0 to 1";
-                Root::Share(share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?)
+                RootSampler::Share(share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?)
             }
             _ => {
                 let next = "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
@@ -228,9 +228,9 @@ impl Sampler {
             return parent.sampled;
         }
         match self.root {
-            Root::Always => true,
-            Root::Never => false,
-            Root::Share(share) => {
+            RootSampler::Always => true,
+            RootSampler::Never => false,
+            RootSampler::Share(share) => {
                 let [.., a, b, c, d, e, f, g, h] = *trace;
                 let place = u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1;
                 place < (share * (1_u64 << 63) as f64) as u64
@@ -279,12 +279,12 @@ fn unescaped(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(option: Option<&str>, variables: &[(&str, &str)]) -> Result<Option<Settings>, String> {
+    fn read(option: Option<&str>, variables: &[(&str, &str)]) -> Result<Option<TracingSettings>, String> {
         let variable = |name: &str| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Settings::read(option.map(str::to_owned), true, variable)
+        TracingSettings::read(option.map(str::to_owned), true, variable)
     }
 
     const AT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn the_option_wins_over_the_variables_and_the_nearer_variable_over_the_other() {
-        let endpoint = |found: Result<Option<Settings>, String>| {
+        let endpoint = |found: Result<Option<TracingSettings>, String>| {
             found.expect("understood").expect("on").endpoint
         };
         let nearer = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://traces:4317");
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(metadata[0].1.to_str().ok(), Some("s=cret"));
         assert_eq!(metadata[1].0.as_str(), "x-tenant");
         assert_eq!((found.timeout.as_millis(), found.delay), (1_500, EXPORT_DELAY_MAX));
-        assert_eq!(found.sampler, Sampler { root: Root::Share(0.25), parent_based: false });
+        assert_eq!(found.sampler, TraceSampler { root: RootSampler::Share(0.25), parent_based: false });
         assert!(!format!("{found:?}").contains("s=cret"), "headers are secret");
     }
 
@@ -369,19 +369,19 @@ mod tests {
 
     #[test]
     fn a_share_of_the_traces_is_kept_and_a_clients_own_as_it_says() {
-        let half = Sampler { root: Root::Share(0.5), parent_based: true };
+        let half = TraceSampler { root: RootSampler::Share(0.5), parent_based: true };
         let trace = |last: u64| (0x1234_u128 << 64 | u128::from(last)).to_be_bytes();
         assert!(half.keeps(&trace(0x7fff_ffff_ffff_0000), None));
         assert!(!half.keeps(&trace(0x8000_0000_0000_0002), None));
         for sampled in [true, false] {
             let parent = TraceContext { trace: trace(1), span: [1; 8], sampled };
             assert_eq!(half.keeps(&trace(u64::MAX), Some(&parent)), sampled);
-            let own = Sampler { parent_based: false, ..half };
+            let own = TraceSampler { parent_based: false, ..half };
             assert!(own.keeps(&trace(1), Some(&parent)), "the client has no say");
         }
-        let all = Sampler { root: Root::Share(1.0), parent_based: true };
+        let all = TraceSampler { root: RootSampler::Share(1.0), parent_based: true };
         assert!(all.keeps(&trace(u64::MAX), None));
-        let none = Sampler { root: Root::Share(0.0), parent_based: true };
+        let none = TraceSampler { root: RootSampler::Share(0.0), parent_based: true };
         assert!(!none.keeps(&trace(0), None));
     }
 }

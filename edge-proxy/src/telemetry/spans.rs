@@ -10,7 +10,7 @@ use writ_proto::otlp::span::Kind;
 use writ_proto::otlp::status::Code;
 use writ_proto::otlp::{AnyValue, ArrayValue, KeyValue, Span, Status};
 
-use super::Place;
+use super::SpanIds;
 
 /// The maximum length of an operation name, in bytes. PostgreSQL's command tags are shorter.
 const OPERATION_BYTES_MAX: usize = 40;
@@ -25,21 +25,21 @@ const FLAG_REMOTE: u32 = 0x200;
 
 /// A time interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Interval {
+pub(super) struct TimeInterval {
     pub(super) from: Timestamp,
     pub(super) to: Timestamp,
 }
 
 /// A timed phase of a login or statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Part {
-    pub(super) what: What,
-    pub(super) when: Interval,
+pub(super) struct TimedPhase {
+    pub(super) what: PhaseKind,
+    pub(super) when: TimeInterval,
 }
 
 /// The kind of a phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum PhaseKind {
     /// The TLS handshake and the startup message.
     Tls,
     /// Authenticating the client.
@@ -56,7 +56,7 @@ pub(super) enum What {
     Database,
 }
 
-impl What {
+impl PhaseKind {
     fn name(self) -> &'static str {
         match self {
             Self::Tls => "tls",
@@ -72,7 +72,7 @@ impl What {
 
 /// The attributes shared by all spans of a session.
 #[derive(Debug)]
-pub(super) struct SessionFacts {
+pub(super) struct SessionSpanData {
     pub(super) session: String,
     pub(super) principal: PrincipalId,
     pub(super) on_behalf_of: Vec<PrincipalId>,
@@ -81,7 +81,7 @@ pub(super) struct SessionFacts {
     pub(super) environment: String,
 }
 
-impl From<&SessionProfile> for SessionFacts {
+impl From<&SessionProfile> for SessionSpanData {
     fn from(profile: &SessionProfile) -> Self {
         let address = profile.client_address.parse::<std::net::SocketAddr>().ok();
         Self {
@@ -97,7 +97,7 @@ impl From<&SessionProfile> for SessionFacts {
 
 /// The database's server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ServerFacts {
+pub(super) struct ServerSpanData {
     pub(super) host: String,
     pub(super) port: u16,
     /// The database's name on that server.
@@ -106,13 +106,13 @@ pub(super) struct ServerFacts {
 
 /// A statement with its outcome.
 #[derive(Debug)]
-pub(super) struct StatementFacts {
-    pub(super) place: Place,
-    pub(super) session: Arc<SessionFacts>,
-    pub(super) server: Option<Arc<ServerFacts>>,
+pub(super) struct StatementSpanData {
+    pub(super) place: SpanIds,
+    pub(super) session: Arc<SessionSpanData>,
+    pub(super) server: Option<Arc<ServerSpanData>>,
     pub(super) id: String,
-    pub(super) when: Interval,
-    pub(super) parts: Vec<Part>,
+    pub(super) when: TimeInterval,
+    pub(super) parts: Vec<TimedPhase>,
     pub(super) decision: &'static str,
     pub(super) effect: StatementEffect,
     pub(super) protocol: ProtocolKind,
@@ -128,27 +128,27 @@ pub(super) struct StatementFacts {
 
 /// A login with its outcome.
 #[derive(Debug)]
-pub(super) struct LoginFacts {
-    pub(super) place: Place,
+pub(super) struct LoginSpanData {
+    pub(super) place: SpanIds,
     pub(super) client: IpAddr,
     /// `None` if the login was refused.
-    pub(super) session: Option<Arc<SessionFacts>>,
+    pub(super) session: Option<Arc<SessionSpanData>>,
     pub(super) method: Option<String>,
     pub(super) tls: bool,
     pub(super) sqlstate: Option<&'static str>,
-    pub(super) when: Interval,
-    pub(super) parts: Vec<Part>,
+    pub(super) when: TimeInterval,
+    pub(super) parts: Vec<TimedPhase>,
 }
 
 /// A finished login or statement, queued for export.
 #[derive(Debug)]
-pub(super) enum Finished {
-    Statement(Box<StatementFacts>),
-    Login(Box<LoginFacts>),
+pub(super) enum FinishedOperation {
+    Statement(Box<StatementSpanData>),
+    Login(Box<LoginSpanData>),
 }
 
-impl Finished {
-    fn parts(&self) -> &[Part] {
+impl FinishedOperation {
+    fn parts(&self) -> &[TimedPhase] {
         match self {
             Self::Statement(facts) => &facts.parts,
             Self::Login(facts) => &facts.parts,
@@ -172,12 +172,12 @@ impl Finished {
 
 /// Returns true if a phase gets its own span. Approval and database phases always do; others only
 /// if they took long enough.
-fn shown(part: &Part) -> bool {
+fn shown(part: &TimedPhase) -> bool {
     let took = part.when.to.0.saturating_sub(part.when.from.0);
-    matches!(part.what, What::Approval | What::Database) || took >= PART_US_MIN
+    matches!(part.what, PhaseKind::Approval | PhaseKind::Database) || took >= PART_US_MIN
 }
 
-fn statement(facts: StatementFacts, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
+fn statement(facts: StatementSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
     let operation = operation(&facts.tag);
     let mut attributes = about_database(&facts.session.database, operation);
     attributes.extend(about_session(&facts.session, people));
@@ -209,7 +209,7 @@ fn statement(facts: StatementFacts, people: bool, mut id: impl FnMut() -> [u8; 8
     let mut spans = vec![whole];
     for part in facts.parts.iter().filter(|part| shown(part)) {
         let mut span = child(facts.place, *part, id());
-        if part.what == What::Database {
+        if part.what == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
             span.kind = Kind::Client.into();
             span.attributes = about_database(dbname, operation);
@@ -222,7 +222,7 @@ fn statement(facts: StatementFacts, people: bool, mut id: impl FnMut() -> [u8; 8
     spans
 }
 
-fn login(facts: LoginFacts, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
+fn login(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
     let mut attributes = vec![text("db.system.name", "postgresql"), flag("writ.tls", facts.tls)];
     match &facts.session {
         Some(session) => {
@@ -243,13 +243,13 @@ fn login(facts: LoginFacts, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Ve
     std::iter::once(whole).chain(parts.map(|part| child(facts.place, *part, id()))).collect()
 }
 
-fn child(whole: Place, part: Part, id: [u8; 8]) -> Span {
-    let place = Place { parent: Some(whole.span), span: id, ..whole };
+fn child(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> Span {
+    let place = SpanIds { parent: Some(whole.span), span: id, ..whole };
     let span = span(place, part.what.name().to_owned(), Kind::Internal, part.when);
     Span { flags: FLAG_SAMPLED | FLAG_REMOTE_KNOWN, ..span }
 }
 
-fn span(place: Place, name: String, kind: Kind, when: Interval) -> Span {
+fn span(place: SpanIds, name: String, kind: Kind, when: TimeInterval) -> Span {
     let remote = if place.parent.is_some() { FLAG_REMOTE } else { 0 };
     Span {
         trace_id: place.trace.to_vec(),
@@ -276,12 +276,12 @@ fn about_database(namespace: &str, operation: Option<&str>) -> Vec<KeyValue> {
     attributes
 }
 
-fn about_server(server: &ServerFacts) -> [KeyValue; 2] {
+fn about_server(server: &ServerSpanData) -> [KeyValue; 2] {
     let port = number("server.port", u64::from(server.port));
     [text("server.address", server.host.clone()), port]
 }
 
-fn about_session(session: &SessionFacts, people: bool) -> Vec<KeyValue> {
+fn about_session(session: &SessionSpanData, people: bool) -> Vec<KeyValue> {
     let mut attributes = vec![
         text("writ.session.id", session.session.clone()),
         text("writ.environment", session.environment.clone()),

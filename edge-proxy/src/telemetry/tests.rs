@@ -74,22 +74,22 @@ async fn collect(collected: Arc<Collected>) -> SocketAddr {
 /// The edge's side of a test, with a manual clock.
 struct World {
     now: Arc<AtomicI64>,
-    metrics: Metrics,
+    metrics: EdgeMetrics,
     telemetry: Telemetry,
-    exporter: Exporter,
+    exporter: SpanExporter,
 }
 
 impl World {
-    fn new(settings: &Settings) -> Self {
+    fn new(settings: &TracingSettings) -> Self {
         let now = Arc::new(AtomicI64::new(1_000_000));
         let clock = Arc::clone(&now);
         let clock: Clock = Arc::new(move || Timestamp(clock.load(Ordering::Relaxed)));
         let count = AtomicU64::new(1);
-        let random: Random = Arc::new(move |bytes: &mut [u8]| {
+        let random: TraceIdRandom = Arc::new(move |bytes: &mut [u8]| {
             let next = count.fetch_add(1, Ordering::Relaxed).to_be_bytes();
             bytes.iter_mut().rev().zip(next.iter().rev()).for_each(|(to, from)| *to = *from);
         });
-        let metrics = Metrics::default();
+        let metrics = EdgeMetrics::default();
         let started = Telemetry::start(settings, "edge-1", "prod", (clock, random), &metrics);
         let (telemetry, exporter) = started.expect("settings");
         Self { now, metrics, telemetry, exporter }
@@ -107,8 +107,8 @@ impl World {
     }
 }
 
-fn settings(address: SocketAddr) -> Settings {
-    Settings { delay: Duration::from_millis(10), ..Settings::new(format!("http://{address}")) }
+fn settings(address: SocketAddr) -> TracingSettings {
+    TracingSettings { delay: Duration::from_millis(10), ..Settings::new(format!("http://{address}")) }
 }
 
 fn profile() -> SessionProfile {
@@ -228,13 +228,13 @@ async fn a_held_statement_says_what_it_waited_for() {
     // It comes and is held, is approved, waits for a connection, is recorded, and runs.
     let began = world.at(2_000_000);
     world.at(2_005_000);
-    trace.turn_ended(began, Waits { in_line: true, held: true, connection: false });
-    trace.turn_ended(world.at(3_000_000), Waits { in_line: true, held: true, connection: false });
-    trace.turn_ended(world.at(4_000_000), Waits { in_line: true, held: true, connection: true });
+    trace.turn_ended(began, SessionWaits { in_line: true, held: true, connection: false });
+    trace.turn_ended(world.at(3_000_000), SessionWaits { in_line: true, held: true, connection: false });
+    trace.turn_ended(world.at(4_000_000), SessionWaits { in_line: true, held: true, connection: true });
     let looked = world.at(4_500_000);
     world.at(4_500_050);
     delete.begin(&mut trace, looked);
-    trace.turn_ended(looked, Waits::default());
+    trace.turn_ended(looked, SessionWaits::default());
     delete.end(&mut trace, world.at(5_000_000), ("DELETE 3", None, 400_000));
     world.exporter.end().await;
 
@@ -321,9 +321,9 @@ async fn a_login_is_told_by_its_steps() {
     let world = World::new(&settings(collect(Arc::clone(&collected)).await));
     let client = SocketAddr::from(([192, 0, 2, 7], 50_000));
     world.at(1_000_000);
-    let mut login = Login::begin(Some(&world.telemetry), client);
+    let mut login = LoginTrace::begin(Some(&world.telemetry), client);
     for (at, step) in
-        [(1_002_000, Step::Tls), (1_010_000, Step::Authentication), (1_030_000, Step::Connection)]
+        [(1_002_000, LoginTraceStep::Tls), (1_010_000, LoginTraceStep::Authentication), (1_030_000, LoginTraceStep::Connection)]
     {
         world.at(at);
         login.step(step);
@@ -331,10 +331,10 @@ async fn a_login_is_told_by_its_steps() {
     world.at(1_031_000);
     login.opened(&profile(), "token", true);
     login.refused(SqlState("28000"), true);
-    let mut refused = Login::begin(Some(&world.telemetry), client);
+    let mut refused = LoginTrace::begin(Some(&world.telemetry), client);
     refused.refused(SqlState("28P01"), false);
-    let mut off = Login::begin(None, client);
-    off.step(Step::Tls);
+    let mut off = LoginTrace::begin(None, client);
+    off.step(LoginTraceStep::Tls);
     off.opened(&profile(), "token", true);
     world.exporter.end().await;
     let spans = spans(&collected);
@@ -360,12 +360,12 @@ async fn a_login_is_told_by_its_steps() {
 async fn nobody_is_named_where_nobody_is_to_be() {
     let collected = Arc::new(Collected::default());
     let address = collect(Arc::clone(&collected)).await;
-    let world = World::new(&Settings { people: false, ..settings(address) });
+    let world = World::new(&TracingSettings { people: false, ..settings(address) });
     let mut trace = world.session();
     let statement = Statement::default();
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
-    let mut login = Login::begin(Some(&world.telemetry), ([192, 0, 2, 7], 1).into());
+    let mut login = LoginTrace::begin(Some(&world.telemetry), ([192, 0, 2, 7], 1).into());
     login.opened(&profile(), "token", true);
     world.exporter.end().await;
     assert_eq!(spans(&collected).len(), 3);
@@ -380,8 +380,8 @@ async fn nobody_is_named_where_nobody_is_to_be() {
 async fn what_the_sampler_drops_is_not_sent() {
     let collected = Arc::new(Collected::default());
     let address = collect(Arc::clone(&collected)).await;
-    let sampler = Sampler { root: Root::Never, parent_based: true };
-    let world = World::new(&Settings { sampler, ..settings(address) });
+    let sampler = TraceSampler { root: RootSampler::Never, parent_based: true };
+    let world = World::new(&TracingSettings { sampler, ..settings(address) });
     let mut trace = world.session();
     let kept = format!("SELECT 1 /*traceparent='{PARENT}'*/");
     let not_kept = kept.replace("-01'", "-00'");
@@ -403,7 +403,7 @@ async fn a_collector_that_is_busy_gets_them_later_and_one_that_is_away_costs_spa
     collected.refusals.store(2, Ordering::Relaxed);
     let address = collect(Arc::clone(&collected)).await;
     let headers = vec![("api-key".to_owned(), writ_model::Secret::new("k-1".to_owned()))];
-    let world = World::new(&Settings { headers, ..settings(address) });
+    let world = World::new(&TracingSettings { headers, ..settings(address) });
     let mut trace = world.session();
     let statement = Statement::default();
     statement.begin(&mut trace, world.at(2_000_000));

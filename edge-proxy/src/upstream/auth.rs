@@ -5,16 +5,16 @@ use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use writ_model::config::{Database, UpstreamTls};
 
-use super::credential::{Target, Used};
+use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::{ConnectError, ServerError, server_error};
-use super::frames::{self, Message};
-use super::{Upstream, UpstreamStream, address, tls, unexpected};
+use super::frames::{self, BackendFrame};
+use super::{UpstreamConnection, UpstreamStream, address, tls, unexpected};
 
 const SCRAM: &str = "SCRAM-SHA-256";
 const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 
 /// The request in an Authentication message.
-enum Asked {
+enum ServerAuthRequest {
     Nothing,
     ClearText,
     Md5([u8; 4]),
@@ -25,15 +25,15 @@ enum Asked {
 
 /// Answers the server's authentication requests until it sends AuthenticationOk.
 pub(super) async fn authenticate(
-    upstream: &mut Upstream,
-    target: Target<'_>,
-    used: &mut Used,
+    upstream: &mut UpstreamConnection,
+    target: ConnectTarget<'_>,
+    used: &mut UsedCredentials,
 ) -> Result<(), ConnectError> {
     let database = target.database;
     let refused = |reason: &str| refused(database, reason.to_owned());
     match ask(upstream, database).await? {
-        Asked::Nothing => return Ok(()),
-        Asked::ClearText => {
+        ServerAuthRequest::Nothing => return Ok(()),
+        ServerAuthRequest::ClearText => {
             // Without a verified certificate, an impostor could receive the password.
             let is_known = database.tls == UpstreamTls::VerifyFull;
             if !is_known || matches!(upstream.stream, UpstreamStream::Plain(_)) {
@@ -44,25 +44,25 @@ pub(super) async fn authenticate(
             let password = used.password(target).await?;
             answer(upstream, &[password.expose().as_bytes(), b"\0"]).await?;
         }
-        Asked::Md5(salt) => {
+        ServerAuthRequest::Md5(salt) => {
             let password = used.password(target).await?;
             let hash = md5_hash(database.username.as_bytes(), password.expose().as_bytes(), salt);
             answer(upstream, &[hash.as_bytes(), b"\0"]).await?;
         }
-        Asked::Sasl(mechanisms) => return scram(upstream, target, &mechanisms, used).await,
-        Asked::SaslContinue(_) | Asked::SaslFinal(_) => return Err(unexpected(b'R')),
+        ServerAuthRequest::Sasl(mechanisms) => return scram(upstream, target, &mechanisms, used).await,
+        ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => return Err(unexpected(b'R')),
     }
     match ask(upstream, database).await? {
-        Asked::Nothing => Ok(()),
+        ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected(b'R')),
     }
 }
 
 async fn scram(
-    upstream: &mut Upstream,
-    target: Target<'_>,
+    upstream: &mut UpstreamConnection,
+    target: ConnectTarget<'_>,
     mechanisms: &[String],
-    used: &mut Used,
+    used: &mut UsedCredentials,
 ) -> Result<(), ConnectError> {
     let database = target.database;
     let bad = |_| {
@@ -93,34 +93,34 @@ async fn scram(
     let first = scram.message().to_vec();
     let length = u32::try_from(first.len()).unwrap_or(u32::MAX).to_be_bytes();
     answer(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
-    let Asked::SaslContinue(data) = ask(upstream, database).await? else {
+    let ServerAuthRequest::SaslContinue(data) = ask(upstream, database).await? else {
         return Err(unexpected(b'R'));
     };
     scram.update(&data).map_err(bad)?;
     let proof = scram.message().to_vec();
     answer(upstream, &[&proof]).await?;
     // Only a server that knows the password can sign: AuthenticationOk without that is not accepted.
-    let Asked::SaslFinal(data) = ask(upstream, database).await? else {
+    let ServerAuthRequest::SaslFinal(data) = ask(upstream, database).await? else {
         return Err(unexpected(b'R'));
     };
     scram.finish(&data).map_err(bad)?;
     match ask(upstream, database).await? {
-        Asked::Nothing => Ok(()),
+        ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected(b'R')),
     }
 }
 
 /// Sends a PasswordMessage, SASLInitialResponse or SASLResponse: all have the tag `p`.
-async fn answer(upstream: &mut Upstream, parts: &[&[u8]]) -> Result<(), ConnectError> {
+async fn answer(upstream: &mut UpstreamConnection, parts: &[&[u8]]) -> Result<(), ConnectError> {
     let mut out = BytesMut::new();
     frames::put(&mut out, b'p', parts)
         .ok_or_else(|| ConnectError::Protocol("the password is too long".to_owned()))?;
     Ok(upstream.send(&out).await?)
 }
 
-async fn ask(upstream: &mut Upstream, database: &Database) -> Result<Asked, ConnectError> {
+async fn ask(upstream: &mut UpstreamConnection, database: &Database) -> Result<ServerAuthRequest, ConnectError> {
     loop {
-        let Message { tag, body } = upstream.login_message().await?;
+        let BackendFrame { tag, body } = upstream.login_message().await?;
         match tag {
             b'R' => return asked(database, body),
             b'E' => return Err(refusal(database, server_error(&body))),
@@ -130,16 +130,16 @@ async fn ask(upstream: &mut Upstream, database: &Database) -> Result<Asked, Conn
     }
 }
 
-fn asked(database: &Database, mut body: Bytes) -> Result<Asked, ConnectError> {
+fn asked(database: &Database, mut body: Bytes) -> Result<ServerAuthRequest, ConnectError> {
     let short = || ConnectError::Protocol("truncated authentication request".to_owned());
     let kind = body.try_get_i32().map_err(|_| short())?;
     match kind {
-        0 => Ok(Asked::Nothing),
-        3 => Ok(Asked::ClearText),
-        5 => Ok(Asked::Md5(body.first_chunk::<4>().copied().ok_or_else(short)?)),
-        10 => Ok(Asked::Sasl(mechanisms(&body))),
-        11 => Ok(Asked::SaslContinue(body)),
-        12 => Ok(Asked::SaslFinal(body)),
+        0 => Ok(ServerAuthRequest::Nothing),
+        3 => Ok(ServerAuthRequest::ClearText),
+        5 => Ok(ServerAuthRequest::Md5(body.first_chunk::<4>().copied().ok_or_else(short)?)),
+        10 => Ok(ServerAuthRequest::Sasl(mechanisms(&body))),
+        11 => Ok(ServerAuthRequest::SaslContinue(body)),
+        12 => Ok(ServerAuthRequest::SaslFinal(body)),
         _ => {
             let reason = format!(
                 "the server requests authentication method {kind}, which the edge does not support; use scram-sha-256 in its pg_hba.conf"

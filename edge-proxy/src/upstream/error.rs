@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use writ_model::server::SessionAttrs;
 
-use super::frames::{ReadError, cstr};
+use super::frames::{FrameIoError, cstr};
 
 /// The contents of an ErrorResponse from the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -125,8 +125,8 @@ impl ConnectError {
     }
 }
 
-impl From<ReadError> for ConnectError {
-    fn from(error: ReadError) -> Self {
+impl From<FrameIoError> for ConnectError {
+    fn from(error: FrameIoError) -> Self {
         Self::Protocol(error.to_string())
     }
 }
@@ -167,12 +167,12 @@ impl QueryError {
     }
 }
 
-impl From<ReadError> for QueryError {
-    fn from(error: ReadError) -> Self {
+impl From<FrameIoError> for QueryError {
+    fn from(error: FrameIoError) -> Self {
         match error {
-            ReadError::Io(error) => Self::Io(error),
-            ReadError::Closed => Self::Io(io::ErrorKind::UnexpectedEof.into()),
-            ReadError::Length(_) => Self::Protocol(error.to_string()),
+            FrameIoError::Io(error) => Self::Io(error),
+            FrameIoError::Closed => Self::Io(io::ErrorKind::UnexpectedEof.into()),
+            FrameIoError::Length(_) => Self::Protocol(error.to_string()),
         }
     }
 }

@@ -12,7 +12,7 @@ const READ_BYTES: usize = 16 * 1024;
 
 /// A message from the server.
 #[derive(Debug)]
-pub(super) struct Message {
+pub(super) struct BackendFrame {
     /// The message type.
     pub(super) tag: u8,
     /// The bytes after the tag and length.
@@ -21,7 +21,7 @@ pub(super) struct Message {
 
 /// An error while reading or writing a message.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(super) enum FrameIoError {
     /// The connection failed.
     #[error("{0}")]
     Io(io::Error),
@@ -38,29 +38,29 @@ pub(super) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
     body_bytes_max: usize,
-) -> Result<Message, ReadError> {
+) -> Result<BackendFrame, FrameIoError> {
     loop {
         if let Some(message) = take(buffer, body_bytes_max)? {
             return Ok(message);
         }
         buffer.reserve(READ_BYTES);
-        if stream.read_buf(buffer).await.map_err(ReadError::Io)? == 0 {
-            return Err(ReadError::Closed);
+        if stream.read_buf(buffer).await.map_err(FrameIoError::Io)? == 0 {
+            return Err(FrameIoError::Closed);
         }
     }
 }
 
-fn take(buffer: &mut BytesMut, body_bytes_max: usize) -> Result<Option<Message>, ReadError> {
+fn take(buffer: &mut BytesMut, body_bytes_max: usize) -> Result<Option<BackendFrame>, FrameIoError> {
     let Some((header, _)) = buffer.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let [tag, length @ ..] = *header;
     let length = i32::from_be_bytes(length);
     let body = length.checked_sub(4).and_then(|body| usize::try_from(body).ok());
-    let body = body.filter(|b| *b <= body_bytes_max).ok_or(ReadError::Length(length))?;
+    let body = body.filter(|b| *b <= body_bytes_max).ok_or(FrameIoError::Length(length))?;
     if buffer.len() < HEADER_BYTES + body {
         return Ok(None);
     }
     buffer.advance(HEADER_BYTES);
-    Ok(Some(Message { tag, body: buffer.split_to(body).freeze() }))
+    Ok(Some(BackendFrame { tag, body: buffer.split_to(body).freeze() }))
 }
 
 /// Appends a message to `out`. Returns `None` if the body is too long for the protocol.
@@ -103,7 +103,7 @@ mod tests {
     fn lengths_that_cannot_be_are_refused_before_the_body_comes() {
         for header in [&b"Z\0\0\0\x03"[..], b"Z\xff\xff\xff\xff", b"Z\0\0\0\x0f"] {
             let mut buffer = BytesMut::from(header);
-            assert!(matches!(take(&mut buffer, 10), Err(ReadError::Length(_))));
+            assert!(matches!(take(&mut buffer, 10), Err(FrameIoError::Length(_))));
         }
         assert!(take(&mut BytesMut::from(&b"Z\0\0\0\x0e"[..]), 10).expect("valid").is_none());
     }

@@ -3,11 +3,12 @@
 //!
 //! Clients never see the credentials used here, and no error or `Debug` output contains them.
 
+pub mod pool;
 mod auth;
 mod credential;
 mod error;
 mod frames;
-mod opened;
+mod connection_counts;
 mod query;
 mod stream;
 #[cfg(test)]
@@ -30,16 +31,16 @@ use writ_model::server::{ServerAddress, SessionAttrs};
 
 #[cfg(test)]
 pub(crate) use credential::ANYWHERE;
-pub use credential::{Credentials, Target};
+pub use credential::{CredentialSources, ConnectTarget};
 pub use error::{ConnectError, QueryError, ServerError};
-pub use opened::Opened;
-pub(crate) use opened::name as opened_name;
-pub use query::{Parameters, Row};
+pub use connection_counts::ConnectionCounters;
+pub(crate) use connection_counts::name as opened_name;
+pub use query::{QueryParameters, ResultRow};
 pub use stream::UpstreamStream;
-pub use vault::{Vault, VaultConfig};
+pub use vault::{VaultClient, VaultConfig};
 
-use credential::Used;
-use frames::{Message, ReadError, cstr};
+use credential::UsedCredentials;
+use frames::{BackendFrame, FrameIoError, cstr};
 
 /// Protocol 3.0, which all supported servers and poolers speak. Version 3.2 adds only longer cancel
 /// keys. libpq does not request it by default, because some poolers close the connection instead of
@@ -72,7 +73,7 @@ impl Default for ConnectLimits {
 }
 
 /// An authenticated server connection that has just received ReadyForQuery.
-pub struct Upstream {
+pub struct UpstreamConnection {
     /// The connection.
     pub stream: UpstreamStream,
     /// Bytes that were read but not yet processed.
@@ -94,9 +95,9 @@ pub struct CancelKey {
     pub secret: Vec<u8>,
 }
 
-impl fmt::Debug for Upstream {
+impl fmt::Debug for UpstreamConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Upstream")
+        f.debug_struct("UpstreamConnection")
             .field("process_id", &self.cancel_key.process_id)
             .finish_non_exhaustive()
     }
@@ -108,27 +109,27 @@ impl fmt::Debug for Upstream {
 ///
 /// `startup` holds additional startup parameters. `user`, `database` and `replication` are ignored.
 pub async fn connect(
-    target: impl Into<Target<'_>>,
+    target: impl Into<ConnectTarget<'_>>,
     startup: &[(String, String)],
     limits: &ConnectLimits,
-) -> Result<Upstream, ConnectError> {
+) -> Result<UpstreamConnection, ConnectError> {
     let target = target.into();
-    let mut used = Used::default();
+    let mut used = UsedCredentials::default();
     match connect_to_any(target, startup, limits, &mut used).await {
         Err(error) if error.is_credential_wrong() && used.is_outdated(target).await => {
             tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
-            connect_to_any(target, startup, limits, &mut Used::default()).await
+            connect_to_any(target, startup, limits, &mut UsedCredentials::default()).await
         }
         done => done,
     }
 }
 
 async fn connect_to_any(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     startup: &[(String, String)],
     limits: &ConnectLimits,
-    used: &mut Used,
-) -> Result<Upstream, ConnectError> {
+    used: &mut UsedCredentials,
+) -> Result<UpstreamConnection, ConnectError> {
     let database = target.database;
     let servers = database.servers().map_err(ConnectError::NoServer)?;
     if let [server] = servers.as_slice() {
@@ -155,15 +156,15 @@ async fn connect_to_any(
 }
 
 async fn connect_to(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],
     attrs: SessionAttrs,
     wait: Duration,
-    used: &mut Used,
-) -> Result<Upstream, ConnectError> {
+    used: &mut UsedCredentials,
+) -> Result<UpstreamConnection, ConnectError> {
     let database = &target.database.at(server);
-    let target = Target { database, ..target };
+    let target = ConnectTarget { database, ..target };
     let work = async {
         let stream = stream::open(target, Some(&mut *used)).await?;
         let count = target.credentials.opened.at(&opened_name(server, &database.dbname));
@@ -185,12 +186,12 @@ async fn connect_to(
 /// Sends a CancelRequest for the backend with this key.
 ///
 /// The server never reports whether it cancelled anything.
-pub async fn cancel(target: impl Into<Target<'_>>, key: &CancelKey) -> Result<(), ConnectError> {
+pub async fn cancel(target: impl Into<ConnectTarget<'_>>, key: &CancelKey) -> Result<(), ConnectError> {
     let target = target.into();
     let CancelKey { server, process_id, secret } = key;
     let database = &target.database.at(server);
     let work = async {
-        let mut stream = stream::open(Target { database, ..target }, None).await?;
+        let mut stream = stream::open(ConnectTarget { database, ..target }, None).await?;
         let mut request = BytesMut::new();
         let length = i32::try_from(12 + secret.len())
             .map_err(|_| ConnectError::Protocol("the cancel key is too long".to_owned()))?;
@@ -198,8 +199,8 @@ pub async fn cancel(target: impl Into<Target<'_>>, key: &CancelKey) -> Result<()
         request.put_i32(CANCEL_CODE);
         request.put_i32(*process_id);
         request.put_slice(secret);
-        stream.write_all(&request).await.map_err(ReadError::Io)?;
-        stream.flush().await.map_err(ReadError::Io)?;
+        stream.write_all(&request).await.map_err(FrameIoError::Io)?;
+        stream.flush().await.map_err(FrameIoError::Io)?;
         // The server closes the connection once it has forwarded the request. A reset counts as a
         // close.
         let mut nothing = [0_u8; 1];
@@ -225,17 +226,17 @@ fn address(database: &Database) -> String {
 }
 
 async fn log_in(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],
     mut stream: UpstreamStream,
-    used: &mut Used,
-) -> Result<Upstream, ConnectError> {
+    used: &mut UsedCredentials,
+) -> Result<UpstreamConnection, ConnectError> {
     let database = target.database;
     let hello = startup_message(database, startup)?;
-    stream.write_all(&hello).await.map_err(ReadError::Io)?;
-    stream.flush().await.map_err(ReadError::Io)?;
-    let mut upstream = Upstream {
+    stream.write_all(&hello).await.map_err(FrameIoError::Io)?;
+    stream.flush().await.map_err(FrameIoError::Io)?;
+    let mut upstream = UpstreamConnection {
         stream,
         leftover: BytesMut::new(),
         parameters: Vec::new(),
@@ -243,7 +244,7 @@ async fn log_in(
     };
     auth::authenticate(&mut upstream, target, used).await?;
     for _ in 0..LOGIN_MESSAGES_MAX {
-        let Message { tag, body } = upstream.login_message().await?;
+        let BackendFrame { tag, body } = upstream.login_message().await?;
         match tag {
             b'Z' => return Ok(upstream),
             b'K' => {
@@ -294,8 +295,8 @@ fn startup_message(
     Ok(message)
 }
 
-impl Upstream {
-    async fn login_message(&mut self) -> Result<Message, ConnectError> {
+impl UpstreamConnection {
+    async fn login_message(&mut self) -> Result<BackendFrame, ConnectError> {
         let read = frames::read(&mut self.stream, &mut self.leftover, LOGIN_MESSAGE_BYTES_MAX);
         Ok(read.await?)
     }
@@ -310,9 +311,9 @@ impl Upstream {
         }
     }
 
-    async fn send(&mut self, bytes: &[u8]) -> Result<(), ReadError> {
-        self.stream.write_all(bytes).await.map_err(ReadError::Io)?;
-        self.stream.flush().await.map_err(ReadError::Io)
+    async fn send(&mut self, bytes: &[u8]) -> Result<(), FrameIoError> {
+        self.stream.write_all(bytes).await.map_err(FrameIoError::Io)?;
+        self.stream.flush().await.map_err(FrameIoError::Io)
     }
 
     /// Keeps the latest value of each ParameterStatus name.

@@ -3,9 +3,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Upstream;
+use super::UpstreamConnection;
 use super::error::{QueryError, server_error};
-use super::frames::{self, Message};
+use super::frames::{self, BackendFrame};
 
 /// The maximum size of one message in a result, in bytes.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -15,11 +15,11 @@ const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;
 const TOO_LONG: QueryError = QueryError::Unsendable("it is too long for one message");
 
 /// One row: `None` is NULL.
-pub type Row = Vec<Option<Vec<u8>>>;
+pub type ResultRow = Vec<Option<Vec<u8>>>;
 
 /// A client's parameters, as its Parse and Bind messages carry them.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Parameters<'a> {
+pub struct QueryParameters<'a> {
     /// The parameter type OIDs from Parse. The server infers missing ones.
     pub types: &'a [u32],
     /// The end of the Bind message, starting at the parameter format codes: formats, values and
@@ -27,11 +27,11 @@ pub struct Parameters<'a> {
     pub bind_tail: &'a [u8],
 }
 
-impl Upstream {
+impl UpstreamConnection {
     /// Runs `sql` as a simple query, and returns the rows of all its statements in text format.
     ///
     /// Not cancel-safe: if the future is dropped, drop the connection too.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>, QueryError> {
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<ResultRow>, QueryError> {
         let mut out = BytesMut::new();
         let sql = c_bytes(sql)?;
         frames::put(&mut out, b'Q', &[sql, b"\0"]).ok_or(TOO_LONG)?;
@@ -45,8 +45,8 @@ impl Upstream {
     pub async fn query_with(
         &mut self,
         sql: &str,
-        parameters: Parameters<'_>,
-    ) -> Result<Vec<Row>, QueryError> {
+        parameters: QueryParameters<'_>,
+    ) -> Result<Vec<ResultRow>, QueryError> {
         let values = match parameters.bind_tail {
             [] => &[0, 0, 0, 0],
             tail => formats_and_values(tail)?,
@@ -65,14 +65,14 @@ impl Upstream {
     }
 
     /// Sends `out` and reads until the server is ready again.
-    async fn ask(&mut self, out: &[u8]) -> Result<Vec<Row>, QueryError> {
+    async fn ask(&mut self, out: &[u8]) -> Result<Vec<ResultRow>, QueryError> {
         self.send(out).await?;
         let mut rows = Vec::new();
         let mut bytes = 0_usize;
         let mut failure = None;
         loop {
             let read = frames::read(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
-            let Message { tag, body } = match (read, failure.take()) {
+            let BackendFrame { tag, body } = match (read, failure.take()) {
                 (Ok(message), earlier) => {
                     failure = earlier;
                     message
@@ -110,7 +110,7 @@ fn c_bytes(sql: &str) -> Result<&[u8], QueryError> {
     Ok(sql.as_bytes())
 }
 
-fn row(mut body: Bytes) -> Result<Row, QueryError> {
+fn row(mut body: Bytes) -> Result<ResultRow, QueryError> {
     let short = |_| QueryError::Protocol("truncated DataRow message".to_owned());
     let count = body.try_get_u16().map_err(short)?;
     let mut row = Vec::with_capacity(usize::from(count));

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use writ_model::config::UpstreamTls;
 
-use super::credential::{Target, Used};
+use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::ConnectError;
 use super::{address, tls};
 use crate::stream::MaybeTls;
@@ -22,8 +22,8 @@ pub type UpstreamStream = MaybeTls<TlsStream<TcpStream>>;
 /// Connects according to the database's `tls` setting. Records the client certificate, if any, in
 /// `used`.
 pub(super) async fn open(
-    target: Target<'_>,
-    used: Option<&mut Used>,
+    target: ConnectTarget<'_>,
+    used: Option<&mut UsedCredentials>,
 ) -> Result<UpstreamStream, ConnectError> {
     let database = target.database;
     let unreachable = |error: io::Error| ConnectError::Unreachable {

@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use tempfile::TempDir;
 use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
 
-use super::{ConnectLimits, Upstream, connect};
+use super::{ConnectLimits, UpstreamConnection, connect};
 
 /// The superuser's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
@@ -171,7 +171,7 @@ impl Postgres {
         }
     }
 
-    pub(crate) async fn connect(&self) -> Upstream {
+    pub(crate) async fn connect(&self) -> UpstreamConnection {
         connect(&self.database(), &[], &ConnectLimits::default()).await.expect("connected")
     }
 }
@@ -183,7 +183,7 @@ impl Drop for Postgres {
 }
 
 /// Runs `sql` and returns its single value.
-pub(crate) async fn one(upstream: &mut Upstream, sql: &str) -> String {
+pub(crate) async fn one(upstream: &mut UpstreamConnection, sql: &str) -> String {
     let rows = upstream.query(sql).await.expect("an answer");
     let value = rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten();
     String::from_utf8(value.expect("a value")).expect("UTF-8")

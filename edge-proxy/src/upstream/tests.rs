@@ -7,7 +7,7 @@ use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use super::testing::{PASSWORD, Postgres, one};
 use super::*;
 
-async fn try_connect(database: &Database) -> Result<Upstream, ConnectError> {
+async fn try_connect(database: &Database) -> Result<UpstreamConnection, ConnectError> {
     connect(database, &[], &ConnectLimits::default()).await
 }
 
@@ -156,10 +156,10 @@ async fn queries_keep_rows_errors_and_parameters_apart() {
     assert!(error.connection_is_usable());
 
     let tail = b"\0\0\0\x02\0\0\0\x0240\0\0\0\x012\0\x02\0\x01\0\x01";
-    let sum = Parameters { types: &[23, 23], bind_tail: tail };
+    let sum = QueryParameters { types: &[23, 23], bind_tail: tail };
     let rows = upstream.query_with("SELECT $1 + $2", sum).await.expect("rows");
     assert_eq!(rows, [[Some(b"42".to_vec())]]);
-    let two = upstream.query_with("SELECT 1; SELECT 2", Parameters::default()).await;
+    let two = upstream.query_with("SELECT 1; SELECT 2", QueryParameters::default()).await;
     assert!(matches!(two, Err(QueryError::Server(e)) if e.sqlstate == "42601"));
     assert!(matches!(upstream.query("SELECT '\0'").await, Err(QueryError::Unsendable(_))));
 

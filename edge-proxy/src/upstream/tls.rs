@@ -17,7 +17,7 @@ use writ_model::credential::ClientCertificate;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::address;
-use super::credential::{Credentials, Target, Used};
+use super::credential::{CredentialSources, ConnectTarget, UsedCredentials};
 use super::error::ConnectError;
 
 /// An SSLRequest: its length, and the request code.
@@ -32,9 +32,9 @@ const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Sends an SSLRequest on a new connection and performs the TLS handshake.
 pub(super) async fn start(
-    target: Target<'_>,
+    target: ConnectTarget<'_>,
     mut tcp: TcpStream,
-    used: Option<&mut Used>,
+    used: Option<&mut UsedCredentials>,
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
     let database = target.database;
     let failed = |reason: String| ConnectError::Tls { address: address(database), reason };
@@ -55,8 +55,8 @@ pub(super) async fn start(
     })
 }
 
-async fn config(target: Target<'_>, used: Option<&mut Used>) -> Result<ClientConfig, String> {
-    let Target { database, credentials } = target;
+async fn config(target: ConnectTarget<'_>, used: Option<&mut UsedCredentials>) -> Result<ClientConfig, String> {
+    let ConnectTarget { database, credentials } = target;
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -83,9 +83,9 @@ async fn config(target: Target<'_>, used: Option<&mut Used>) -> Result<ClientCon
 /// Reads the client certificate and key. They are read for each connection, so renewing them only
 /// requires replacing the files.
 async fn client_certificate(
-    credentials: &Credentials,
+    credentials: &CredentialSources,
     shown: &ClientCertificate,
-    used: Option<&mut Used>,
+    used: Option<&mut UsedCredentials>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
     let ClientCertificate { certificate_file, key_file } = shown;
     let next = "set the database's client certificate to PEM files on the edge's machine";

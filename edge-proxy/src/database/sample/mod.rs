@@ -11,9 +11,9 @@ use writ_edge_core::policy_gate::sensitivity::{
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
-use super::growth::{Look, RowCounts, Rows};
-use super::{Classifier, ReadFailure, SampledColumn, TableSample, ask, quoted};
-use crate::upstream::{QueryError, Row, Upstream};
+use super::table_growth::{SampleSchedule, RowCounts, TableRowStats};
+use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, ask, quoted};
+use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 
 /// The maximum number of rows sampled per table.
 const SAMPLE_ROWS_MAX: u32 = 200;
@@ -36,10 +36,10 @@ const LOCKED: &str = "55P03";
 /// The SQLSTATE of a statement timeout.
 const TIMED_OUT: &str = "57014";
 
-/// The outcome of sampling a table. Only `Rows` provides values; otherwise just the column names
+/// The outcome of sampling a table. Only `TableRowStats` provides values; otherwise just the column names
 /// and types are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum SampleOutcome {
     Rows,
     /// The table is empty and should be sampled again later.
     Empty,
@@ -55,7 +55,7 @@ enum Seen {
     Locked,
 }
 
-impl Seen {
+impl SampleOutcome {
     /// Returns true if the sample was inconclusive and should be retried.
     fn is_put_off(self) -> bool {
         matches!(self, Self::Busy | Self::Locked | Self::Refused | Self::Hidden)
@@ -64,16 +64,16 @@ impl Seen {
 
 /// The findings for one table, with its name and columns at the time of the sample.
 #[derive(Debug)]
-struct Examined {
+struct TableFindings {
     schema: String,
     name: String,
     columns: Vec<Column>,
-    seen: Seen,
-    look: Look,
+    seen: SampleOutcome,
+    look: SampleSchedule,
     findings: Vec<ColumnClassification>,
 }
 
-impl Examined {
+impl TableFindings {
     fn holds_for(&self, relation: &Relation) -> bool {
         self.schema == relation.schema
             && self.name == relation.name
@@ -103,7 +103,7 @@ impl Examined {
     fn after(mut self, before: &Self) -> Self {
         // An earlier empty sample says nothing about rows that cannot be read now. The exception is
         // a locked table, to which only the lock holder can write.
-        if self.seen.is_put_off() && (before.seen != Seen::Empty || self.seen == Seen::Locked) {
+        if self.seen.is_put_off() && (before.seen != SampleOutcome::Empty || self.seen == SampleOutcome::Locked) {
             self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
                 if let Some(known) = before.finding(column) {
                     *finding = under_name_of(finding, known);
@@ -115,7 +115,7 @@ impl Examined {
             self.look = before.look.put_off();
             return self;
         }
-        if self.seen == Seen::Empty || before.seen == Seen::Empty {
+        if self.seen == SampleOutcome::Empty || before.seen == SampleOutcome::Empty {
             return self;
         }
         let settled = before.look.rows() >= SETTLED_ROWS_MIN;
@@ -180,8 +180,8 @@ fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassif
 
 /// The findings for all tables of a database, by OID.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
-    examined: BTreeMap<u32, Examined>,
+pub(super) struct DatabaseFindings {
+    examined: BTreeMap<u32, TableFindings>,
     /// Tables to sample again, because they have grown or were empty.
     outgrown: BTreeSet<u32>,
     /// Tables that existed at startup and have not been sampled since. Their previously reported
@@ -191,7 +191,7 @@ pub(super) struct Findings {
     looks: u64,
 }
 
-impl Findings {
+impl DatabaseFindings {
     /// Returns the tables that are new, changed or grown, newest first, because a session may be
     /// waiting for a new table. Forgets tables that were dropped.
     pub(super) fn due<'a>(&mut self, catalog: &'a Catalog) -> Vec<&'a Relation> {
@@ -244,7 +244,7 @@ impl Findings {
         self.examined.get(&relation.oid).is_some_and(|known| known.holds_for(relation))
     }
 
-    fn add(&mut self, oid: u32, mut examined: Examined) {
+    fn add(&mut self, oid: u32, mut examined: TableFindings) {
         if let Some(before) = self.examined.remove(&oid) {
             examined = examined.after(&before);
         }
@@ -257,7 +257,7 @@ impl Findings {
     }
 
     /// Returns true if the table's previous sample had the same outcome.
-    fn is_still(&self, oid: u32, seen: Seen) -> bool {
+    fn is_still(&self, oid: u32, seen: SampleOutcome) -> bool {
         self.examined.get(&oid).is_some_and(|known| known.seen == seen)
     }
 
@@ -271,17 +271,17 @@ impl Findings {
     pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog) {
         self.inherit(catalog);
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
-            Seen::Busy | Seen::Locked | Seen::Refused | Seen::Hidden => {
+            SampleOutcome::Busy | SampleOutcome::Locked | SampleOutcome::Refused | SampleOutcome::Hidden => {
                 examined.look.is_worth_another()
             }
-            Seen::Rows | Seen::Empty => examined.look.is_outgrown(counts.of(catalog, **oid)),
+            SampleOutcome::Rows | SampleOutcome::Empty => examined.look.is_outgrown(counts.of(catalog, **oid)),
         });
         self.outgrown.extend(outgrown.map(|(oid, _)| *oid).take(OUTGROWN_MAX));
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
     pub(super) fn note_empty(&mut self) {
-        let empty = self.examined.iter().filter(|(_, examined)| examined.seen == Seen::Empty);
+        let empty = self.examined.iter().filter(|(_, examined)| examined.seen == SampleOutcome::Empty);
         let mut empty: Vec<_> = empty.map(|(oid, examined)| (examined.look.at(), *oid)).collect();
         empty.sort_unstable();
         self.outgrown.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
@@ -314,12 +314,12 @@ impl Findings {
 ///
 /// Findings made before an error are kept, and the next attempt resumes from there.
 pub(super) async fn look_into(
-    findings: &Mutex<Findings>,
-    upstream: &mut Upstream,
+    findings: &Mutex<DatabaseFindings>,
+    upstream: &mut UpstreamConnection,
     catalog: &Catalog,
-    classifier: &Classifier,
+    classifier: &ColumnClassifierFn,
     is_over: impl Fn() -> bool,
-) -> Result<(), ReadFailure> {
+) -> Result<(), DatabaseReadError> {
     let due = findings.lock().due(catalog);
     if due.is_empty() {
         return Ok(());
@@ -332,7 +332,7 @@ pub(super) async fn look_into(
         // does not always come first.
         let (seen, sampled, lost) = match sampled {
             Ok((seen, sampled)) => (seen, sampled, None),
-            Err(error) => (Seen::Busy, Vec::new(), Some(error)),
+            Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
         if seen.is_put_off() && !findings.lock().is_still(relation.oid, seen) {
             let table = format_args!("{}.{}", relation.schema, relation.name);
@@ -363,30 +363,30 @@ fn has_rows_to_see(relation: &Relation) -> bool {
 
 async fn examine(
     relation: &Relation,
-    seen: Seen,
-    rows: &[Row],
-    counted: Rows,
-    classifier: &Classifier,
-) -> Result<Examined, ReadFailure> {
-    let look = Look::new(counted, rows.len());
+    seen: SampleOutcome,
+    rows: &[ResultRow],
+    counted: TableRowStats,
+    classifier: &ColumnClassifierFn,
+) -> Result<TableFindings, DatabaseReadError> {
+    let look = SampleSchedule::new(counted, rows.len());
     let table = table_sample(relation, rows);
-    let classifier = Classifier::clone(classifier);
+    let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
-    let mut findings = classified.await.map_err(|_| ReadFailure::Classifier)?;
+    let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
     if seen.is_put_off() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
             if finding.tag.is_none() {
                 *finding = unseen(relation, column, true);
-                if seen != Seen::Locked && is_key_or_flag(column) {
+                if seen != SampleOutcome::Locked && is_key_or_flag(column) {
                     finding.tag = None;
                 }
                 finding.reason = match seen {
-                    Seen::Refused => "the edge's login may not read the table",
-                    Seen::Hidden if relation.row_security => {
+                    SampleOutcome::Refused => "the edge's login may not read the table",
+                    SampleOutcome::Hidden if relation.row_security => {
                         "row-level security hides all rows from the edge"
                     }
-                    Seen::Hidden => {
+                    SampleOutcome::Hidden => {
                         "no rows yet, and the edge would not notice their arrival at once"
                     }
                     _ => continue,
@@ -395,7 +395,7 @@ async fn examine(
             }
         }
     }
-    Ok(Examined {
+    Ok(TableFindings {
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         columns: relation.columns.clone(),
@@ -408,16 +408,16 @@ async fn examine(
 /// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
 /// names and types alone.
 async fn sample(
-    upstream: &mut Upstream,
+    upstream: &mut UpstreamConnection,
     relation: &Relation,
     live: u64,
-) -> Result<(Seen, Vec<Row>), ReadFailure> {
+) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
     // If sampling across the whole table times out, fall back to its first rows.
     for scatter in scatter(relation, live).into_iter().chain([String::new()]) {
         match ask(upstream, &sample_query(relation, &scatter)).await {
             Ok(rows) if rows.is_empty() => {}
-            Ok(rows) => return Ok((Seen::Rows, rows)),
-            Err(ReadFailure::Query(error)) if error.connection_is_usable() => {
+            Ok(rows) => return Ok((SampleOutcome::Rows, rows)),
+            Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
                 let code = match &error {
                     QueryError::Server(said) => said.sqlstate.as_str(),
                     _ => "too large",
@@ -426,9 +426,9 @@ async fn sample(
                     continue;
                 }
                 let seen = match code {
-                    LOCKED => Seen::Locked,
-                    TIMED_OUT => Seen::Busy,
-                    _ => Seen::Refused,
+                    LOCKED => SampleOutcome::Locked,
+                    TIMED_OUT => SampleOutcome::Busy,
+                    _ => SampleOutcome::Refused,
                 };
                 return Ok((seen, Vec::new()));
             }
@@ -440,9 +440,9 @@ async fn sample(
 }
 
 /// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
-fn without_rows(relation: &Relation, is_standby: bool) -> Seen {
+fn without_rows(relation: &Relation, is_standby: bool) -> SampleOutcome {
     let is_uncounted = is_standby || relation.kind == RelationKind::ForeignTable;
-    if relation.row_security || is_uncounted { Seen::Hidden } else { Seen::Empty }
+    if relation.row_security || is_uncounted { SampleOutcome::Hidden } else { SampleOutcome::Empty }
 }
 
 /// Returns whether a column stays readable without a sample, so that its table can still be joined and counted.
@@ -490,7 +490,7 @@ fn sample_query(relation: &Relation, scatter: &str) -> String {
     sql
 }
 
-fn table_sample(relation: &Relation, rows: &[Row]) -> TableSample {
+fn table_sample(relation: &Relation, rows: &[ResultRow]) -> TableSample {
     let values = |index: usize| {
         let values = rows.iter().filter_map(|row| row.get(index)?.as_deref());
         values.map(|value| String::from_utf8_lossy(value).into_owned()).collect()

@@ -4,10 +4,10 @@ use parking_lot::Mutex;
 use writ_audit::{RecordBody, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 
-use super::super::census::{Census, CensusPorts, end};
+use super::super::census::{ServerCensus, CensusPorts, end};
 use super::*;
 use crate::upstream::testing::Postgres;
-use crate::upstream::{Credentials, Opened, Target};
+use crate::upstream::{CredentialSources, ConnectionCounters, ConnectTarget};
 
 const SECOND_US: i64 = 1_000_000;
 
@@ -46,12 +46,12 @@ fn roles(written: &Mutex<Written>) -> Vec<ServerRoles> {
 #[tokio::test]
 async fn a_server_counts_one_more_than_was_opened() {
     let server = Postgres::start();
-    let opened = Opened::default();
-    let credentials = Arc::new(Credentials { dir: "/".into(), vault: None, opened });
+    let opened = ConnectionCounters::default();
+    let credentials = Arc::new(CredentialSources { dir: "/".into(), vault: None, opened });
     let database = server.database();
-    let target = || Target { database: &database, credentials: &credentials };
+    let target = || ConnectTarget { database: &database, credentials: &credentials };
     let written = Arc::new(Mutex::new(Written { refuses: true, bodies: Vec::new() }));
-    let mut census = Census::new(ports(&written), database.clone(), Arc::clone(&credentials));
+    let mut census = ServerCensus::new(ports(&written), database.clone(), Arc::clone(&credentials));
     let mut reader = open_reader(target()).await.expect("connected");
     let mut look = async |second: i64| {
         census.look(&mut reader, Timestamp(second * SECOND_US)).await.expect("read");

@@ -2,7 +2,7 @@
 
 use writ_edge_core::catalog::{ParsedCatalog, DefinitionOids};
 
-use super::super::reading::read_catalog;
+use crate::database::catalog_reader::read_catalog;
 use super::*;
 
 const MADE: &str = "
@@ -13,7 +13,7 @@ const MADE: &str = "
     CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'";
 
 /// Opens a session with the settings of the edge's own sessions.
-async fn reader(server: &Postgres) -> Upstream {
+async fn reader(server: &Postgres) -> UpstreamConnection {
     let database = server.database();
     open_reader((&database).into()).await.expect("connected")
 }
@@ -32,7 +32,7 @@ fn is_closed(text: &str) -> bool {
     text.starts_with('(')
 }
 
-async fn read_after(upstream: &mut Upstream, before: &ParsedCatalog) -> ParsedCatalog {
+async fn read_after(upstream: &mut UpstreamConnection, before: &ParsedCatalog) -> ParsedCatalog {
     let catalog = Arc::new(before.catalog.clone());
     read_catalog(upstream, Some(catalog), &before.unread).await.expect("a catalog")
 }

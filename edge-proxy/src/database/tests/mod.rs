@@ -15,11 +15,11 @@ use writ_edge_core::catalog::{
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 
-use super::growth::RowCounts;
-use super::sample::{Findings, look_into};
+use super::table_growth::RowCounts;
+use super::sample::{DatabaseFindings, look_into};
 use super::*;
 use crate::upstream::testing::{Postgres, one};
-use crate::upstream::{ANYWHERE, Parameters};
+use crate::upstream::{ANYWHERE, QueryParameters};
 
 /// How long a view may take to follow the database in these tests.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ const SHOP: &str = "
     INSERT INTO shop.people SELECT n, 'p' || n || '@example.com' FROM generate_series(1, 1000) AS n;
     ANALYZE shop.people";
 
-async fn catalog(upstream: &mut Upstream) -> Catalog {
+async fn catalog(upstream: &mut UpstreamConnection) -> Catalog {
     upstream.query("SET search_path = pg_catalog").await.expect("set");
     parse_catalog(&one(upstream, CATALOG_QUERY).await).expect("readable")
 }
@@ -140,7 +140,7 @@ async fn the_later_commit_of_an_earlier_transaction_is_seen() {
     assert_ne!(before, one(&mut late, CATALOG_FINGERPRINT_QUERY).await);
 }
 
-async fn names(upstream: &mut Upstream) -> NameResolutionRow {
+async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
     let rows = upstream.query(NAMES_QUERY).await.expect("names");
     let row = rows.first().expect("a row");
     parse_names(&row.iter().map(Option::as_deref).collect::<Vec<_>>()).expect("readable")
@@ -322,7 +322,7 @@ async fn temporary_tables_with_code_behind_them_are_told() {
 
 /// Returns a classifier that tags a column `pii.email` if any value contains `@`, and records its
 /// input in `seen`.
-fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> Classifier {
+fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
     let seen = Arc::clone(seen);
     Arc::new(move |tables| {
         seen.lock().extend_from_slice(tables);
@@ -346,7 +346,7 @@ fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> Classifier {
     })
 }
 
-fn watch(database: Database, classifier: Classifier) -> DatabaseWatch {
+fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
     DatabaseWatch::start(database, Arc::clone(&ANYWHERE), classifier, Arc::new(now), None)
 }
 
@@ -356,15 +356,15 @@ fn now() -> Timestamp {
 }
 
 async fn look(
-    findings: &Mutex<Findings>,
-    upstream: &mut Upstream,
+    findings: &Mutex<DatabaseFindings>,
+    upstream: &mut UpstreamConnection,
     catalog: &Catalog,
-    classifier: &Classifier,
+    classifier: &ColumnClassifierFn,
 ) {
     look_into(findings, upstream, catalog, classifier, || false).await.expect("examined");
 }
 
-fn all(findings: &Mutex<Findings>, catalog: &Catalog) -> Vec<ColumnClassification> {
+fn all(findings: &Mutex<DatabaseFindings>, catalog: &Catalog) -> Vec<ColumnClassification> {
     findings.lock().of(catalog).0
 }
 
@@ -429,7 +429,7 @@ async fn tables_that_were_empty_are_looked_at_again_and_large_ones_all_over() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let classifier = at_signs(&seen);
     let catalog = catalog(&mut upstream).await;
-    let findings = Mutex::new(Findings::default());
+    let findings = Mutex::new(DatabaseFindings::default());
     look(&findings, &mut upstream, &catalog, &classifier).await;
     assert!(all(&findings, &catalog).iter().all(|finding| finding.tag.is_none()));
     let sampled: Vec<TableSample> = std::mem::take(&mut *seen.lock());
@@ -487,7 +487,7 @@ async fn what_was_found_is_not_buried_under_other_rows() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let classifier = at_signs(&seen);
     let catalog = catalog(&mut upstream).await;
-    let findings = Mutex::new(Findings::default());
+    let findings = Mutex::new(DatabaseFindings::default());
     look(&findings, &mut upstream, &catalog, &classifier).await;
     let found = all(&findings, &catalog);
     assert_eq!(found.iter().filter(|finding| finding.tag.is_some()).count(), 1);
@@ -542,7 +542,7 @@ async fn a_view_stays_while_the_database_is_away_and_follows_when_it_is_back() {
     let server = Postgres::start();
     let looks = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&looks);
-    let classifier: Classifier = Arc::new(move |_| {
+    let classifier: ColumnClassifierFn = Arc::new(move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Vec::new()
     });
@@ -588,7 +588,7 @@ async fn the_planner_says_how_many_rows() {
     let up_to = b"\0\0\0\x01\0\0\0\x03500";
     assert_eq!(rows("DELETE FROM people WHERE id <= $1", Some(up_to)).await, Some(500.0));
     let binary =
-        Parameters { types: &[20], bind_tail: b"\0\x01\0\x01\0\x01\0\0\0\x08\0\0\0\0\0\0\0\x01" };
+        QueryParameters { types: &[20], bind_tail: b"\0\x01\0\x01\0\x01\0\0\0\x08\0\0\0\0\0\0\0\x01" };
     let sql = "DELETE FROM people WHERE id = $1";
     let request = EstimateRequest { search_path: &path, role: None, sql, parameters: binary };
     assert_eq!(estimate(&database, request).await, Some(1.0));

@@ -10,8 +10,8 @@ use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
 
 use super::error::ConnectError;
-use super::opened::Opened;
-use super::vault::Vault;
+use super::connection_counts::ConnectionCounters;
+use super::vault::VaultClient;
 
 /// The required prefix of environment variables that hold database passwords. Other variables must
 /// never be sent to a server.
@@ -21,16 +21,16 @@ const VARIABLE_PREFIX: &str = "WRIT_CREDENTIAL_";
 /// credential. Anyone who can configure databases must not be able to send other data from the
 /// edge's machine to a server of their choice.
 #[derive(Debug)]
-pub struct Credentials {
+pub struct CredentialSources {
     /// The only directory from which credential files are read.
     pub dir: PathBuf,
     /// The Vault client, if one is configured.
-    pub vault: Option<Vault>,
+    pub vault: Option<VaultClient>,
     /// The counts of connections opened with these credentials.
-    pub opened: Opened,
+    pub opened: ConnectionCounters,
 }
 
-impl Credentials {
+impl CredentialSources {
     /// Reads a file inside the credentials directory. A relative name is resolved against that
     /// directory. The error is a phrase that starts with a verb, to follow the file's name.
     pub(super) async fn read(&self, name: &str) -> Result<Vec<u8>, String> {
@@ -61,22 +61,22 @@ impl Credentials {
 
 /// A database and the sources of its credentials.
 #[derive(Debug, Clone, Copy)]
-pub struct Target<'a> {
+pub struct ConnectTarget<'a> {
     /// The database.
     pub database: &'a Database,
     /// The edge's credential sources.
-    pub credentials: &'a Credentials,
+    pub credentials: &'a CredentialSources,
 }
 
 /// Credential sources for tests, which allow files anywhere.
 #[cfg(test)]
-pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<Credentials>> =
+pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<CredentialSources>> =
     std::sync::LazyLock::new(|| {
-        Arc::new(Credentials { dir: "/".into(), vault: None, opened: Opened::default() })
+        Arc::new(CredentialSources { dir: "/".into(), vault: None, opened: ConnectionCounters::default() })
     });
 
 #[cfg(test)]
-impl<'a> From<&'a Database> for Target<'a> {
+impl<'a> From<&'a Database> for ConnectTarget<'a> {
     fn from(database: &'a Database) -> Self {
         Self { database, credentials: &ANYWHERE }
     }
@@ -84,17 +84,17 @@ impl<'a> From<&'a Database> for Target<'a> {
 
 /// The credentials that one login attempt used.
 #[derive(Debug, Default)]
-pub(super) struct Used {
+pub(super) struct UsedCredentials {
     password: Option<Secret<String>>,
     /// The contents of the client certificate file.
     pub(super) certificate: Option<Vec<u8>>,
 }
 
-impl Used {
+impl UsedCredentials {
     /// Reads the password and remembers it.
     pub(super) async fn password(
         &mut self,
-        target: Target<'_>,
+        target: ConnectTarget<'_>,
     ) -> Result<Secret<String>, ConnectError> {
         let password = password(target, false).await?;
         self.password = Some(password.clone());
@@ -103,7 +103,7 @@ impl Used {
 
     /// Rereads the credentials, and returns true if they have changed. The next login uses the new
     /// values.
-    pub(super) async fn is_outdated(&self, target: Target<'_>) -> bool {
+    pub(super) async fn is_outdated(&self, target: ConnectTarget<'_>) -> bool {
         if let Some(used) = &self.password
             && let Ok(now) = password(target, true).await
             && now != *used
@@ -119,8 +119,8 @@ impl Used {
 
 /// Reads the password from the source that the database's `credential` names. If `again` is true,
 /// the cache is bypassed.
-async fn password(target: Target<'_>, again: bool) -> Result<Secret<String>, ConnectError> {
-    let Target { database, credentials } = target;
+async fn password(target: ConnectTarget<'_>, again: bool) -> Result<Secret<String>, ConnectError> {
+    let ConnectTarget { database, credentials } = target;
     let (place, found) = match &database.credential {
         CredentialRef::File(name) => {
             let text = |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());

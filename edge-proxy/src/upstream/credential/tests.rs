@@ -6,12 +6,12 @@ use writ_model::credential::ClientCertificate;
 use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, one};
 use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
-    ConnectError, ConnectLimits, Credentials, Opened, Target, Upstream, connect,
+    ConnectError, ConnectLimits, CredentialSources, ConnectionCounters, ConnectTarget, UpstreamConnection, connect,
 };
 
 const WHO: &str = "SELECT current_user";
 
-async fn enter(target: impl Into<Target<'_>>) -> Result<Upstream, ConnectError> {
+async fn enter(target: impl Into<ConnectTarget<'_>>) -> Result<UpstreamConnection, ConnectError> {
     connect(target, &[], &ConnectLimits::default()).await
 }
 
@@ -39,14 +39,14 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     app(&server, "one").await;
     fake.holds("one", 0);
     let credentials =
-        Credentials { dir: "/".into(), vault: Some(fake.vault()), opened: Opened::default() };
+        CredentialSources { dir: "/".into(), vault: Some(fake.vault()), opened: ConnectionCounters::default() };
     let reference = "secret/data/shop#password".parse().expect("a reference");
     let database = Database {
         username: "app".into(),
         credential: CredentialRef::Vault(reference),
         ..server.database()
     };
-    let target = Target { database: &database, credentials: &credentials };
+    let target = ConnectTarget { database: &database, credentials: &credentials };
     let mut old = enter(target).await.expect("the first password");
     change(&server, "two").await;
     fake.holds("two", 0);
@@ -141,7 +141,7 @@ async fn credentials_are_read_below_their_directory_alone() {
     link("..data/shop", "shop");
     link("../identity.pb", "leaving");
     link("..", "up");
-    let credentials = Credentials { dir: dir.clone(), vault: None, opened: Opened::default() };
+    let credentials = CredentialSources { dir: dir.clone(), vault: None, opened: ConnectionCounters::default() };
     let absolute = dir.join("shop").display().to_string();
     for name in ["shop", &absolute] {
         assert_eq!(credentials.read(name).await.expect("below"), b"hers", "{name}");
@@ -161,12 +161,12 @@ async fn what_else_the_edge_has_is_sent_to_no_server() {
     let server = Postgres::start();
     let dir = tempfile::tempdir().expect("a directory");
     let credentials =
-        Credentials { dir: dir.path().to_owned(), vault: None, opened: Opened::default() };
+        CredentialSources { dir: dir.path().to_owned(), vault: None, opened: ConnectionCounters::default() };
     let file = CredentialRef::File(server.file("password"));
     let variable = CredentialRef::Variable("HOME".into());
     for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
         let database = Database { credential, ..server.database() };
-        let target = Target { database: &database, credentials: &credentials };
+        let target = ConnectTarget { database: &database, credentials: &credentials };
         let error = enter(target).await.expect_err("not there").to_string();
         assert!(error.contains(said), "{error}");
     }
@@ -185,7 +185,7 @@ async fn what_else_the_edge_has_is_sent_to_no_server() {
     };
     let error = enter(&database).await.expect_err("control: no such role").to_string();
     assert!(error.contains("28000"), "{error}");
-    let target = Target { database: &database, credentials: &credentials };
+    let target = ConnectTarget { database: &database, credentials: &credentials };
     let error = enter(target).await.expect_err("not there").to_string();
     assert!(error.contains("credentials_dir"), "{error}");
 }

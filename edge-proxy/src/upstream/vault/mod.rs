@@ -47,27 +47,27 @@ pub struct VaultConfig {
 }
 
 /// A Vault client with a cache of recently read secrets.
-pub struct Vault {
+pub struct VaultClient {
     config: VaultConfig,
-    address: Address,
-    read: Mutex<HashMap<String, Kept>>,
+    address: VaultAddress,
+    read: Mutex<HashMap<String, CachedSecret>>,
 }
 
-struct Address {
+struct VaultAddress {
     tls: bool,
     host: String,
     port: u16,
 }
 
 #[derive(Clone)]
-struct Kept {
+struct CachedSecret {
     secret: Secret<String>,
     since: Instant,
     /// The lease duration that Vault reported, or zero if there is none.
     lease: Duration,
 }
 
-impl Kept {
+impl CachedSecret {
     fn is_fresh(&self) -> bool {
         let bound = if self.lease.is_zero() { FRESH } else { self.lease.min(FRESH) };
         self.since.elapsed() < bound
@@ -79,7 +79,7 @@ impl Kept {
     }
 }
 
-impl fmt::Debug for Vault {
+impl fmt::Debug for VaultClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Vault({})", self.config.address)
     }
@@ -87,7 +87,7 @@ impl fmt::Debug for Vault {
 
 /// An error while reading a secret. The message says what to do, and never contains a secret.
 #[derive(Debug)]
-enum Trouble {
+enum VaultReadError {
     /// The secret does not exist, or access to it is denied.
     Refused(String),
     /// Vault is unavailable.
@@ -96,21 +96,21 @@ enum Trouble {
 
 /// The relevant fields of a Vault response.
 #[derive(Deserialize)]
-struct Answer {
+struct VaultResponse {
     #[serde(default)]
     lease_duration: u64,
-    data: Option<Data>,
+    data: Option<VaultResponseData>,
 }
 
 #[derive(Deserialize)]
-struct Data {
+struct VaultResponseData {
     data: Option<HashMap<String, serde_json::Value>>,
 }
 
-impl Vault {
+impl VaultClient {
     /// Creates a client with an empty cache. The error describes the invalid setting.
     pub fn new(config: VaultConfig) -> Result<Self, String> {
-        let address = Address::parse(&config.address)?;
+        let address = VaultAddress::parse(&config.address)?;
         Ok(Self { config, address, read: Mutex::default() })
     }
 
@@ -127,7 +127,7 @@ impl Vault {
             return Ok(kept.secret.clone());
         }
         let asked = tokio::time::timeout(ANSWER_WAIT_MAX, self.ask(reference)).await;
-        let late = |_| Trouble::Silent(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
+        let late = |_| VaultReadError::Silent(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
         match asked.map_err(late).flatten() {
             Ok(kept) => {
                 let mut read = self.read.lock();
@@ -137,11 +137,11 @@ impl Vault {
                 read.insert(name, kept.clone());
                 Ok(kept.secret)
             }
-            Err(Trouble::Refused(why)) => {
+            Err(VaultReadError::Refused(why)) => {
                 self.read.lock().remove(&name);
                 Err(why)
             }
-            Err(Trouble::Silent(why)) => match known.filter(Kept::holds) {
+            Err(VaultReadError::Silent(why)) => match known.filter(CachedSecret::holds) {
                 Some(kept) => {
                     tracing::warn!(
                         vault = self.config.address,
@@ -155,9 +155,9 @@ impl Vault {
         }
     }
 
-    async fn ask(&self, reference: &VaultRef) -> Result<Kept, Trouble> {
-        let silent = |why: String| Trouble::Silent(why);
-        let Address { tls, host, port } = &self.address;
+    async fn ask(&self, reference: &VaultRef) -> Result<CachedSecret, VaultReadError> {
+        let silent = |why: String| VaultReadError::Silent(why);
+        let VaultAddress { tls, host, port } = &self.address;
         let tcp = TcpStream::connect((host.as_str(), *port)).await;
         let tcp = tcp.map_err(|e| silent(format!("cannot be reached ({e})")))?;
         let (status, body) = if *tls {
@@ -177,12 +177,12 @@ impl Vault {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         reference: &VaultRef,
-    ) -> Result<(StatusCode, Bytes), Trouble> {
-        let silent = |e: &dyn fmt::Display| Trouble::Silent(format!("did not complete the request ({e})"));
+    ) -> Result<(StatusCode, Bytes), VaultReadError> {
+        let silent = |e: &dyn fmt::Display| VaultReadError::Silent(format!("did not complete the request ({e})"));
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await;
         let token = token.map_err(|e| {
-            Trouble::Silent(format!("cannot be queried: {} cannot be read ({e})", file.display()))
+            VaultReadError::Silent(format!("cannot be queried: {} cannot be read ({e})", file.display()))
         })?;
         let mut request = Request::get(format!("/v1/{}", reference.path()))
             .header("Host", format!("{}:{}", self.address.host, self.address.port))
@@ -194,7 +194,7 @@ impl Vault {
         // Discard the original error, which could contain the token.
         let request = request
             .body(Empty::<Bytes>::new())
-            .map_err(|_| Trouble::Refused(format!("{} holds no token", file.display())))?;
+            .map_err(|_| VaultReadError::Refused(format!("{} holds no token", file.display())))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|e| silent(&e))?;
@@ -216,8 +216,8 @@ impl Vault {
     }
 }
 
-fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<Kept, Trouble> {
-    let refused = |why: String| Err(Trouble::Refused(why));
+fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<CachedSecret, VaultReadError> {
+    let refused = |why: String| Err(VaultReadError::Refused(why));
     match status {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {
@@ -230,16 +230,16 @@ fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<Kept, T
             return refused("returned a redirection, which is not followed; set vault_address to the active node".into());
         }
         // Vault is sealed, in standby or overloaded.
-        status => return Err(Trouble::Silent(format!("returned {status}"))),
+        status => return Err(VaultReadError::Silent(format!("returned {status}"))),
     }
-    let Ok(answer) = serde_json::from_slice::<Answer>(body) else {
+    let Ok(answer) = serde_json::from_slice::<VaultResponse>(body) else {
         return refused("did not return a KV version 2 response".into());
     };
     let Some(fields) = answer.data.and_then(|data| data.data) else {
         return refused("has no such secret, or its version was deleted".into());
     };
     match fields.get(reference.field()) {
-        Some(serde_json::Value::String(text)) if !text.is_empty() => Ok(Kept {
+        Some(serde_json::Value::String(text)) if !text.is_empty() => Ok(CachedSecret {
             secret: Secret::new(text.clone()),
             since: Instant::now(),
             lease: Duration::from_secs(answer.lease_duration),
@@ -248,7 +248,7 @@ fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<Kept, T
     }
 }
 
-impl Address {
+impl VaultAddress {
     fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("vault_address {text:?} {why}");
         let (tls, rest) = match text.split_once("://") {

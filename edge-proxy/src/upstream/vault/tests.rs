@@ -69,8 +69,8 @@ impl FakeVault {
         self.count.load(Ordering::Relaxed)
     }
 
-    pub(in crate::upstream) fn vault(&self) -> Vault {
-        Vault::new(VaultConfig {
+    pub(in crate::upstream) fn vault(&self) -> VaultClient {
+        VaultClient::new(VaultConfig {
             address: self.address.clone(),
             token_file: self.dir.path().join("token"),
             ca_file: None,
@@ -84,7 +84,7 @@ fn reference(text: &str) -> VaultRef {
     text.parse().expect("a reference")
 }
 
-async fn get(vault: &Vault, again: bool) -> Result<String, String> {
+async fn get(vault: &VaultClient, again: bool) -> Result<String, String> {
     let secret = vault.secret(&reference("secret/data/shop#password"), again).await;
     secret.map(|secret| secret.expose().clone())
 }
@@ -200,7 +200,7 @@ fn addresses_that_would_show_the_token_are_refused() {
         ("https://", None),
         ("https://vault.corp/v1/", None),
     ] {
-        let read = Address::parse(text).ok();
+        let read = VaultAddress::parse(text).ok();
         let read = read.as_ref().map(|a| (a.tls, a.host.as_str(), a.port));
         assert_eq!(read, expected, "{text}");
     }

@@ -1,0 +1,187 @@
+//! Connects a client's session to its database, as the right role.
+
+use std::sync::Arc;
+
+use writ_edge_core::SessionNames;
+use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
+use writ_edge_core::policy_gate::PolicyGate;
+use writ_model::PrincipalId;
+use writ_model::config::BEHIND_POOLER;
+use writ_model::sqlstate::{self, SqlState};
+
+use super::ClientRefusal;
+use crate::session::task::{UpstreamLink, PooledLink};
+use crate::mask_key::MaskKey;
+use crate::upstream::pool::{AcquireError, ServerGreeting, QUEUE_WAIT_MAX};
+use crate::session::buffered_peer::BufferedPeer;
+use crate::database::registry::DatabaseHandle;
+use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
+
+/// The startup parameter that sets the session's role.
+const ROLE: &str = "role";
+/// Marks the parameters of a session that logs in as the restricted role. It is part of a pool's key, so the two logins never
+/// share a connection. The server gets the name from the database entry.
+const RESTRICTED: &str = "user";
+
+/// Returns the startup parameters that depend on the session's principal: its role and the masking
+/// settings.
+pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
+    if gate.is_restricted() {
+        // Its masks are constants, so it needs no key.
+        let without_key = MaskKey::planner_parameters(gate.hides_data());
+        return without_key.chain([(RESTRICTED.to_owned(), String::new())]).collect();
+    }
+    let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
+    mask_key.parameters(gate.hides_data()).chain(role).collect()
+}
+
+/// Checks that the server reports the expected role, in case an intermediary dropped or changed the
+/// parameter.
+pub(super) fn acts_as(
+    gate: &PolicyGate,
+    database_role: &str,
+    served: &DatabaseHandle,
+) -> Result<(), ClientRefusal> {
+    let database = served.database();
+    let restricted = database.restricted.as_ref().filter(|_| gate.is_restricted());
+    match (gate.role(), restricted) {
+        (Some(role), _) if role != database_role => {
+            Err(not_acting(database.name.as_str(), "the server reports a different role"))
+        }
+        // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
+        (_, Some(login)) if !is_login_of(&login.username, database_role) => {
+            Err(not_restricted(served, &format!("the session is role {database_role}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_login_of(username: &str, role: &str) -> bool {
+    username.strip_prefix(role).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
+}
+
+fn not_restricted(served: &DatabaseHandle, reason: &str) -> ClientRefusal {
+    let database = served.database().name.as_str();
+    tracing::warn!(database, reason, "a session could not connect as the restricted role");
+    ClientRefusal::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!(
+            "this session must use the restricted role of the database {database}, and that role cannot log in"
+        ),
+        format!(
+            "ask an administrator to run `writ databases harden {database} --check`, or to check the edge's log"
+        ),
+    )
+}
+
+/// Returns the error for a database whose catalog has not been loaded yet.
+pub(super) fn not_ready(served: &DatabaseHandle) -> ClientRefusal {
+    let database = served.database().name.as_str();
+    if !served.watch().is_behind_pooler() {
+        return unreachable(database);
+    }
+    ClientRefusal::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} cannot be served: {BEHIND_POOLER}"),
+        "ask an administrator to add the database again with the address of PostgreSQL itself",
+    )
+}
+
+fn unreachable(database: &str) -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} cannot be reached from this edge"),
+        "try again in a moment; the database owner or an operator can find the cause in the edge's log",
+    )
+}
+
+/// Logs and returns the error for a session that cannot assume its role.
+fn not_acting(database: &str, reason: &str) -> ClientRefusal {
+    tracing::warn!(database, reason, "a session could not act as its role");
+    ClientRefusal::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} does not let this session act as its role: {reason}"),
+        "ask the database owner to create the role and grant it to the edge's login role",
+    )
+}
+
+/// Opens the session's own database connection or, with transaction pooling, gets its pool key and
+/// greeting.
+pub(super) async fn link(
+    served: &Arc<DatabaseHandle>,
+    principal: &PrincipalId,
+    parameters: Vec<(String, String)>,
+) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
+    let Some(pool) = served.pool() else {
+        let (upstream, names) = connect(served, &parameters).await?;
+        let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
+        let greeting = ServerGreeting { parameters: Arc::new(parameters), names: Arc::new(names) };
+        let side = BufferedPeer::new(stream, leftover);
+        return Ok((UpstreamLink::Own { side, cancel_key }, greeting));
+    };
+    let key = pool.key(principal, parameters);
+    let greeting = match pool.greeting(&key) {
+        Some(greeting) => greeting,
+        None => {
+            let leased = pool.acquire(&key, || connect(served, key.parameters())).await;
+            let leased = leased.map_err(|error| no_connection(served, error))?;
+            let greeting = leased.pooled.greeting.clone();
+            pool.put(&key, leased);
+            greeting
+        }
+    };
+    Ok((UpstreamLink::Shared(PooledLink::new(key, Arc::clone(&greeting.parameters))), greeting))
+}
+
+/// Returns the error for a session that could not get a pooled connection.
+pub(crate) fn no_connection(served: &DatabaseHandle, error: AcquireError<ClientRefusal>) -> ClientRefusal {
+    let database = &served.database().name;
+    match error {
+        AcquireError::Connect(refused) => refused,
+        AcquireError::Busy => ClientRefusal::new(
+            SqlState("53300"),
+            format!(
+                "no connection to {database} became free in {} s: all pooled connections available to this principal are in use",
+                QUEUE_WAIT_MAX.as_secs()
+            ),
+            "keep transactions shorter, or enlarge the pool with `writ databases add --connections-max`",
+        ),
+    }
+}
+
+/// Opens a database connection, and queries the settings that determine how names resolve in it.
+pub(crate) async fn connect(
+    served: &DatabaseHandle,
+    parameters: &[(String, String)],
+) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
+    let name = served.database().name.as_str();
+    let failed = |reason: String| {
+        tracing::warn!(database = name, %reason, "could not connect a session to the database");
+        unreachable(name)
+    };
+    let is_restricted = parameters.iter().any(|(name, _)| name == RESTRICTED);
+    let target = served.session_target(is_restricted);
+    let target = target.ok_or_else(|| not_restricted(served, "no restricted role is configured"))?;
+    let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
+        .await
+        .map_err(|e| match e {
+            ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
+                not_acting(name, &server.to_string())
+            }
+            // The server rejected the value of one of the client's startup parameters.
+            ConnectError::Server(server) if server.sqlstate.starts_with("22") => ClientRefusal::new(
+                SqlState("22023"),
+                server.message,
+                "correct or remove the startup parameter",
+            ),
+            error if is_restricted && error.is_everywhere() => {
+                not_restricted(served, &error.to_string())
+            }
+            other => failed(other.to_string()),
+        })?;
+    let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
+    let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
+    let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
+    let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
+    Ok((upstream, names.into()))
+}

@@ -1,0 +1,502 @@
+//! Accepts a client: authenticates and authorizes it, connects it to its database, and runs its
+//! session.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsAcceptor;
+use writ_audit::SessionProfile;
+use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
+use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
+use writ_edge_core::auth::scram;
+use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
+use writ_edge_core::wire::write::{DiagnosticMessage, framed};
+use writ_edge_core::{Session, SessionNames};
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{DatabaseName, PrincipalId, Secret, SessionId, Timestamp};
+
+use crate::session::task::{SessionTask, SessionSummary, UpstreamLink, SessionTaskParts, SessionServices};
+use crate::drain::DrainController;
+use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
+use crate::accept::authentication::{Authenticator, VerifiedIdentity, asks_for_certificates};
+use crate::session::mailbox::{EventReceiver, EventSender, mailbox};
+use crate::mask_key::MaskKey;
+use crate::accept::startup_parameters::ClientParameters;
+use crate::upstream::pool::ServerGreeting;
+use crate::session::registry::{SessionRegistration, SessionHandle, SessionRegistry};
+use crate::accept::handshake::{ClientStream, HandshakeOutcome, open, part, turn_away};
+use crate::database::registry::{DatabaseRegistry, DatabaseHandle};
+use crate::takeover::cancel_router::{CancelRouter, CancelRequestOutcome};
+use crate::telemetry::{LoginTrace, LoginTraceStep};
+use crate::accept::tls;
+
+mod backend;
+
+pub(crate) use backend::{connect, no_connection};
+
+/// Timeout for the startup handshake, and separately for authentication.
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Idle time before the first TCP keepalive probe.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
+/// Interval between TCP keepalive probes.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
+
+/// Maximum number of connections that have not yet sent a startup message. Each has
+/// [`STARTUP_TIMEOUT`] to send it.
+pub const OPENINGS_MAX: usize = 4_096;
+
+/// Handles new client connections, from the TLS handshake to the end of the session.
+pub struct ClientAcceptor {
+    /// TLS with the edge's own certificate.
+    pub tls: tls::ServerTlsProvider,
+    /// Authenticates clients.
+    pub authenticator: Authenticator,
+    /// Allows clients to connect without TLS.
+    pub plaintext: bool,
+    /// The databases that this edge serves.
+    pub databases: Arc<DatabaseRegistry>,
+    /// Open sessions.
+    pub sessions: Arc<SessionRegistry>,
+    /// Routes cancel requests.
+    pub cancels: Arc<CancelRouter>,
+    /// The drain state, which decides whether new sessions are accepted.
+    pub drain: Arc<DrainController>,
+    /// Maximum number of concurrent sessions, including those that are still logging in.
+    pub sessions_max: usize,
+    /// A semaphore with `sessions_max` permits.
+    pub rooms: Arc<Semaphore>,
+    /// A semaphore with [`OPENINGS_MAX`] permits, for connections that have not sent a startup
+    /// message.
+    pub openings: Arc<Semaphore>,
+    /// Resource limits for principals and sessions.
+    pub limits: Arc<ResourceLimiter>,
+    /// The key for hash masks.
+    pub mask_key: MaskKey,
+    /// The services that all sessions share.
+    pub shared: SessionServices,
+    /// Generates session ids.
+    pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
+    /// Fills a buffer with cryptographically secure random bytes.
+    pub random: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
+}
+
+/// The error that a refused client receives: SQLSTATE, message and hint.
+#[derive(Debug)]
+pub struct ClientRefusal {
+    pub(crate) code: SqlState,
+    pub(crate) reason: String,
+    pub(crate) hint: String,
+}
+
+impl ClientRefusal {
+    pub(crate) fn new(code: SqlState, reason: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { code, reason: reason.into(), hint: hint.into() }
+    }
+}
+
+/// A client that is authenticated and allowed to use its database.
+struct AdmittedClient {
+    gate: PolicyGate,
+    served: Arc<DatabaseHandle>,
+    link: UpstreamLink,
+    greeting: ServerGreeting,
+    profile: SessionProfile,
+    room: OwnedSemaphorePermit,
+    proven: Arc<VerifiedIdentity>,
+    seat: SessionSlot,
+}
+
+/// A new session's entry in the registry, with its cancel key and mailbox.
+struct RegisteredSession {
+    place: SessionRegistration,
+    key: Secret<Vec<u8>>,
+    at: Timestamp,
+    events: (EventSender, EventReceiver),
+}
+
+/// A session that is ready to run.
+struct EstablishedSession {
+    connection: Box<SessionTask>,
+    session: SessionId,
+    at: Timestamp,
+    place: SessionRegistration,
+    room: (OwnedSemaphorePermit, SessionSlot),
+}
+
+impl ClientAcceptor {
+    /// Serves one connection until it closes.
+    pub async fn receive(self: Arc<Self>, tcp: TcpStream, address: SocketAddr) {
+        let mut login = LoginTrace::begin(self.shared.journal.telemetry(), address);
+        let _ = tcp.set_nodelay(true);
+        // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
+        // and releases the locks of dead clients.
+        let keepalive =
+            TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
+        let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
+        let Ok(opens) = Arc::clone(&self.openings).try_acquire_owned() else {
+            return self.not_a_client(address, "too many connections have not sent a startup message");
+        };
+        let (acceptor, bound_to) = self.handshake();
+        let opening = Box::pin(async move { open(tcp, &acceptor).await });
+        let opening = tokio::time::timeout(STARTUP_TIMEOUT, opening).await;
+        drop(opens);
+        match opening {
+            Ok(Ok(HandshakeOutcome::Session(stream, startup))) => {
+                login.step(LoginTraceStep::Tls);
+                self.session(stream, startup, (address, bound_to), login).await;
+            }
+            Ok(Ok(HandshakeOutcome::Cancel(stream, request))) => {
+                self.cancel(&request, address).await;
+                part(stream).await;
+            }
+            Ok(Ok(HandshakeOutcome::Nothing(reason))) => self.not_a_client(address, &reason),
+            Ok(Err(error)) => self.not_a_client(address, &error.to_string()),
+            Err(_) => self.not_a_client(address, "timed out waiting for the startup message"),
+        }
+    }
+
+    /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
+    fn handshake(&self) -> (TlsAcceptor, scram::ChannelBindingData) {
+        let tls = self.tls.current();
+        let asks = asks_for_certificates(self.databases.config().as_deref());
+        (tls.acceptor(asks).clone(), tls.link.clone())
+    }
+
+    /// Handles a cancel request. As in PostgreSQL, the connection stays open until the request has
+    /// been delivered. A client that waits for the close knows that its next statement will not be
+    /// cancelled.
+    async fn cancel(&self, request: &CancelRequest, address: SocketAddr) {
+        let now = (self.shared.clock)();
+        let heard = self.limits.hears_cancel(address.ip(), now);
+        let outcome = if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
+        match outcome {
+            CancelRequestOutcome::Reached => {}
+            CancelRequestOutcome::InVain => self.limits.note_vain_cancel(address.ip(), now),
+            CancelRequestOutcome::TooMany => self.shared.metrics.limited(LimitKind::Cancels),
+        }
+    }
+
+    fn not_a_client(&self, address: SocketAddr, reason: &str) {
+        self.shared.metrics.connections_refused.add(1);
+        tracing::debug!(%address, reason, "not a PostgreSQL client");
+    }
+
+    async fn session(
+        self: Arc<Self>,
+        stream: ClientStream,
+        startup: StartupMessage,
+        from: (SocketAddr, scram::ChannelBindingData),
+        login: LoginTrace,
+    ) {
+        // Boxed, so that the login's memory is freed before the session starts. Sessions are idle
+        // most of the time.
+        let Some(opened) = Box::pin(self.log_in(stream, startup, from, login)).await else {
+            return;
+        };
+        let EstablishedSession { connection, session, at, place, room: _room } = opened;
+        let SessionSummary { reason, statements } = connection.run().await;
+        let now = (self.shared.clock)();
+        self.shared.metrics.sessions.add(-1);
+        self.shared.journal.closed(
+            now,
+            SessionClosed {
+                session,
+                reason,
+                statements,
+                duration_us: u64::try_from(now.0.saturating_sub(at.0)).unwrap_or(0),
+            },
+        );
+        drop(place);
+    }
+
+    /// Logs the client in. Returns `None` if it was refused or has disconnected.
+    async fn log_in(
+        &self,
+        mut stream: ClientStream,
+        startup: StartupMessage,
+        (address, bound_to): (SocketAddr, scram::ChannelBindingData),
+        mut login: LoginTrace,
+    ) -> Option<EstablishedSession> {
+        let from = (address, &bound_to);
+        let admitted = self.admit(&mut stream, &startup, from, &mut login).await;
+        let entered = admitted.and_then(|admitted| {
+            let entered = self.enter(&admitted, startup.cancel_key_bytes())?;
+            Ok((admitted, entered))
+        });
+        let (admitted, entered) = match entered {
+            Ok(entered) => entered,
+            Err(refused) => {
+                login.refused(refused.code, stream.is_tls());
+                self.turn_away(&mut stream, &startup, address, refused).await;
+                return None;
+            }
+        };
+        let AdmittedClient { gate, served, link, greeting: greeted, profile, room, proven, seat } =
+            admitted;
+        let RegisteredSession { place, key, at, events } = entered;
+        let tls = stream.is_tls();
+        let greeting = greeting(&greeted.parameters, place.process_id, &key);
+        if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
+            return None;
+        }
+        let epoch = gate.state().config.epoch;
+        let authentication = proven.method().as_str().to_owned();
+        login.opened(&profile, &authentication, tls);
+        self.shared
+            .journal
+            .opened(at, SessionOpened { session: profile.clone(), authentication, tls, epoch });
+        self.shared.metrics.sessions.add(1);
+        self.shared.metrics.sessions_opened.add(1);
+        self.shared.metrics.login.observe_since(login.began());
+        let encoding = client_encoding(&greeted.parameters);
+        let mut core = match &link {
+            UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
+            UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
+        };
+        core.set_rate(seat.rate());
+        if let Ok(asked) = ClientParameters::read(&startup) {
+            asked.meaningful().for_each(|(name, value)| core.note_begun_otherwise(name, value));
+        }
+        let session = core.id().clone();
+        let buffers = BufferShare::new(self.limits.buffers());
+        let parts = SessionTaskParts { session: core, client: stream, link, served, events, buffers };
+        let connection = SessionTask::new(parts, self.shared.clone());
+        Some(EstablishedSession { connection, session, at, place, room: (room, seat) })
+    }
+
+    /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
+    /// revocation or drain that it may have missed.
+    fn enter(&self, admitted: &AdmittedClient, key_bytes: usize) -> Result<RegisteredSession, ClientRefusal> {
+        let (events, incoming) = mailbox();
+        let mut key = vec![0; key_bytes];
+        (self.random)(&mut key);
+        let key = Secret::new(key);
+        let at = (self.shared.clock)();
+        let reach = SessionHandle {
+            key: key.clone(),
+            proven: Arc::clone(&admitted.proven),
+            profile: Arc::new(admitted.profile.clone()),
+            opened_at: at,
+            events: events.clone(),
+        };
+        let newest = || self.databases.config();
+        let place = self.sessions.enter(reach, &newest).ok_or_else(ended_meanwhile)?;
+        if let Some(event) = self.drain.missed() {
+            let _ = events.send(event);
+        }
+        Ok(RegisteredSession { place, key, at, events: (events, incoming) })
+    }
+
+    async fn turn_away(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        address: SocketAddr,
+        refused: ClientRefusal,
+    ) {
+        let ClientRefusal { code, reason, hint } = refused;
+        let message = DiagnosticMessage::fatal(code, reason.clone(), hint);
+        let _ = tokio::time::timeout(STARTUP_TIMEOUT, turn_away(stream, &message)).await;
+        self.shared.journal.refused(
+            (self.shared.clock)(),
+            ConnectionRefused {
+                client_address: address.to_string(),
+                user: startup.get("user").unwrap_or_default().to_owned(),
+                database: startup.get("database").unwrap_or_default().to_owned(),
+                sqlstate: code.0.to_owned(),
+                reason,
+            },
+        );
+    }
+
+    /// Returns the number of connections that have not finished logging in.
+    #[must_use]
+    pub fn logging_in(&self) -> usize {
+        let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
+        let opening = OPENINGS_MAX.saturating_sub(self.openings.available_permits());
+        let in_rooms = most.saturating_sub(self.rooms.available_permits());
+        opening + in_rooms.saturating_sub(self.sessions.count())
+    }
+
+    /// Takes one of the `sessions_max` permits.
+    fn room(&self) -> Result<OwnedSemaphorePermit, ClientRefusal> {
+        Arc::clone(&self.rooms).try_acquire_owned().map_err(|_| {
+            self.shared.metrics.limited(LimitKind::Sessions);
+            ClientRefusal::new(
+                SqlState("53300"),
+                format!("this edge has reached its limit of {} sessions", self.sessions_max),
+                "close unused sessions, or connect to another edge",
+            )
+        })
+    }
+
+    async fn admit(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        (address, bound_to): (SocketAddr, &scram::ChannelBindingData),
+        login: &mut LoginTrace,
+    ) -> Result<AdmittedClient, ClientRefusal> {
+        if !stream.is_tls() && !self.plaintext {
+            return Err(tls_only());
+        }
+        self.drain.admit()?;
+        // Take the permit before authentication, so that concurrent logins count towards the limit.
+        let room = self.room()?;
+        let newest = || self.databases.config();
+        let from = (address.ip(), bound_to);
+        let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
+        login.step(LoginTraceStep::Authentication);
+        let principal = proven.principal().clone();
+        let (seat, served) = self.seat(&principal, startup).await?;
+        let asked = ClientParameters::read(startup)?;
+        let application = asked.application_name();
+        let client = ConnectingClient {
+            principal: principal.clone(),
+            address: Some(address.ip()),
+            application_name: application.clone(),
+        };
+        let now = (self.shared.clock)();
+        let current: Arc<dyn DatabaseStateSource> = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
+        let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now)
+            .map_err(|denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
+        let session = (self.session_id)();
+        // A pooled connection belongs to no single session, so it carries no session id.
+        let own = served.pool().is_none().then_some(&session);
+        let label = served.database().label.of(&principal, own);
+        let own_path = asked.names_path();
+        let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
+        parameters.extend(backend::parameters(&gate, &self.mask_key));
+        gate.set_own_sessions(self.sessions.of(principal.clone()));
+        gate.set_label(label);
+        let (link, greeting) = tokio::select! {
+            biased;
+            linked = backend::link(&served, &principal, parameters) => linked?,
+            () = stream.closed() => return Err(went_away()),
+        };
+        login.step(LoginTraceStep::Connection);
+        let database_role = greeting.names.role.clone();
+        backend::acts_as(&gate, &database_role, &served)?;
+        gate.begin(&greeting.names, own_path);
+        let profile = SessionProfile {
+            session,
+            on_behalf_of: gate.actor().chain_ids().cloned().collect(),
+            principal,
+            client_address: address.to_string(),
+            application_name: application,
+            database: served.database().name.clone(),
+            environment: served.database().environment.clone(),
+            database_role,
+        };
+        let proven = Arc::new(proven);
+        Ok(AdmittedClient { gate, served, link, greeting, profile, room, proven, seat })
+    }
+
+    /// Finds the session's database, and counts the session against the principal's limits.
+    async fn seat(
+        &self,
+        principal: &PrincipalId,
+        startup: &StartupMessage,
+    ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
+        let limited = |(limit, refused)| {
+            self.shared.metrics.limited(limit);
+            refused
+        };
+        let mut seat = self.limits.enter(principal).map_err(limited)?;
+        let served = self.find(startup)?;
+        if !served.wait_ready().await {
+            return Err(backend::not_ready(&served));
+        }
+        let available =
+            served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
+        self.limits
+            .open(&mut seat, principal, &served.database().name, available)
+            .map_err(limited)?;
+        Ok((seat, served))
+    }
+
+    fn find(&self, startup: &StartupMessage) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+        let wanted = startup.get("database").or(startup.get("user")).unwrap_or_default();
+        let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
+        served.ok_or_else(|| {
+            let config = self.databases.config();
+            let environment = config.as_ref().and_then(|config| config.environment.as_ref());
+            let environment = environment.map_or("this environment", |e| e.name.as_str());
+            ClientRefusal::new(
+                sqlstate::UNKNOWN_DATABASE,
+                format!("database {wanted:?} does not exist in {environment}"),
+                "`writ databases list` shows the available databases",
+            )
+        })
+    }
+}
+
+fn tls_only() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "this edge requires TLS",
+        "connect with sslmode=require or, better, sslmode=verify-full and the CA file",
+    )
+}
+
+fn went_away() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::CONNECTION_FAILURE,
+        "the client disconnected while waiting for a database connection",
+        "connect again",
+    )
+}
+
+fn ended_meanwhile() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "the client's credentials were revoked during login",
+        "run `writ login` to get a new token, then connect again",
+    )
+}
+
+pub(crate) fn no_configuration() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::UNAVAILABLE,
+        "this edge has no configuration yet: it has not reached its control plane",
+        "try again in a moment; an operator can check the edge with `writ edges list`",
+    )
+}
+
+/// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
+pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
+    let told = parameters.iter().find(|(name, _)| name == "client_encoding");
+    told.map_or("UTF8", |(_, value)| value.as_str())
+}
+
+/// Appends a ParameterStatus message to `out`.
+pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
+    framed(b'S', out, |out| {
+        for text in [name, value] {
+            out.put_slice(text.as_bytes());
+            out.put_u8(0);
+        }
+    });
+}
+
+/// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
+fn greeting(parameters: &[(String, String)], process_id: i32, key: &Secret<Vec<u8>>) -> BytesMut {
+    let mut out = BytesMut::new();
+    framed(b'R', &mut out, |out| out.put_i32(0));
+    for (name, value) in parameters {
+        put_parameter(name, value, &mut out);
+    }
+    framed(b'K', &mut out, |out| {
+        out.put_i32(process_id);
+        out.put_slice(key.expose());
+    });
+    framed(b'Z', &mut out, |out| out.put_u8(b'I'));
+    out
+}

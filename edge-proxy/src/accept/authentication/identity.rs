@@ -1,0 +1,203 @@
+//! A client's verified identity. It is kept for the whole session and checked again, because a
+//! credential can be revoked at any time (C6).
+
+use rustls::pki_types::CertificateDer;
+use writ_edge_core::auth::login::LoginMethod;
+use writ_model::config::EdgeConfig;
+use writ_model::{Actor, PrincipalId, Timestamp};
+use writ_proto::token::VerifiedToken;
+
+use super::logins;
+use crate::accept::client_certificates::ClientCas;
+
+/// The verified identity of a client. Only [`super::Authenticator::authenticate`] creates one.
+pub struct VerifiedIdentity {
+    method: LoginMethod,
+    by: PresentedCredential,
+}
+
+/// The credential that a client presented, with the actor as of the login.
+pub(super) enum PresentedCredential {
+    /// A token. The session also depends on the principal that had the token issued.
+    Token(VerifiedToken),
+    /// A password. Removing a password does not end sessions, so it can be rotated without
+    /// interruption.
+    Password(Actor),
+    /// A certificate with its intermediates, and the time at which it was presented.
+    Certificate(Actor, Vec<CertificateDer<'static>>, Timestamp),
+}
+
+impl VerifiedIdentity {
+    pub(super) fn new(by: PresentedCredential, method: LoginMethod) -> Self {
+        Self { method, by }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of_test(actor: Actor) -> Self {
+        Self::new(PresentedCredential::Password(actor), LoginMethod::Scram)
+    }
+
+    fn actor(&self) -> &Actor {
+        match &self.by {
+            PresentedCredential::Token(token) => token.actor(),
+            PresentedCredential::Password(actor) | PresentedCredential::Certificate(actor, ..) => actor,
+        }
+    }
+
+    /// Returns the authenticated principal.
+    pub(crate) fn principal(&self) -> &PrincipalId {
+        &self.actor().principal.id
+    }
+
+    /// Returns the authentication method.
+    pub(crate) fn method(&self) -> LoginMethod {
+        self.method
+    }
+
+    /// Returns true if the client's access depends on `id`: the client is that principal, acts on
+    /// its behalf, or has a token that it issued.
+    pub(crate) fn rests_on(&self, id: &PrincipalId) -> bool {
+        let issued_by = match &self.by {
+            PresentedCredential::Token(token) => token.issued_by(),
+            PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
+        };
+        issued_by == Some(id) || self.actor().involves(id)
+    }
+
+    /// Returns every id whose revocation ends this session: the principals that it depends on, and
+    /// its token.
+    pub(crate) fn grounds(&self) -> impl Iterator<Item = String> {
+        let token = match &self.by {
+            PresentedCredential::Token(token) => Some(token),
+            PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
+        };
+        let principals = std::iter::once(self.principal()).chain(self.actor().chain_ids());
+        let principals = principals.chain(token.and_then(VerifiedToken::issued_by));
+        principals.map(ToString::to_string).chain(token.map(|token| token.id().to_owned()))
+    }
+
+    /// Returns true if the credential is still valid under `config`.
+    pub(crate) fn stands(&self, config: &EdgeConfig) -> bool {
+        self.may_act(config) && self.is_trusted(client_cas(config).as_ref())
+    }
+
+    /// Returns true if every principal that the session depends on may still act. A principal that
+    /// was disabled since the login fails this check, even if it was enabled again.
+    pub(crate) fn may_act(&self, config: &EdgeConfig) -> bool {
+        if let PresentedCredential::Token(token) = &self.by {
+            return token.stands(config).is_ok();
+        }
+        let now = config.actor(self.principal());
+        now.is_ok_and(|now| now.token_generation() == self.actor().token_generation())
+    }
+
+    /// Returns true if `cas` trusts the client's certificate, or if the client used another
+    /// credential.
+    pub(crate) fn is_trusted(&self, cas: Option<&ClientCas>) -> bool {
+        match &self.by {
+            PresentedCredential::Certificate(_, shown, at) => {
+                cas.is_some_and(|cas| cas.would_let_in(shown, *at))
+            }
+            PresentedCredential::Token(_) | PresentedCredential::Password(_) => true,
+        }
+    }
+}
+
+/// Returns the CAs that are trusted for client certificates, or `None` if there are no usable ones.
+pub(crate) fn client_cas(config: &EdgeConfig) -> Option<ClientCas> {
+    let rule = logins(config)?.certificates.as_ref()?;
+    ClientCas::of(rule).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+    use writ_model::DurationMs;
+    use writ_model::config::{Environment, TokenKey, StaleConfigAction};
+    use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions};
+    use writ_proto::token::{Audience, TokenClaims, TokenVerifier, issue};
+
+    use super::*;
+    use crate::accept::client_certificates::tests::{Issuer, ca, issued, params};
+    use crate::session::mailbox::EventReceiver;
+    use crate::session::registry::testing::{config, reach, take_in};
+    use crate::session::registry::{SessionRegistration, SessionEvent, SessionRegistry};
+
+    const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
+
+    fn robot() -> PrincipalId {
+        "service:robot".parse().expect("an id")
+    }
+
+    fn opened(sessions: &Arc<SessionRegistry>, by: PresentedCredential) -> (SessionRegistration, EventReceiver) {
+        let (mut reach, incoming) = reach("service:robot", "s", &[0; 4]);
+        reach.proven = Arc::new(VerifiedIdentity::new(by, LoginMethod::Token));
+        (take_in(sessions, reach), incoming)
+    }
+
+    /// Returns a token for the service, issued by Ada.
+    fn token(config: &mut EdgeConfig) -> VerifiedToken {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[9; 32]).expect("a seed");
+        let ed25519_public = pair.public_key().as_ref().to_vec();
+        config.token_keys = vec![TokenKey { id: "t1".into(), ed25519_public }];
+        let asked = Audience::Edge("prod".parse().expect("a name"));
+        let times = (NOW, Timestamp(NOW.0 + 1_000_000));
+        let actor = |id: &str| config.actor(&id.parse().expect("an id")).expect("an actor");
+        let (actor, by) = (actor("service:robot"), actor("user:ada"));
+        let claims = TokenClaims::new(&actor, Some(&by), asked.clone(), times, "j".into());
+        let pkcs8 = pair.to_pkcs8().expect("pkcs8");
+        let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
+        TokenVerifier::from(&*config).verify(&token, &asked, NOW).expect("verified")
+    }
+
+    #[test]
+    fn a_session_by_an_issued_token_ends_with_who_issued_it() {
+        let mut all = config("service:robot", false);
+        all.principals.extend(config("user:ada", false).principals);
+        let sessions = Arc::new(SessionRegistry::default());
+        let (_place, mut told) = opened(&sessions, PresentedCredential::Token(token(&mut all)));
+        sessions.sweep(&all);
+        sessions.revoke(&"user:dana".parse().expect("an id"));
+        assert!(told.try_recv().is_none(), "control: also after the token's own time");
+        sessions.revoke(&"user:ada".parse().expect("an id"));
+        assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)));
+        all.principals.extend(config("user:ada", true).principals);
+        sessions.sweep(&all);
+        assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)), "where that was missed");
+    }
+
+    fn trusting(ca: Option<&Issuer>, names: CertificateNames) -> EdgeConfig {
+        let certificates = ca.map(|ca| CertificateLogin { ca_pem: ca.pem(), names });
+        let environment = Environment {
+            name: "prod".parse().expect("a name"),
+            staleness_max: DurationMs(1),
+            when_stale: StaleConfigAction::Refuse,
+            logins: LoginOptions { certificates, oauth: None },
+        };
+        EdgeConfig { environment: Some(environment), ..config("service:robot", false) }
+    }
+
+    #[test]
+    fn a_session_by_a_certificate_ends_when_its_ca_is_taken_away() {
+        let (ours, theirs) = (ca("ours"), ca("theirs"));
+        let with_id = issued(&params("writ://principal/service:robot"), &ours);
+        let without = issued(&params("https://robot.example"), &ours);
+        let any = CertificateNames::UriOrCommonName;
+        let ends = |certificate: &CertificateDer<'static>, next: &EdgeConfig| {
+            let sessions = Arc::new(SessionRegistry::default());
+            sessions.sweep(&trusting(Some(&ours), any));
+            let actor = next.actor(&robot()).expect("an actor");
+            let shown = PresentedCredential::Certificate(actor, vec![certificate.clone()], NOW);
+            let (_place, mut told) = opened(&sessions, shown);
+            sessions.sweep(next);
+            told.try_recv().is_some()
+        };
+        assert!(!ends(&with_id, &trusting(Some(&ours), any)), "control");
+        assert!(!ends(&with_id, &trusting(Some(&ours), CertificateNames::Uri)), "control");
+        assert!(ends(&without, &trusting(Some(&ours), CertificateNames::Uri)));
+        assert!(ends(&with_id, &trusting(Some(&theirs), any)));
+        assert!(ends(&with_id, &trusting(None, any)));
+    }
+}

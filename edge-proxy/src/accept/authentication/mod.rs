@@ -1,0 +1,388 @@
+//! Client authentication. Sends the challenge that `writ_edge_core::auth::login` selects, and verifies
+//! the response.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use writ_edge_core::auth::login_throttle::{LoginThrottle, LoginFailureKind, LoginVerdict};
+use writ_edge_core::auth::login;
+use writ_edge_core::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
+use writ_edge_core::auth::oauthbearer;
+use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, ScramVerifier};
+use writ_edge_core::wire::startup::StartupMessage;
+use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_model::config::{ActorError, EdgeConfig};
+use writ_model::login::{LoginOptions, OauthIssuer};
+use writ_model::password::KEY_BYTES;
+use writ_model::sqlstate;
+use writ_model::{Actor, PrincipalId, Secret};
+use writ_proto::node::Clock;
+use writ_proto::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
+
+use crate::accept::client_certificates;
+use crate::accept::acceptor::{ClientRefusal, STARTUP_TIMEOUT, no_configuration};
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::accept::handshake::ClientStream;
+
+mod identity;
+#[cfg(test)]
+mod tests;
+
+use identity::PresentedCredential;
+pub use identity::VerifiedIdentity;
+pub(crate) use identity::client_cas;
+
+/// Maximum size of a password message or SASL response, in bytes.
+const PASSWORD_BYTES_MAX: usize = 8 * 1024;
+/// Size of a message's length field, in bytes. The length includes the field itself.
+const LENGTH_BYTES: usize = 4;
+
+impl From<DiagnosticMessage> for ClientRefusal {
+    fn from(message: DiagnosticMessage) -> Self {
+        let DiagnosticMessage { code, message, detail, hint, .. } = message;
+        let reason = if detail.is_empty() { message } else { format!("{message}: {detail}") };
+        Self::new(code, reason, hint)
+    }
+}
+
+/// Authenticates clients and throttles repeated failures.
+pub struct Authenticator {
+    clock: Clock,
+    random: RandomFill,
+    metrics: Arc<EdgeMetrics>,
+    attempts: Mutex<LoginThrottle>,
+    /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
+    /// has a password, when comparing edges reveals nothing.
+    mock_salts: Secret<[u8; KEY_BYTES]>,
+}
+
+/// Fills a buffer with cryptographically secure random bytes.
+type RandomFill = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+
+/// Returns the current configuration. Call it at each use, and never keep the result while waiting
+/// for a client: credentials must be checked against the configuration at the time that they arrive
+/// (C6).
+pub(crate) type CurrentConfigFn<'a> = &'a (dyn Fn() -> Option<Arc<EdgeConfig>> + Sync);
+
+/// The authentication exchange with one client.
+struct AuthExchange<'a> {
+    by: &'a Authenticator,
+    stream: &'a mut ClientStream,
+    /// The `user` startup parameter.
+    user: &'a str,
+    newest: CurrentConfigFn<'a>,
+    /// The connection's channel binding data.
+    link: &'a ChannelBindingData,
+    /// The client's IP address.
+    address: IpAddr,
+}
+
+fn logins(config: &EdgeConfig) -> Option<&LoginOptions> {
+    config.environment.as_ref().map(|environment| &environment.logins)
+}
+
+/// Returns true if the environment accepts client certificates.
+pub(crate) fn asks_for_certificates(config: Option<&EdgeConfig>) -> bool {
+    config.and_then(logins).is_some_and(|logins| logins.certificates.is_some())
+}
+
+impl Authenticator {
+    /// Creates an authenticator with no recorded failures.
+    #[must_use]
+    pub fn new(clock: Clock, random: RandomFill, metrics: Arc<EdgeMetrics>) -> Self {
+        let mut mock_salts = [0; KEY_BYTES];
+        random(&mut mock_salts);
+        let number = || {
+            let mut bytes = [0; 8];
+            random(&mut bytes);
+            u64::from_ne_bytes(bytes)
+        };
+        let attempts = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
+        let mock_salts = Secret::new(mock_salts);
+        Self { clock, random, metrics, attempts, mock_salts }
+    }
+
+    /// Runs the authentication exchange. `link` is the channel binding data, which is used only
+    /// over TLS.
+    pub(crate) async fn authenticate(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        newest: CurrentConfigFn<'_>,
+        (address, link): (IpAddr, &ChannelBindingData),
+    ) -> Result<VerifiedIdentity, ClientRefusal> {
+        let user = startup.get("user").unwrap_or_default();
+        let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
+        let mut login = AuthExchange { by: self, stream, user, newest, link, address };
+        tokio::time::timeout(STARTUP_TIMEOUT, login.run()).await.unwrap_or_else(|_| {
+            Err(ClientRefusal::new(
+                sqlstate::AUTHENTICATION,
+                "authentication timed out",
+                "connect again, and have the token or password ready",
+            ))
+        })
+    }
+}
+
+impl AuthExchange<'_> {
+    async fn run(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
+        if let Some(shown) = self.certificate()? {
+            return Ok(VerifiedIdentity::new(shown, LoginMethod::Certificate));
+        }
+        let ask = AuthenticationRequest::of(self.user, self.link, self.issuer()?.is_some());
+        self.send(&ask.message()).await?;
+        let proven = match &ask {
+            AuthenticationRequest::Token => self.token().await?,
+            AuthenticationRequest::Sasl(offered) => self.sasl(offered).await?,
+        };
+        // Reset the failure count only here. Another principal's valid token must not reset it for
+        // this user name.
+        let now = (self.by.clock)();
+        self.by.attempts.lock().succeeded(self.user, self.address, now);
+        Ok(proven)
+    }
+
+    fn config(&self) -> Result<Arc<EdgeConfig>, ClientRefusal> {
+        (self.newest)().ok_or_else(no_configuration)
+    }
+
+    /// Authenticates by client certificate. Returns `None` if the client sent none or the
+    /// environment accepts none. An invalid certificate is an error: there is no fallback to
+    /// another method.
+    fn certificate(&self) -> Result<Option<PresentedCredential>, ClientRefusal> {
+        let config = self.config()?;
+        let rule = logins(&config).and_then(|logins| logins.certificates.as_ref());
+        let (Some(rule), Some(shown)) = (rule, client_certificates::presented(self.stream)) else {
+            return Ok(None);
+        };
+        let now = (self.by.clock)();
+        let principal = client_certificates::proven(shown, rule, &config, self.user, now)?;
+        let actor = config.actor(&principal).map_err(may_not_act)?;
+        Ok(Some(PresentedCredential::Certificate(actor, shown.to_vec(), now)))
+    }
+
+    /// Returns the OAuth issuer, if one is configured and the connection uses TLS.
+    fn issuer(&self) -> Result<Option<OauthIssuer>, ClientRefusal> {
+        let config = self.config()?;
+        let issuer = logins(&config).and_then(|logins| logins.oauth.clone());
+        Ok(issuer.filter(|_| self.stream.is_tls()))
+    }
+
+    /// Verifies a token. Every login with a token goes through this function.
+    fn verified(&self, token: &Secret<String>) -> Result<VerifiedToken, TokenError> {
+        let now = (self.by.clock)();
+        // Without an environment, there is no audience that a token could match.
+        let config = (self.newest)().ok_or(TokenError::Signature)?;
+        let environment = config.environment.as_ref().map(|e| e.name.clone());
+        let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
+        let verified = TokenVerifier::from(&*config).verify(token.expose(), &asked, now);
+        // A correctly signed token is not a guess, so its other errors do not count as failures.
+        if let Err(TokenError::Malformed | TokenError::Signature) = verified {
+            self.failed(LoginFailureKind::Token);
+        }
+        verified
+    }
+
+    /// Applies login throttling, which may delay or refuse the attempt. Call it right before
+    /// verifying a credential, so that few concurrent attempts are verified before the first
+    /// failures are counted.
+    async fn heard(&self) -> Result<(), ClientRefusal> {
+        let now = (self.by.clock)();
+        let verdict = self.by.attempts.lock().verdict(self.user, self.address, now);
+        match verdict {
+            LoginVerdict::Go => Ok(()),
+            LoginVerdict::Wait(wait) => {
+                tokio::time::sleep(Duration::from_millis(wait.0)).await;
+                Ok(())
+            }
+            LoginVerdict::Refuse(left) => {
+                self.by.metrics.logins_limited.add(1);
+                Err(ClientRefusal::new(
+                    sqlstate::AUTHENTICATION,
+                    "too many logins failed from this address",
+                    format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
+                ))
+            }
+        }
+    }
+
+    fn failed(&self, what: LoginFailureKind) {
+        let now = (self.by.clock)();
+        self.by.metrics.logins_failed.add(1);
+        self.by.attempts.lock().failed(what, self.user, self.address, now);
+    }
+
+    fn is_called(&self, principal: &PrincipalId) -> bool {
+        self.user == principal.name() || self.user == principal.to_string()
+    }
+
+    async fn token(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
+        let Some(token) = self.password().await? else {
+            return Err(ClientRefusal::new(
+                sqlstate::BAD_PASSWORD,
+                "no token was supplied as the password",
+                "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into PGPASSWORD",
+            ));
+        };
+        self.heard().await?;
+        let token = self.verified(&token).map_err(|e| {
+            if let TokenError::Actor(error) = e {
+                return may_not_act(error);
+            }
+            let hint =
+                "then connect again; with a service's password, connect with user=service:NAME";
+            ClientRefusal::new(sqlstate::BAD_PASSWORD, e.to_string(), hint)
+        })?;
+        let principal = token.principal();
+        if !self.is_called(principal) {
+            return Err(ClientRefusal::new(
+                sqlstate::AUTHENTICATION,
+                format!("the token belongs to {principal}, not to {:?}", self.user),
+                format!("connect with user={}", principal.name()),
+            ));
+        }
+        Ok(VerifiedIdentity::new(PresentedCredential::Token(token), LoginMethod::Token))
+    }
+
+    async fn sasl(&mut self, offered: &[&'static str]) -> Result<VerifiedIdentity, ClientRefusal> {
+        let body = self.response().await?;
+        let SaslInitial { mechanism, response: first } = SaslInitial::read(body.expose())?;
+        let method = login::chosen(offered, mechanism).ok_or_else(|| {
+            ClientRefusal::new(
+                sqlstate::PROTOCOL_VIOLATION,
+                "client selected an invalid SASL authentication mechanism",
+                "the client driver violated the protocol; try another driver or driver version",
+            )
+        })?;
+        let shown = match method {
+            LoginMethod::OauthBearer => PresentedCredential::Token(self.bearer(first).await?),
+            _ => PresentedCredential::Password(self.scram(mechanism, first).await?),
+        };
+        Ok(VerifiedIdentity::new(shown, method))
+    }
+
+    /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
+    /// password.
+    fn verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
+        let config = self.config()?;
+        let known = self.user.parse::<PrincipalId>().ok();
+        let passwords = known.and_then(|id| config.passwords.get(&id));
+        let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.by.mock_salts);
+        Ok(match passwords.filter(|passwords| !passwords.keys.is_empty()) {
+            Some(passwords) => ScramVerifier::of(passwords),
+            None => ScramVerifier::mock(mock_salts, self.user),
+        })
+    }
+
+    async fn scram(&mut self, mechanism: &str, first: &[u8]) -> Result<Actor, ClientRefusal> {
+        let mut nonce = [0; NONCE_BYTES];
+        (self.by.random)(&mut nonce);
+        let exchange = ExpectClientFirst::new(&self.verifier()?, self.link.clone(), &nonce);
+        let (exchange, challenge) = exchange.first(mechanism, first)?;
+        self.send(&login::sasl_continue(&challenge)).await?;
+        let last = self.response().await?;
+        self.heard().await?;
+        let proven = exchange.last(&self.verifier()?, self.user, last.expose());
+        let proven = proven.map_err(|refused| {
+            if refused.code == sqlstate::BAD_PASSWORD {
+                self.failed(LoginFailureKind::Password);
+            }
+            with_next_step(refused)
+        })?;
+        self.send(&login::sasl_final(proven.message())).await?;
+        // Only a valid principal id can have a password, so parsing succeeds.
+        let id = self.user.parse::<PrincipalId>().map_err(|_| not_an_answer())?;
+        self.config()?.actor(&id).map_err(may_not_act)
+    }
+
+    async fn bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
+        let token = oauthbearer::first(first)?;
+        if let Some(token) = token {
+            self.heard().await?;
+            let verified = self.verified(&token).ok();
+            if let Some(token) = verified.filter(|token| self.is_called(token.principal())) {
+                return Ok(token);
+            }
+        }
+        // Every failure gets the same reply, which tells the client where to get a new token.
+        let Some(issuer) = self.issuer()? else { return Err(not_an_answer()) };
+        let failure = oauthbearer::failure(&issuer);
+        self.send(&login::sasl_continue(&failure)).await?;
+        let last = self.response().await?;
+        Err(oauthbearer::last(self.user, last.expose()).into())
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientRefusal> {
+        self.stream.write_all(bytes).await.map_err(broken_off)?;
+        self.stream.flush().await.map_err(broken_off)
+    }
+
+    /// Reads the body of the client's next SASL response.
+    async fn response(&mut self) -> Result<Secret<Vec<u8>>, ClientRefusal> {
+        answer(self.stream).await.map_err(broken_off)?.ok_or_else(not_an_answer)
+    }
+
+    /// Reads a password message. Returns `None` if the client sent something else.
+    async fn password(&mut self) -> Result<Option<Secret<String>>, ClientRefusal> {
+        let body = answer(self.stream).await.map_err(broken_off)?;
+        let text = body.as_ref().and_then(|body| body.expose().strip_suffix(&[0]));
+        let text = text.filter(|text| !text.is_empty());
+        Ok(text.and_then(|text| String::from_utf8(text.to_vec()).ok()).map(Secret::new))
+    }
+}
+
+/// Adds a hint to a password failure. It is the same for every user, so it does not reveal who has
+/// a password.
+fn with_next_step(mut message: DiagnosticMessage) -> DiagnosticMessage {
+    if message.code == sqlstate::BAD_PASSWORD {
+        message.hint = "check the service's name and password; an administrator can list passwords with `writ \
+                        identities password list`; with a token, connect with user=NAME, without `service:`"
+            .to_owned();
+    }
+    message
+}
+
+/// Returns the error for a principal that is authenticated but is not allowed to act.
+// The error is made here, and has no other use.
+#[allow(clippy::needless_pass_by_value)]
+fn may_not_act(error: ActorError) -> ClientRefusal {
+    ClientRefusal::new(sqlstate::REFUSED, error.to_string(), "ask an administrator")
+}
+
+fn not_an_answer() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::PROTOCOL_VIOLATION,
+        "expected a SASL response",
+        "the client driver violated the protocol; try another driver or driver version",
+    )
+}
+
+// The error is the connection's own, and says nothing that the client could still read.
+#[allow(clippy::needless_pass_by_value)]
+fn broken_off(_: io::Error) -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "the connection closed during authentication",
+        "connect again; see the client's error message for the cause",
+    )
+}
+
+/// Reads the body of a `p` message. Returns `None` if the message has another type or an invalid
+/// length.
+async fn answer(stream: &mut ClientStream) -> io::Result<Option<Secret<Vec<u8>>>> {
+    let tag = stream.read_u8().await?;
+    let length = stream.read_i32().await?;
+    let length = match usize::try_from(length) {
+        Ok(length) if tag == b'p' && (LENGTH_BYTES..=PASSWORD_BYTES_MAX).contains(&length) => {
+            length - LENGTH_BYTES
+        }
+        _ => return Ok(None),
+    };
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await?;
+    Ok(Some(Secret::new(body)))
+}

@@ -1,0 +1,129 @@
+//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_core::wire::startup` makes the
+//! decisions.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use writ_edge_core::wire::startup::{CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupNegotiation, StartupMessage, TLS_ACCEPTED, is_alpn_ours, is_direct_tls};
+use writ_edge_core::wire::write::DiagnosticMessage;
+
+use crate::stream::MaybeTls;
+
+#[cfg(test)]
+mod tests;
+
+/// Maximum number of bytes to read and discard from a refused client.
+const LEFTOVER_BYTES_MAX: u64 = 64 * 1024;
+/// Time that a refused client gets to finish sending and close the connection.
+const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
+
+/// A client connection. Plaintext is accepted only if the configuration allows it.
+pub type ClientStream = MaybeTls<TlsStream<TcpStream>>;
+
+/// The result of the startup handshake.
+pub enum HandshakeOutcome {
+    /// The client requests a session, and the protocol version is negotiated.
+    Session(ClientStream, StartupMessage),
+    /// The client sent a cancel request. Close the connection with [`part`] once the request is
+    /// delivered.
+    Cancel(ClientStream, CancelRequest),
+    /// The peer is not a PostgreSQL client, was refused, or disconnected. Holds the reason.
+    Nothing(String),
+}
+
+/// Runs the handshake up to the StartupMessage. The caller must apply a timeout.
+pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutcome> {
+    let mut first = [0];
+    if tcp.peek(&mut first).await? == 0 {
+        return Ok(HandshakeOutcome::Nothing("closed before sending any data".into()));
+    }
+    let [first] = first;
+    let direct_tls = is_direct_tls(first);
+    let mut stream = ClientStream::Plain(tcp);
+    if direct_tls {
+        stream = shake_hands(stream, tls).await?;
+        if !is_alpn_ours(stream.alpn()) {
+            // Closed either way; the client may have gone before it could be told.
+            let _ = stream.shutdown().await;
+            return Ok(HandshakeOutcome::Nothing("direct TLS connection without the PostgreSQL ALPN protocol".into()));
+        }
+    }
+    let mut preamble = StartupNegotiation::new(direct_tls);
+    loop {
+        match receive(&mut stream, &mut preamble).await? {
+            // `receive` has read all that it was to read.
+            StartupAction::Read(_) => {}
+            StartupAction::StartTls => {
+                send(&mut stream, TLS_ACCEPTED).await?;
+                stream = shake_hands(stream, tls).await?;
+            }
+            StartupAction::Decline => send(&mut stream, ENCRYPTION_DECLINED).await?,
+            StartupAction::Session(startup) => {
+                if let Some(negotiation) = startup.negotiation() {
+                    send(&mut stream, &negotiation).await?;
+                }
+                return Ok(HandshakeOutcome::Session(stream, startup));
+            }
+            StartupAction::Cancel(request) => return Ok(HandshakeOutcome::Cancel(stream, request)),
+            StartupAction::Refuse(message) => {
+                turn_away(&mut stream, &message).await?;
+                return Ok(HandshakeOutcome::Nothing(message.message));
+            }
+            StartupAction::Close(reason) => return Ok(HandshakeOutcome::Nothing(reason)),
+        }
+    }
+}
+
+/// Reads one packet, and not one byte beyond it.
+async fn receive(stream: &mut ClientStream, preamble: &mut StartupNegotiation) -> io::Result<StartupAction> {
+    let mut received = Vec::new();
+    loop {
+        let count = match preamble.next(&received) {
+            StartupAction::Read(count) => count,
+            next => return Ok(next),
+        };
+        let whole = received.len() + count;
+        let count = u64::try_from(count).unwrap_or(u64::MAX);
+        (&mut *stream).take(count).read_to_end(&mut received).await?;
+        if received.len() < whole {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
+
+async fn send(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+async fn shake_hands(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<ClientStream> {
+    match stream {
+        ClientStream::Plain(tcp) => Ok(ClientStream::Tls(Box::new(tls.accept(tcp).await?))),
+        ClientStream::Tls(_) => Err(io::Error::other("TLS inside TLS")),
+    }
+}
+
+/// Sends an error and closes the connection. Remaining input is read for a short time, because
+/// closing with unread data resets the connection and the client would lose the error.
+pub async fn turn_away(stream: &mut ClientStream, message: &DiagnosticMessage) -> io::Result<()> {
+    let mut out = BytesMut::new();
+    message.put(b'E', &mut out);
+    send(stream, &out).await?;
+    stream.shutdown().await?;
+    let mut nothing = tokio::io::sink();
+    let mut leftover = stream.take(LEFTOVER_BYTES_MAX);
+    let read = tokio::io::copy(&mut leftover, &mut nothing);
+    let _ = tokio::time::timeout(LEFTOVER_WAIT, read).await;
+    Ok(())
+}
+
+/// Closes a connection with a TLS `close_notify`. Without it, libpq reports an error.
+pub async fn part(mut stream: ClientStream) {
+    // Whether the client is still there to hear it does not matter any more.
+    let _ = tokio::time::timeout(LEFTOVER_WAIT, stream.shutdown()).await;
+}

@@ -1,0 +1,304 @@
+//! Validates a client's startup parameters, and builds the ones that the edge sends to the
+//! database.
+
+use writ_edge_core::is_meaningful;
+use writ_edge_core::wire::startup::StartupMessage;
+use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
+use writ_model::sqlstate;
+use writ_model::{PrincipalId, SessionId};
+
+use crate::accept::acceptor::ClientRefusal;
+
+/// Startup parameters that are forwarded even though some affect how names resolve or how SQL is
+/// read. The edge queries the server for their effective values. Settings that any session may SET
+/// are forwarded too.
+const PASSED_PARAMETERS: &[&str] = &[
+    APPLICATION_NAME,
+    "client_encoding",
+    "datestyle",
+    "timezone",
+    "intervalstyle",
+    "extra_float_digits",
+    "bytea_output",
+    "search_path",
+    "statement_timeout",
+    "lock_timeout",
+    "idle_in_transaction_session_timeout",
+    "default_transaction_isolation",
+    "default_transaction_read_only",
+    "geqo",
+    "jit",
+];
+
+/// The validated settings from a client's startup message, with unique lower-case names. As in
+/// PostgreSQL, the last value of a name wins, and a parameter overrides the same setting in
+/// `options`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ClientParameters(Vec<(String, String)>);
+
+impl ClientParameters {
+    /// Parses the client's startup parameters. Fails on any parameter that may not be forwarded.
+    pub(crate) fn read(startup: &StartupMessage) -> Result<Self, ClientRefusal> {
+        let mut asked = Self(Vec::new());
+        for (name, value) in &startup.parameters {
+            if name.eq_ignore_ascii_case("options") {
+                for (name, value) in options(value)? {
+                    asked.set(&name, value);
+                }
+            }
+        }
+        for (name, value) in &startup.parameters {
+            let lower = name.to_ascii_lowercase();
+            match lower.as_str() {
+                "user" | "database" | "options" => {}
+                "replication" if !matches!(value.as_str(), "false" | "off" | "0" | "no") => {
+                    return Err(ClientRefusal::new(
+                        sqlstate::REFUSED,
+                        "replication connections are not supported because policy cannot be enforced on them",
+                        "use a normal connection",
+                    ));
+                }
+                "replication" => {}
+                // Objects created without a schema would silently be temporary.
+                "search_path" if is_temporary(value) => return Err(unknown(name)),
+                known if is_passed(known) => asked.set(known, value.clone()),
+                _ => return Err(unknown(name)),
+            }
+        }
+        Ok(asked)
+    }
+
+    fn set(&mut self, name: &str, value: String) {
+        self.0.retain(|(known, _)| known != name);
+        self.0.push((name.to_owned(), value));
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the settings that can make the same SQL behave differently than in other sessions.
+    pub(crate) fn meaningful(&self) -> impl Iterator<Item = &(String, String)> {
+        let all = self.0.iter();
+        all.filter(|(name, _)| !OF_DRIVERS.contains(&name.as_str()) && is_meaningful(name))
+    }
+
+    /// Returns true if the client set `search_path`.
+    pub(crate) fn names_path(&self) -> bool {
+        self.get("search_path").is_some()
+    }
+
+    /// Returns the client's `application_name` as the database would store it, however it was
+    /// supplied. Policy and audit records use this value.
+    pub(crate) fn application_name(&self) -> String {
+        client_name(self.get(APPLICATION_NAME).unwrap_or_default())
+    }
+
+    /// Returns the parameters to send to the database: the client's settings, plus its identity. A
+    /// read-only session also starts read-only on the server, so that RESET and DISCARD restore
+    /// read-only mode.
+    pub(crate) fn upstream(
+        mut self,
+        principal: &PrincipalId,
+        session: Option<&SessionId>,
+        label: Option<&LabelText>,
+        read_only: bool,
+    ) -> Vec<(String, String)> {
+        let own = self.application_name();
+        match label {
+            Some(label) => self.set(APPLICATION_NAME, label.with(&own)),
+            None if self.get(APPLICATION_NAME).is_some() => self.set(APPLICATION_NAME, own),
+            None => {}
+        }
+        if read_only {
+            self.set("default_transaction_read_only", "on".to_owned());
+        }
+        let mut passed = self.0;
+        passed.push(("writ.principal".into(), principal.to_string()));
+        passed.extend(session.map(|session| ("writ.session".into(), session.to_string())));
+        passed
+    }
+}
+
+/// Returns true if a search path mentions `pg_temp`, ignoring case.
+fn is_temporary(path: &str) -> bool {
+    path.to_ascii_lowercase().contains("pg_temp")
+}
+
+/// Settings that drivers send automatically. They do not prevent a session from running approved
+/// changes.
+const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
+
+/// Returns true if a client's setting may be forwarded. The edge sends each setting as a startup
+/// parameter, so it must exclude the names that select the login or contain further options.
+fn is_passed(name: &str) -> bool {
+    let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
+        || name.starts_with("_pq_.");
+    !is_of_protocol && (PASSED_PARAMETERS.contains(&name) || writ_sql::may_begin_with(name))
+}
+
+/// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.
+fn words(text: &str) -> Vec<String> {
+    let (mut words, mut word) = (Vec::new(), None::<String>);
+    let mut letters = text.chars();
+    while let Some(letter) = letters.next() {
+        match letter {
+            '\\' => word.get_or_insert_default().extend(letters.next()),
+            space if space.is_ascii_whitespace() => words.extend(word.take()),
+            other => word.get_or_insert_default().push(other),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Parses the settings in `options`. Fails on any setting that may not be forwarded.
+fn options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
+    let mut settings = Vec::new();
+    let mut words = words(text).into_iter();
+    while let Some(word) = words.next() {
+        let setting = match word.strip_prefix("-c") {
+            Some("") => words.next(),
+            Some(rest) => Some(rest.to_owned()),
+            None => word.strip_prefix("--").map(str::to_owned),
+        };
+        let setting = setting.as_deref().and_then(|s| s.split_once('='));
+        let Some((name, value)) = setting else { return Err(unknown("options")) };
+        let name = name.to_ascii_lowercase().replace('-', "_");
+        let temporary = name == "search_path" && is_temporary(value);
+        if !is_passed(&name) || temporary {
+            return Err(unknown(&name));
+        }
+        settings.push((name, value.to_owned()));
+    }
+    Ok(settings)
+}
+
+fn unknown(name: &str) -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::REFUSED,
+        format!("startup parameter {name:?} is not allowed"),
+        "remove the parameter, and use SET after connecting if policy allows it",
+    )
+}
+
+#[cfg(test)]
+mod label_tests;
+#[cfg(test)]
+mod role_tests;
+
+#[cfg(test)]
+mod tests {
+    use writ_edge_core::wire::startup::ProtocolVersion;
+    use writ_model::label::LabelMode;
+
+    use super::*;
+
+    fn asked(parameters: &[(&str, &str)]) -> Result<ClientParameters, ClientRefusal> {
+        let parameters = parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
+        ClientParameters::read(&StartupMessage {
+            parameters: parameters.collect(),
+            asked: ProtocolVersion::OLDEST,
+            unknown_options: vec![],
+        })
+    }
+
+    fn pairs(of: &[(&str, &str)]) -> Vec<(String, String)> {
+        of.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
+    }
+
+    fn ada() -> PrincipalId {
+        "user:ada".parse().expect("an id")
+    }
+
+    #[test]
+    fn a_read_only_session_cannot_begin_otherwise() {
+        let read_only = [("options", "-c default_transaction_read_only=off -c jit=off")];
+        let begun = |read_only_session| {
+            let asked = asked(&read_only).expect("known settings");
+            asked.upstream(&ada(), None, None, read_only_session)
+        };
+        let expected = [
+            ("jit", "off"),
+            ("default_transaction_read_only", "on"),
+            ("writ.principal", "user:ada"),
+        ];
+        assert_eq!(begun(true), pairs(&expected));
+        assert!(begun(false).contains(&pairs(&[("default_transaction_read_only", "off")])[0]));
+    }
+
+    #[test]
+    fn options_pass_only_known_settings() {
+        let passed = options("-c search_path=a,\\ b --statement-timeout=5s -cjit=off -c work_mem=64MB -c shop.tenant=7").ok();
+        let expected = [
+            ("search_path", "a, b"),
+            ("statement_timeout", "5s"),
+            ("jit", "off"),
+            ("work_mem", "64MB"),
+            ("shop.tenant", "7"),
+        ];
+        assert_eq!(passed, Some(pairs(&expected)));
+        for refused in [
+            "-c role=postgres",
+            "-c session_authorization=x",
+            "-c options=-crole=postgres",
+            "-c user=x",
+            "-c database=other",
+            "--replication=database",
+            "-c _pq_.x=1",
+            "-d 5",
+            "-c x",
+            "-c search_path=a\\ b,pg_temp",
+            "-c search_path=PG_Temp,public",
+            "-c writ.principal=x",
+            "-c session_replication_role=replica",
+            "-c auto_explain.log_analyze=on",
+        ] {
+            assert!(options(refused).is_err(), "{refused}");
+            assert!(asked(&[("OPTIONS", refused)]).is_err(), "in capitals: {refused}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_what_the_database_gets_whichever_way_it_is_said() {
+        for (said, expected) in [
+            (&[("application_name", "a")][..], "a"),
+            (&[("Application_Name", "a")], "a"),
+            (&[("APPLICATION_NAME", "a"), ("application_name", "b")], "b"),
+            (&[("application_name", "a"), ("APPLICATION_NAME", "b")], "b"),
+            (&[("options", "-c application_name=a")], "a"),
+            (&[("options", "--Application-Name=a")], "a"),
+            // As at the server: a parameter holds over options, wherever it stands.
+            (&[("application_name", "a"), ("options", "-c application_name=b")], "a"),
+            (&[("options", "-c application_name=b"), ("application_name", "a")], "a"),
+            (&[("options", "-c application_name=a -c APPLICATION_NAME=b")], "b"),
+            (&[("application_name", "é")], "??"),
+            (&[], ""),
+        ] {
+            let asked = asked(said).expect("known settings");
+            assert_eq!(asked.application_name(), expected, "{said:?}");
+            let sent = asked.upstream(&ada(), None, None, false);
+            let sent: Vec<_> = sent.iter().filter(|(name, _)| name == APPLICATION_NAME).collect();
+            let sent: Vec<_> = sent.iter().map(|(_, value)| value.as_str()).collect();
+            let expected: Vec<_> =
+                Some(expected).filter(|_| !said.is_empty()).into_iter().collect();
+            assert_eq!(sent, expected, "{said:?}");
+        }
+    }
+
+    #[test]
+    fn a_label_goes_before_the_name_and_policy_sees_the_name_alone() {
+        let label = LabelMode::Principal.of(&ada(), None);
+        for (said, expected) in [
+            (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
+            (&[], "writ:user:ada"),
+            // A client that imitates another principal's label still gets its own label first.
+            (&[("application_name", "writ:user:bob")], "writ:user:ada writ:user:bob"),
+        ] {
+            let asked = asked(said).expect("known settings");
+            assert!(!asked.application_name().contains("ada"));
+            let sent = asked.upstream(&ada(), None, label.as_ref(), false);
+            assert!(sent.contains(&pairs(&[("application_name", expected)])[0]), "{sent:?}");
+        }
+    }
+}

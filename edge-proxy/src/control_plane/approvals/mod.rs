@@ -1,0 +1,526 @@
+//! The control plane client for approvals. It submits the request for a held statement and watches
+//! its status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, watch};
+use tokio_stream::StreamExt;
+use tonic::{Code, Status, Streaming};
+use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, ApprovalPurpose};
+use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
+use writ_proto::idempotent_retry::RetryingChannel;
+use writ_proto::node::{Clock, NodeIdentity};
+use writ_proto::peer::PeerRole;
+use writ_proto::v1;
+use writ_proto::v1::edge_service_client::EdgeServiceClient;
+
+use crate::control_plane::row_estimates::InFlightEstimates;
+use crate::session::mailbox::EventSender;
+use crate::session::registry::SessionEvent;
+
+/// Time after a request's deadline at which the edge expires the request itself, if the control
+/// plane has not.
+const DEADLINE_GRACE: Duration = Duration::from_secs(2);
+/// Time that a statement waits for approval while its transaction blocks others. It is enough for
+/// an immediate approval.
+const KEEPS_OTHERS_WAITING_MAX: Duration = Duration::from_secs(2);
+/// Timeout of one RPC.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Initial retry delay. It doubles up to [`AGAIN_MAX`].
+const AGAIN_MIN: Duration = Duration::from_millis(500);
+/// Maximum retry delay. After a control plane outage, a revocation can arrive this late.
+const AGAIN_MAX: Duration = Duration::from_secs(10);
+
+/// Details of the requesting session, shown to the approver.
+#[derive(Debug, Clone)]
+pub struct ApprovalRequester {
+    /// The session's profile.
+    pub profile: writ_audit::SessionProfile,
+    /// The owner of the database.
+    pub database_owner: String,
+}
+
+/// A client for the control plane's approval RPCs.
+#[derive(Clone)]
+pub struct ApprovalClient {
+    control_plane: String,
+    identity: watch::Receiver<Arc<NodeIdentity>>,
+    clock: Clock,
+    background: Handle,
+    estimates: InFlightEstimates,
+    /// Set once the control plane knows that the previous process's approved statements have
+    /// finished.
+    begun: Arc<OnceCell<()>>,
+}
+
+/// Sends updates about an approval request to the session that made it.
+pub struct ApprovalNotifier {
+    /// The statement's number.
+    pub number: u64,
+    /// The session's mailbox.
+    pub events: EventSender,
+}
+
+impl ApprovalNotifier {
+    fn tell(&self, news: ApprovalUpdate) {
+        // Sending fails only if the session has ended.
+        let _ = self.events.send(SessionEvent::Approval(self.number, news));
+    }
+}
+
+/// A session's instruction to the task that watches its approval request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WatchInstruction {
+    /// Keep reporting status changes.
+    Follow,
+    /// Cancel the request, with this reason.
+    GiveUp(&'static str),
+    /// Stop watching, because the statement has finished.
+    Forget,
+}
+
+async fn other_than_follow(wishes: &mut watch::Receiver<WatchInstruction>) -> WatchInstruction {
+    let wish = wishes.wait_for(|wish| *wish != WatchInstruction::Follow).await;
+    wish.map_or(WatchInstruction::GiveUp("given up by the session"), |wish| *wish)
+}
+
+/// A session's handle to an open approval request. Dropping it withdraws the session from the
+/// request.
+pub struct ApprovalHandle {
+    /// The statement's number.
+    pub number: u64,
+    /// The statement id. It identifies this session among those that wait on the request.
+    pub key: String,
+    wish: watch::Sender<WatchInstruction>,
+}
+
+impl ApprovalHandle {
+    /// Withdraws this session from the request. The request stays open if other sessions wait on
+    /// it.
+    pub fn give_up(self, reason: &'static str) {
+        self.wish.send_replace(WatchInstruction::GiveUp(reason));
+    }
+
+    /// Stops watching the request, because the statement has finished.
+    pub fn forget(self) {
+        self.wish.send_replace(WatchInstruction::Forget);
+    }
+}
+
+impl Drop for ApprovalHandle {
+    fn drop(&mut self) {
+        let open = |wish: &mut WatchInstruction| match wish {
+            WatchInstruction::Follow => {
+                *wish = WatchInstruction::GiveUp("given up by the session");
+                true
+            }
+            WatchInstruction::GiveUp(_) | WatchInstruction::Forget => false,
+        };
+        self.wish.send_if_modified(open);
+    }
+}
+
+/// The state of an approval request that is watched for one session.
+struct WatchedApproval {
+    id: ApprovalId,
+    key: String,
+    /// True once the session was told that it may use its grant.
+    granted: bool,
+    states: Option<Streaming<v1::Approval>>,
+}
+
+impl ApprovalClient {
+    /// Creates a client that calls `control_plane` with the current certificate and runs its tasks
+    /// on `background`. `goes_on` is true after a takeover, when the previous process still has
+    /// sessions.
+    #[must_use]
+    pub fn new(
+        control_plane: String,
+        identity: watch::Receiver<Arc<NodeIdentity>>,
+        clock: Clock,
+        background: Handle,
+        goes_on: bool,
+    ) -> Self {
+        let begun = Arc::new(OnceCell::new_with(goes_on.then_some(())));
+        let estimates = InFlightEstimates::default();
+        Self { control_plane, identity, clock, background, estimates, begun }
+    }
+
+    fn client(&self) -> Result<EdgeServiceClient<RetryingChannel>, String> {
+        let identity = Arc::clone(&self.identity.borrow());
+        let channel = identity.channel_again(&self.control_plane, PeerRole::ControlPlane);
+        channel.map(EdgeServiceClient::new).map_err(|e| e.to_string())
+    }
+
+    /// Submits an approval request, and reports its status to the session until the request ends.
+    pub fn ask(
+        &self,
+        ask: ApprovalSubmission,
+        requester: ApprovalRequester,
+        rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
+        news: ApprovalNotifier,
+    ) -> Box<ApprovalHandle> {
+        let (wish, wishes) = watch::channel(WatchInstruction::Follow);
+        let asking = Box::new(ApprovalHandle { number: ask.number, key: ask.statement_id.clone(), wish });
+        let approvals = self.clone();
+        let rows_estimate = self.estimates.share(ask.binding.joint_digest(), rows_estimate);
+        self.background.spawn(async move {
+            let estimate = rows_estimate.await;
+            let request = request(&ask, &requester, estimate);
+            let ended = approvals.run(request, wishes, &news).await;
+            if let Err(reason) = ended {
+                news.tell(ApprovalUpdate::Ended(reason));
+            }
+        });
+        asking
+    }
+
+    async fn run(
+        &self,
+        request: v1::ApprovalRequest,
+        mut wishes: watch::Receiver<WatchInstruction>,
+        news: &ApprovalNotifier,
+    ) -> Result<(), String> {
+        if *wishes.borrow() != WatchInstruction::Follow {
+            return Ok(());
+        }
+        let mut client = self.client()?;
+        let key = request.idempotency_key.clone();
+        let for_later = !request.statements.is_empty();
+        self.begin(&mut client).await?;
+        let ticket = call(client.request_approval(request)).await?;
+        let id = approval_id(&ticket.id)?;
+        let expires = self.time_until(ticket.expires_at_micros);
+        news.tell(ApprovalUpdate::Pending { id: id.clone(), expires });
+        let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
+        let at_once = tokio::time::sleep(KEEPS_OTHERS_WAITING_MAX);
+        tokio::pin!(deadline, at_once);
+        let mut patient = !for_later;
+        let mut followed = WatchedApproval { id, key, granted: false, states: None };
+        loop {
+            tokio::select! {
+                wish = other_than_follow(&mut wishes) => {
+                    if let WatchInstruction::GiveUp(reason) = wish {
+                        self.cancel(&followed, reason).await;
+                    }
+                    if followed.granted {
+                        self.finish(&followed).await;
+                    }
+                    return Ok(());
+                }
+                state = self.next(&mut followed) => {
+                    let Some(state) = state else {
+                        return unknown(&followed);
+                    };
+                    if self.hear(&mut followed, &state, news)? {
+                        if followed.granted {
+                            // C4: the grant was revoked. Report it as finished only after the
+                            // session has ended the statement.
+                            other_than_follow(&mut wishes).await;
+                            self.finish(&followed).await;
+                        }
+                        return Ok(());
+                    }
+                }
+                () = &mut at_once, if !patient && !followed.granted => {
+                    patient = true;
+                    news.tell(ApprovalUpdate::NotAtOnce);
+                }
+                // C4: the deadline does not apply once granted. A revocation must end the statement
+                // however long it runs.
+                () = &mut deadline, if !followed.granted => {
+                    self.cancel(&followed, "expired").await;
+                    return Err("it expired".into());
+                }
+            }
+        }
+    }
+
+    fn time_until(&self, at_micros: i64) -> DurationMs {
+        Timestamp(at_micros).since((self.clock)())
+    }
+
+    /// Forwards a status change to the session. Returns true if the request has ended.
+    fn hear(
+        &self,
+        followed: &mut WatchedApproval,
+        state: &v1::Approval,
+        news: &ApprovalNotifier,
+    ) -> Result<bool, String> {
+        let id = approval_id(&state.id)?;
+        if id != followed.id {
+            // A voter saw fewer sessions than are waiting, so this session was moved to another
+            // request.
+            followed.id = id.clone();
+            let expires = self.time_until(state.expires_at_micros);
+            news.tell(ApprovalUpdate::Pending { id, expires });
+        }
+        match said(state) {
+            ApprovalProgress::Nothing => Ok(false),
+            ApprovalProgress::Granted if followed.granted => Ok(false),
+            ApprovalProgress::Granted => {
+                followed.granted = true;
+                news.tell(ApprovalUpdate::Granted);
+                Ok(false)
+            }
+            // This session used it: no other session has its key.
+            ApprovalProgress::Used if followed.granted => Ok(false),
+            ApprovalProgress::Used => Err("its grant was used already".into()),
+            ApprovalProgress::Ended(reason) => {
+                news.tell(ApprovalUpdate::Ended(reason));
+                Ok(true)
+            }
+        }
+    }
+
+    /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
+    /// the control plane does not know the request.
+    async fn next(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
+        let mut wait = AGAIN_MIN;
+        loop {
+            if followed.states.is_none() {
+                match self.watch(&followed.id, &followed.key).await {
+                    Ok(states) => followed.states = Some(states),
+                    Err(status) if status.code() == Code::NotFound => return None,
+                    Err(_) => {}
+                }
+            }
+            if let Some(states) = &mut followed.states
+                && let Some(Ok(approval)) = states.next().await
+            {
+                return Some(approval);
+            }
+            followed.states = None;
+            tokio::time::sleep(wait).await;
+            wait = (wait * 2).min(AGAIN_MAX);
+        }
+    }
+
+    async fn watch(&self, id: &ApprovalId, key: &str) -> Result<Streaming<v1::Approval>, Status> {
+        let request =
+            v1::WatchApprovalRequest { id: id.to_string(), idempotency_key: key.to_owned() };
+        let mut client = self.client().map_err(Status::unavailable)?;
+        answer(client.watch_approval(request)).await
+    }
+
+    /// Reports that all approved statements of this edge's previous process have finished. This
+    /// happens once, before the first approval request, so it cannot affect this process's own
+    /// grants.
+    async fn begin(&self, client: &mut EdgeServiceClient<RetryingChannel>) -> Result<(), String> {
+        let say = || async move {
+            let all = v1::FinishApprovalRequest::default();
+            match answer(client.finish_approval(all)).await {
+                Err(status) if status.code() != Code::Unimplemented => Err(text(status)),
+                // Older control planes do not implement this call.
+                _ => Ok(()),
+            }
+        };
+        self.begun.get_or_try_init(say).await.copied()
+    }
+
+    /// Reports that the session's grant is no longer in use. Retries until the report is
+    /// acknowledged, because the control plane tracks the grant as running until then.
+    async fn finish(&self, followed: &WatchedApproval) {
+        let mut wait = AGAIN_MIN;
+        loop {
+            let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
+            let request = v1::FinishApprovalRequest { id, idempotency_key };
+            let told = match self.client() {
+                Ok(mut client) => answer(client.finish_approval(request)).await.map(|_| ()),
+                Err(reason) => Err(Status::unavailable(reason)),
+            };
+            match told.map_err(|status| status.code()) {
+                // The control plane does not know the request, this edge or this call, so it has
+                // nothing to release.
+                Ok(()) | Err(Code::NotFound | Code::PermissionDenied | Code::Unimplemented) => {
+                    return;
+                }
+                Err(_) => tokio::time::sleep(wait).await,
+            }
+            wait = (wait * 2).min(AGAIN_MAX);
+        }
+    }
+
+    /// Uses the session's grant for exactly this statement.
+    pub fn use_grant(&self, using: GrantToUse, news: ApprovalNotifier) {
+        let approvals = self.clone();
+        self.background.spawn(async move {
+            let request = v1::UseGrantRequest {
+                id: using.id.to_string(),
+                binding_digest: using.digest.0.to_vec(),
+                epoch: using.epoch.0,
+                idempotency_key: using.key,
+                end_is_told: true,
+            };
+            let used = match approvals.client() {
+                Ok(mut client) => call(client.use_grant(request)).await.map(|_approvers| ()),
+                Err(reason) => Err(reason),
+            };
+            news.tell(match used {
+                Ok(()) => ApprovalUpdate::Used,
+                // The outcome is unknown. The statement does not run, and the grant cannot be used
+                // again.
+                Err(reason) => ApprovalUpdate::Ended(reason),
+            });
+        });
+    }
+
+    /// Tells the control plane that the session has stopped waiting.
+    async fn cancel(&self, followed: &WatchedApproval, reason: &str) {
+        let request = v1::CancelApprovalRequest {
+            id: followed.id.to_string(),
+            reason: reason.to_owned(),
+            idempotency_key: followed.key.clone(),
+        };
+        let told = match self.client() {
+            Ok(mut client) => call(client.cancel_approval(request)).await.map(|_| ()),
+            Err(reason) => Err(reason),
+        };
+        if let Err(reason) = told {
+            // The request will expire. Until then, no session on this edge would use its grant.
+            tracing::warn!(approval = %followed.id, %reason, "could not cancel an approval request");
+        }
+    }
+}
+
+/// Handles a request that the control plane does not know, for example after its log was restored
+/// from an older copy.
+fn unknown(followed: &WatchedApproval) -> Result<(), String> {
+    if followed.granted {
+        tracing::warn!(approval = %followed.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
+        return Ok(());
+    }
+    Err("the control plane no longer has the approval request; run the statement again".into())
+}
+
+/// A grant that a session is about to use.
+pub struct GrantToUse {
+    /// The request.
+    pub id: ApprovalId,
+    /// The statement id.
+    pub key: String,
+    /// The digest of the statement that is about to run.
+    pub digest: BindingDigest,
+    /// The epoch of the request. Older control planes compare it.
+    pub epoch: Epoch,
+}
+
+fn approval_id(text: &str) -> Result<ApprovalId, String> {
+    text.parse().map_err(|_| "the control plane returned an invalid approval id".to_owned())
+}
+
+async fn answer<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded("the control plane did not answer in time")),
+    }
+}
+
+async fn call<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, String> {
+    answer(call).await.map_err(text)
+}
+
+#[allow(clippy::needless_pass_by_value)] // for map_err
+fn text(status: Status) -> String {
+    match status.code() {
+        Code::Unavailable => "the control plane cannot be reached".into(),
+        _ => status.message().to_owned(),
+    }
+}
+
+/// The status of an approval request, from the session's point of view.
+enum ApprovalProgress {
+    Nothing,
+    Granted,
+    Used,
+    Ended(String),
+}
+
+fn said(approval: &v1::Approval) -> ApprovalProgress {
+    let denied_by = || {
+        let no = approval.votes.iter().filter(|vote| !vote.approve);
+        no.map(|vote| vote.approver.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let because = |what: &str| match approval.ended_reason.as_str() {
+        "" => ApprovalProgress::Ended(what.to_owned()),
+        reason => ApprovalProgress::Ended(format!("{what}: {reason}")),
+    };
+    match approval.status() {
+        v1::ApprovalStatus::Pending => ApprovalProgress::Nothing,
+        v1::ApprovalStatus::Granted => ApprovalProgress::Granted,
+        v1::ApprovalStatus::Used => ApprovalProgress::Used,
+        v1::ApprovalStatus::Denied => because(&format!("denied by {}", denied_by())),
+        v1::ApprovalStatus::Expired => ApprovalProgress::Ended("it expired".into()),
+        v1::ApprovalStatus::Cancelled => because("it was cancelled"),
+        v1::ApprovalStatus::Revoked => because("it was revoked"),
+        v1::ApprovalStatus::Unspecified => {
+            ApprovalProgress::Ended("the control plane sent an approval status that this edge version does not support".into())
+        }
+    }
+}
+
+fn request(
+    ask: &ApprovalSubmission,
+    requester: &ApprovalRequester,
+    rows_estimate: Option<f64>,
+) -> v1::ApprovalRequest {
+    let profile = &requester.profile;
+    let (ahead, approved) = match &ask.purpose {
+        ApprovalPurpose::Waits => (None, None),
+        ApprovalPurpose::Approved { change, place, places_after } => {
+            (None, Some((change.to_string(), *place, *places_after)))
+        }
+        ApprovalPurpose::Ahead(ahead) => (Some(ahead), None),
+    };
+    // A request for approval in advance has no waiting session, so other sessions cannot join it.
+    let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
+    let (change, place, places_after) = approved.unwrap_or_default();
+    v1::ApprovalRequest {
+        idempotency_key: ask.statement_id.clone(),
+        principal: profile.principal.to_string(),
+        on_behalf_of: profile.on_behalf_of.iter().map(ToString::to_string).collect(),
+        session: profile.session.to_string(),
+        environment: profile.environment.to_string(),
+        database: profile.database.to_string(),
+        database_owner: requester.database_owner.clone(),
+        client_address: profile.client_address.clone(),
+        application_name: profile.application_name.clone(),
+        statement_text: ask.shown.statement.clone(),
+        bind_summary: ask.shown.values.clone(),
+        kinds: ask.kinds.iter().map(ToString::to_string).collect(),
+        columns: ask
+            .touched
+            .iter()
+            .map(|c| v1::TouchedColumn {
+                schema: c.schema.clone(),
+                relation: c.relation.clone(),
+                column: c.column.clone(),
+                tag: c.tag.clone(),
+                written: c.written,
+            })
+            .collect(),
+        rows_estimate,
+        approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
+        quorum: ask.terms.quorum,
+        expires_ms: ask.terms.expires.0,
+        reason: ask.terms.reason.clone(),
+        rules: ask.rules.clone(),
+        epoch: ask.epoch.0,
+        binding_digest: ask.digest.0.to_vec(),
+        joint_digest: joint.unwrap_or_default(),
+        statements: ahead.map(|ahead| ahead.statements.to_bytes()).unwrap_or_default(),
+        footing: ahead.map(|ahead| ahead.footing.to_bytes()).unwrap_or_default(),
+        change,
+        place,
+        places_after,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,74 @@
+//! Handles the control plane's commands and updates while the edge runs, and sends the edge's
+//! replies.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use writ_proto::node::{FollowerHandle, NodeCommand, NodeIdentity};
+
+use crate::drain::DrainController;
+use crate::session::listing;
+use crate::session::registry::SessionRegistry;
+use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
+use crate::database::registry::DatabaseRegistry;
+
+/// Dispatches messages from the control plane, and periodically reports budget usage, until the
+/// edge stops.
+pub(crate) async fn keep_following(
+    mut followed: FollowerHandle,
+    identity: watch::Sender<Arc<NodeIdentity>>,
+    databases: Arc<DatabaseRegistry>,
+    sessions: Arc<SessionRegistry>,
+    drain: Arc<DrainController>,
+    usage: SharedUsage,
+    shipping: CancellationToken,
+) {
+    let mut asked = JoinSet::new();
+    let mut tell = tokio::time::interval(TELL_EVERY);
+    loop {
+        while asked.try_join_next().is_some() {}
+        tokio::select! {
+            _ = tell.tick() => {
+                if let Some(report) = usage.report() {
+                    followed.answers.usage(report);
+                }
+            }
+            changed = followed.last_heard.changed() => {
+                if changed.is_err() { return; }
+                databases.heard(*followed.last_heard.borrow_and_update());
+            }
+            changed = followed.removed.changed() => {
+                if changed.is_err() { return; }
+                if let Some(removal) = *followed.removed.borrow_and_update() {
+                    drain.leave(removal);
+                    // The lake no longer accepts this edge's records, so they stay in the spool.
+                    shipping.cancel();
+                }
+            }
+            changed = followed.identity.changed() => {
+                if changed.is_err() { return; }
+                identity.send_replace(Arc::clone(&followed.identity.borrow_and_update()));
+            }
+            command = followed.commands.recv() => match command {
+                Some(NodeCommand::EndSessions(principal)) => sessions.revoke(&principal),
+                Some(NodeCommand::Revoke(revocation)) => {
+                    sessions.revoke_ahead(revocation, &|| databases.config());
+                }
+                Some(NodeCommand::ListSessions(ask)) => {
+                    // Run in a separate task, so that listing sessions cannot delay a revocation.
+                    let (sessions, answers) = (Arc::clone(&sessions), followed.answers.clone());
+                    asked.spawn(async move { answers.sessions(listing::list(&sessions, ask).await) });
+                }
+                Some(NodeCommand::Drain(said)) => drain.follow(said),
+                Some(NodeCommand::Usage(report)) => usage.hear(&report),
+                Some(NodeCommand::Changes(changes)) => databases.may_run(changes),
+                Some(NodeCommand::EndSession(order)) => {
+                    followed.answers.ended(listing::end(&sessions, order));
+                }
+                None => return,
+            },
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Shares budget usage between edges and keeps it across restarts (E3). Each process reports its
+//! counts to the control plane, saves them to disk, and receives the counts of the others.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message;
+use writ_edge_core::usage_ledger::UsageLedger;
+
+use writ_proto::node::{Clock, files};
+use writ_proto::usage::{UsageTable, wire_count};
+use writ_proto::v1;
+
+/// Interval between usage reports.
+pub(crate) const TELL_EVERY: Duration = Duration::from_secs(2);
+/// One report in this many contains all counts, in case the control plane has restarted.
+const ALL_EVERY: u32 = 15;
+
+/// This process's view of the budget usage on all edges.
+pub(crate) struct SharedUsage {
+    /// The name under which this process reports its counts. Each process has a new one.
+    process: String,
+    path: PathBuf,
+    ledger: Arc<UsageLedger>,
+    clock: Clock,
+    known: Mutex<UsageSyncState>,
+}
+
+#[derive(Default)]
+struct UsageSyncState {
+    table: UsageTable,
+    /// The number of the last change that was reported to the control plane.
+    told: u64,
+    times: u32,
+}
+
+impl SharedUsage {
+    /// Loads the usage that was saved before the last restart.
+    pub(crate) fn open(
+        data_dir: &Path,
+        process: String,
+        ledger: Arc<UsageLedger>,
+        clock: Clock,
+    ) -> Self {
+        // The file name dates from when only guesses were counted.
+        let path = data_dir.join("guesses.pb");
+        let shared = Self { process, path, ledger, clock, known: Mutex::default() };
+        let before =
+            files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
+                v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())
+                    .map_err(|e| e.to_string())
+            });
+        match before {
+            Ok(report) => shared.hear(&report),
+            Err(error) => {
+                tracing::warn!(%error, "could not load the budget usage that was saved before the restart");
+            }
+        }
+        shared
+    }
+
+    /// Merges counts from other processes into the ledger.
+    pub(crate) fn hear(&self, report: &v1::UsageReport) {
+        let now = (self.clock)();
+        let mut known = self.known.lock();
+        if known.table.add(report, now) {
+            self.ledger.set_elsewhere(known.table.elsewhere(&self.process), now);
+        }
+    }
+
+    /// Saves new local counts to disk, and returns those that the control plane may not have yet.
+    /// Returns `None` if there are none.
+    pub(crate) fn report(&self) -> Option<v1::UsageReport> {
+        let now = (self.clock)();
+        let counts = self.ledger.counted(now).into_iter().flat_map(|(principal, of, steps)| {
+            let wire = |step| wire_count(&self.process, &principal, &of, step);
+            steps.into_iter().map(wire).collect::<Vec<_>>()
+        });
+        let own = v1::UsageReport { counts: counts.collect() };
+        let mut known = self.known.lock();
+        let is_new = known.table.add(&own, now);
+        let after = if known.times.is_multiple_of(ALL_EVERY) { 0 } else { known.told };
+        known.times = known.times.wrapping_add(1);
+        let report = known.table.changes(after, Some(&self.process)).map(|(report, last)| {
+            known.told = last;
+            report
+        });
+        if is_new && let Err(error) = files::write(&self.path, &known.table.all().encode_to_vec()) {
+            tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
+        }
+        report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_model::{Budget, PrincipalId, BudgetWindow, Timestamp};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_000_000_000_000_000);
+
+    fn open(dir: &Path, process: &str) -> (SharedUsage, Arc<UsageLedger>) {
+        let ledger = Arc::new(UsageLedger::default());
+        let shared = SharedUsage::open(dir, process.into(), Arc::clone(&ledger), Arc::new(|| NOW));
+        (shared, ledger)
+    }
+
+    #[test]
+    fn a_budget_is_the_same_after_a_restart_and_at_another_edge() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let who: PrincipalId = "user:a".parse().expect("id");
+        let budget = Budget {
+            principal: who.clone(),
+            rule: "site.customers".parse().expect("id"),
+            span: BudgetWindow::Day,
+            rows_max: Some(1),
+            bytes_max: None,
+        };
+        let told = |ledger: &UsageLedger| {
+            let account = ledger.account(&who, NOW);
+            (account.bits(NOW), account.of_budget(&budget, NOW).rows)
+        };
+        let (shared, ledger) = open(dir.path(), "one");
+        assert_eq!(shared.report(), None);
+        ledger.account(&who, NOW).charge_bits(NOW, 900);
+        ledger.account(&who, NOW).charge_budget(&budget, NOW, 70, 0);
+        let report = shared.report().expect("counts");
+        assert_eq!(shared.report(), None, "told once");
+        assert_eq!(told(&ledger), (900, 70));
+        drop(shared);
+
+        let (again, ledger) = open(dir.path(), "two");
+        assert_eq!(told(&ledger), (900, 70), "after a restart");
+        again.hear(&report);
+        assert_eq!(told(&ledger), (900, 70), "told twice, counted once");
+
+        let elsewhere = tempfile::tempdir().expect("a directory");
+        let (other, ledger) = open(elsewhere.path(), "three");
+        assert_eq!(told(&ledger), (0, 0), "control");
+        other.hear(&report);
+        assert_eq!(told(&ledger), (900, 70), "at another edge");
+    }
+}

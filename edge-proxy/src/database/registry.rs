@@ -1,0 +1,526 @@
+//! The databases that this edge serves. Each has a catalog watcher, and a current state that its
+//! sessions' statements are decided against.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_core::gate::CatalogFreshness;
+use writ_edge_core::usage_ledger::UsageLedger;
+use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_edge_core::policy_gate::sensitivity::KnownColumns;
+use writ_edge_core::policy_gate::state::DatabaseState;
+use writ_edge_core::screen::ValueDetector;
+use writ_model::pre_approval::DigestList;
+use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
+use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
+use writ_policy::Policies;
+use writ_proto::node::{Clock, LastContact};
+use writ_proto::v1;
+
+use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::upstream::pool::{ConnectionPool, QUEUE_WAIT_MAX};
+use crate::database::ddl_tracker::DdlTracker;
+use crate::database::override_bindings::OverrideBindingStore;
+use crate::upstream::{CredentialSources, ConnectTarget};
+
+/// Time that a client waits for a database whose catalog has not been loaded yet.
+pub const CATALOG_WAIT: Duration = Duration::from_secs(5);
+/// Delay after a failed reload of a catalog that is known to be stale.
+const UNREAD_PAUSE: Duration = Duration::from_millis(200);
+/// Delay before a failed classification report is retried.
+const REPORT_AGAIN: Duration = Duration::from_secs(2);
+/// Timeout of a classification report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reports a database's detected classifications to the control plane.
+pub type ReportPort = Arc<
+    dyn Fn(
+            DatabaseName,
+            Vec<ColumnClassification>,
+        ) -> futures::future::BoxFuture<'static, Result<(), String>>
+        + Send
+        + Sync,
+>;
+
+/// The configuration and compiled policies of one epoch, shared by all databases.
+#[derive(Clone)]
+struct AppliedConfig {
+    config: Arc<EdgeConfig>,
+    policies: Arc<Policies>,
+    files: Arc<Vec<PolicyFile>>,
+}
+
+/// The registry of the databases that this edge serves.
+pub struct DatabaseRegistry {
+    served: Mutex<HashMap<DatabaseName, Arc<DatabaseHandle>>>,
+    applied: Arc<Mutex<Option<AppliedConfig>>>,
+    last_heard: Arc<ArcSwap<LastContact>>,
+    changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
+    ledger: Arc<UsageLedger>,
+    classify: ColumnClassifierFn,
+    detect: Arc<dyn ValueDetector>,
+    report: ReportPort,
+    metrics: Arc<EdgeMetrics>,
+    credentials: Arc<CredentialSources>,
+    background: Handle,
+    clock: Clock,
+    dir: OnceLock<PathBuf>,
+    census: OnceLock<CensusPorts>,
+}
+
+/// A database that this edge serves, with its catalog watcher, decision state and connection pool.
+pub struct DatabaseHandle {
+    database: Database,
+    /// The same database with the restricted role's login, if it has one.
+    restricted: Option<Database>,
+    credentials: Arc<CredentialSources>,
+    state: ArcSwapOption<DatabaseState>,
+    watch: DatabaseWatch,
+    applied: Arc<Mutex<Option<AppliedConfig>>>,
+    last_heard: Arc<ArcSwap<LastContact>>,
+    changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
+    ledger: Arc<UsageLedger>,
+    detect: Arc<dyn ValueDetector>,
+    /// The inputs of the current state. The lock also serializes rebuilds.
+    built_of: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
+    /// The last catalog in which every table had been classified.
+    classified: Mutex<Option<Arc<Catalog>>>,
+    ready: watch::Sender<bool>,
+    task: Mutex<Option<JoinHandle<()>>>,
+    pool: Option<Arc<ConnectionPool>>,
+    redefinitions: Arc<DdlTracker>,
+    spoken: Mutex<OverrideBindingStore>,
+}
+
+impl Drop for DatabaseHandle {
+    fn drop(&mut self) {
+        if let Some(task) = self.task.lock().take() {
+            task.abort();
+        }
+    }
+}
+
+impl DatabaseRegistry {
+    /// Creates an empty registry.
+    #[must_use]
+    pub fn new(
+        classify: ColumnClassifierFn,
+        detect: Arc<dyn ValueDetector>,
+        report: ReportPort,
+        metrics: Arc<EdgeMetrics>,
+        credentials: Arc<CredentialSources>,
+        background: Handle,
+        clock: Clock,
+    ) -> Self {
+        Self {
+            metrics,
+            credentials,
+            background,
+            clock,
+            served: Mutex::default(),
+            applied: Arc::default(),
+            last_heard: Arc::new(ArcSwap::from_pointee(LastContact::never())),
+            changes: Arc::default(),
+            ledger: Arc::default(),
+            classify,
+            detect,
+            report,
+            dir: OnceLock::new(),
+            census: OnceLock::new(),
+        }
+    }
+
+    /// Sets the directory in which override bindings are persisted. Call this before the first
+    /// configuration is applied.
+    pub fn keep_in(&self, dir: &Path) {
+        let _ = self.dir.set(dir.to_owned());
+    }
+
+    /// Enables recording of the servers' own session counts. Call this before the first
+    /// configuration is applied.
+    pub fn count_for(&self, census: CensusPorts) {
+        let _ = self.census.set(census);
+    }
+
+    /// Stops serving all databases, and records the end of their session census.
+    pub fn end(&self) {
+        let served = std::mem::take(&mut *self.served.lock());
+        let databases: Vec<Database> = served.values().map(|one| one.database.clone()).collect();
+        drop(served);
+        let Some(ports) = self.census.get() else { return };
+        databases.iter().for_each(|database| end_census(ports, database, &self.credentials));
+    }
+
+    /// Returns the ledger of each principal's budget usage across all databases.
+    #[must_use]
+    pub fn ledger(&self) -> Arc<UsageLedger> {
+        Arc::clone(&self.ledger)
+    }
+
+    /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
+    pub fn apply(&self, config: Arc<EdgeConfig>) -> Result<(), String> {
+        let mut applied = self.applied.lock();
+        let (policies, files) = match applied.as_ref() {
+            Some(before) if *before.files == config.policies => {
+                (Arc::clone(&before.policies), Arc::clone(&before.files))
+            }
+            _ => (Arc::new(compile(&config.policies)?), Arc::new(config.policies.clone())),
+        };
+        *applied = Some(AppliedConfig { config: Arc::clone(&config), policies, files });
+        drop(applied);
+        let mut served = self.served.lock();
+        served.retain(|name, one| {
+            let keep = config.databases.get(name) == Some(&one.database);
+            if !keep {
+                one.state.store(None);
+            }
+            keep
+        });
+        for (name, database) in &config.databases {
+            if !served.contains_key(name) {
+                served.insert(name.clone(), self.serve(database.clone()));
+            }
+        }
+        let all: Vec<_> = served.values().cloned().collect();
+        drop(served);
+        for one in all {
+            one.rebuild();
+        }
+        Ok(())
+    }
+
+    fn serve(&self, database: Database) -> Arc<DatabaseHandle> {
+        let pool = crate::upstream::pool::connections_max(&database)
+            .map(|max| (max, Arc::clone(&self.metrics), self.background.clone()))
+            .map(|(max, metrics, background)| ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background));
+        let name = database.name.clone();
+        let served = Arc::new(DatabaseHandle {
+            pool: pool.map(Arc::new),
+            watch: DatabaseWatch::start(
+                database.clone(),
+                Arc::clone(&self.credentials),
+                Arc::clone(&self.classify),
+                Arc::clone(&self.clock),
+                self.census.get().cloned(),
+            ),
+            credentials: Arc::clone(&self.credentials),
+            restricted: database.as_restricted(),
+            database,
+            state: ArcSwapOption::empty(),
+            applied: Arc::clone(&self.applied),
+            last_heard: Arc::clone(&self.last_heard),
+            changes: Arc::clone(&self.changes),
+            ledger: Arc::clone(&self.ledger),
+            detect: Arc::clone(&self.detect),
+            built_of: Mutex::new(None),
+            classified: Mutex::new(None),
+            ready: watch::channel(false).0,
+            task: Mutex::new(None),
+            redefinitions: Arc::default(),
+            spoken: Mutex::new(
+                self.dir.get().map_or_else(OverrideBindingStore::default, |dir| OverrideBindingStore::open(dir, &name)),
+            ),
+        });
+        let (views, name) = (served.watch.view(), served.database.name.clone());
+        let rebuilt = rebuild_at_each_view(Arc::downgrade(&served), views.clone());
+        let reported = report_findings(name, views, Arc::clone(&self.report));
+        // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
+        // stale catalog in use.
+        let task = tokio::spawn(async move {
+            tokio::join!(rebuilt, reported);
+        });
+        *served.task.lock() = Some(task);
+        served
+    }
+
+    /// Returns the database called `name`.
+    #[must_use]
+    pub fn get(&self, name: &DatabaseName) -> Option<Arc<DatabaseHandle>> {
+        self.served.lock().get(name).cloned()
+    }
+
+    /// Records contact with the control plane.
+    pub fn heard(&self, heard: LastContact) {
+        self.last_heard.store(Arc::new(heard));
+    }
+
+    /// Replaces the set of approved changes that may run.
+    pub fn may_run(&self, changes: v1::ApprovedChanges) {
+        let changes = changes.changes.into_iter().filter_map(approved_change);
+        self.changes.store(Arc::new(changes.map(Arc::new).collect()));
+    }
+
+    /// Returns the current configuration.
+    #[must_use]
+    pub fn config(&self) -> Option<Arc<EdgeConfig>> {
+        self.applied.lock().as_ref().map(|a| Arc::clone(&a.config))
+    }
+
+    /// Returns the time of the last contact with the control plane, on a clock that currently reads
+    /// `now`.
+    #[must_use]
+    pub fn last_heard(&self, now: Timestamp) -> Timestamp {
+        self.last_heard.load().by(now)
+    }
+}
+
+/// Converts an approved change from protobuf. Returns `None` if a newer control plane used a format
+/// that this version cannot parse.
+fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
+    let v1::ApprovedChange {
+        id,
+        principal,
+        database,
+        statements,
+        footing,
+        used,
+        usable_until_micros,
+    } = wire;
+    Some(ApprovedChange {
+        id: id.parse().ok()?,
+        principal: principal.parse().ok()?,
+        database: database.parse().ok()?,
+        statements: DigestList::from_bytes(&statements)?.0,
+        footing: DependencyDigests::from(&DigestList::from_bytes(&footing)?),
+        used: used.into_iter().collect(),
+        usable_until: Timestamp(usable_until_micros),
+    })
+}
+
+/// Compiles a policy set on top of the default pack.
+pub fn compile(files: &[PolicyFile]) -> Result<Policies, String> {
+    Policies::compile(&writ_policy::with_default_pack(files)).map_err(|e| e.to_string())
+}
+
+/// Rebuilds the database's state whenever the catalog watcher publishes a new view.
+async fn rebuild_at_each_view(
+    served: std::sync::Weak<DatabaseHandle>,
+    mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
+) {
+    loop {
+        views.borrow_and_update();
+        let Some(one) = served.upgrade() else { return };
+        one.rebuild();
+        drop(one);
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reports detected classifications whenever they change. Views in which some tables are not yet
+/// classified are skipped.
+async fn report_findings(
+    database: DatabaseName,
+    mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
+    report: ReportPort,
+) {
+    let mut reported: Option<Arc<Vec<ColumnClassification>>> = None;
+    loop {
+        let view = views.borrow_and_update().clone().filter(|view| view.is_classified);
+        let findings = view.map(|view| Arc::clone(&view.findings));
+        if let Some(findings) = findings.filter(|f| reported.as_ref() != Some(f)) {
+            let answer = report(database.clone(), findings.to_vec());
+            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
+            match answer.unwrap_or_else(|_| Err("the control plane did not answer in time".into()))
+            {
+                Ok(()) => reported = Some(findings),
+                Err(reason) => {
+                    tracing::warn!(%database, %reason, "the classification could not be reported yet");
+                    tokio::select! {
+                        () = tokio::time::sleep(REPORT_AGAIN) => {}
+                        changed = views.changed() => if changed.is_err() { return },
+                    }
+                    continue;
+                }
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl DatabaseHandle {
+    /// Returns the database's configuration.
+    #[must_use]
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// Returns the connection target for the main login, with the source of its credential.
+    #[must_use]
+    pub fn target(&self) -> ConnectTarget<'_> {
+        ConnectTarget { database: &self.database, credentials: &self.credentials }
+    }
+
+    /// Returns the login of a session: the restricted role's, or the main one. Returns `None` if the restricted role is asked
+    /// for and there is none. There is no fallback.
+    #[must_use]
+    pub fn session_target(&self, is_restricted: bool) -> Option<ConnectTarget<'_>> {
+        let database = if is_restricted { self.restricted.as_ref()? } else { &self.database };
+        Some(ConnectTarget { database, credentials: &self.credentials })
+    }
+
+    /// Returns the watcher of the database's catalog and server.
+    #[must_use]
+    pub fn watch(&self) -> &DatabaseWatch {
+        &self.watch
+    }
+
+    /// Returns the tracker of DDL that this edge's sessions run on the database.
+    #[must_use]
+    pub fn redefinitions(&self) -> &Arc<DdlTracker> {
+        &self.redefinitions
+    }
+
+    /// Returns the connection pool, if the database uses transaction pooling.
+    #[must_use]
+    pub fn pool(&self) -> Option<&Arc<ConnectionPool>> {
+        self.pool.as_ref()
+    }
+
+    fn rebuild(&self) {
+        let mut built_of = self.built_of.lock();
+        let applied = self.applied.lock().clone();
+        let view = self.watch.view().borrow().clone();
+        let (Some(applied), Some(view)) = (applied, view) else { return };
+        if !applied.config.databases.contains_key(&self.database.name) {
+            return;
+        }
+        // Rebuilding from the same inputs would only discard cached decisions.
+        let same = |of: &(Arc<EdgeConfig>, Arc<DatabaseView>)| {
+            Arc::ptr_eq(&of.0, &applied.config) && Arc::ptr_eq(&of.1, &view)
+        };
+        if built_of.as_ref().is_some_and(same) {
+            return;
+        }
+        *built_of = Some((Arc::clone(&applied.config), Arc::clone(&view)));
+        let configured = applied.config.classifications.get(&self.database.name);
+        let configured = configured.map_or(&[][..], Vec::as_slice);
+        let configured = self.spoken.lock().follow(configured, &view.catalog);
+        let known = KnownColumns::new(&configured, &view.findings);
+        // A renamed table keeps its classification until it is sampled again.
+        let mut classified = self.classified.lock();
+        let renamed = classified.as_ref().and_then(|before| known.renamed(before, &view.catalog));
+        let known = renamed.unwrap_or(known);
+        if view.is_classified {
+            *classified = Some(Arc::clone(&view.catalog));
+        }
+        let state = DatabaseState::new(
+            applied.config,
+            applied.policies,
+            self.database.clone(),
+            Arc::clone(&view.catalog),
+            known,
+        )
+        .with_grants(Arc::clone(&view.grants));
+        let excess = view.grants.excess(&view.catalog, state.sensitive());
+        if let Some(column) = excess.first() {
+            tracing::warn!(
+                database = %self.database.name, columns = excess.len(), first = %column,
+                "the restricted role can read masked columns; apply the script of `writ databases harden` again"
+            );
+        }
+        let state = match self.state.load_full() {
+            Some(before) => state.after(&before, self.watch.as_of()),
+            None => state,
+        };
+        self.state.store(Some(Arc::new(state)));
+        self.ready.send_replace(true);
+    }
+
+    /// Reloads and reclassifies the catalog, and installs the new state. Returns false if the
+    /// reload failed, in which case the old state stays in use.
+    pub async fn refresh(&self) -> bool {
+        let changed = self.redefinitions.changed();
+        let was_read = self.read_again().await;
+        if was_read {
+            self.redefinitions.note_read(changed);
+        } else if !self.redefinitions.are_read() {
+            // Sessions of masked principals retry until the reload succeeds. Pause so that they do
+            // not spin.
+            tokio::time::sleep(UNREAD_PAUSE).await;
+        }
+        was_read
+    }
+
+    async fn read_again(&self) -> bool {
+        match self.watch.refresh().await {
+            Ok(_view) => {
+                self.rebuild();
+                true
+            }
+            // Unknown names continue to fail closed (E2).
+            Err(reason) => {
+                tracing::warn!(database = %self.database.name, %reason, "the catalog could not be read");
+                false
+            }
+        }
+    }
+
+    /// Waits until the first state is built. Returns false on timeout, or if the database is behind
+    /// a pooler.
+    pub async fn wait_ready(&self) -> bool {
+        if self.watch.is_behind_pooler() {
+            return false;
+        }
+        let mut ready = self.ready.subscribe();
+        let waited = tokio::time::timeout(CATALOG_WAIT, ready.wait_for(|ready| *ready)).await;
+        matches!(waited, Ok(Ok(_)))
+    }
+
+    /// Returns true once the first state is built.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        *self.ready.borrow()
+    }
+}
+
+impl DatabaseStateSource for DatabaseHandle {
+    fn state(&self) -> Option<Arc<DatabaseState>> {
+        self.state.load_full()
+    }
+
+    fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
+        self.redefinitions.are_read()
+            && self.state.load().as_ref().is_some_and(|newest| Arc::ptr_eq(newest, state))
+    }
+
+    fn last_heard(&self, now: Timestamp) -> Timestamp {
+        self.last_heard.load().by(now)
+    }
+
+    fn catalog_as_of(&self) -> Timestamp {
+        self.watch.as_of()
+    }
+
+    fn definitions(&self, own: bool) -> CatalogFreshness {
+        self.redefinitions.now(own)
+    }
+
+    fn look_takes(&self) -> DurationMs {
+        self.watch.look_takes()
+    }
+
+    fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
+        self.changes.load_full()
+    }
+
+    fn ledger(&self) -> Arc<UsageLedger> {
+        Arc::clone(&self.ledger)
+    }
+
+    fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
+        Some(Arc::clone(&self.detect))
+    }
+}

@@ -1,0 +1,166 @@
+//! Samples a database's tables in the background, on a separate connection. New or locked tables
+//! therefore never delay the catalog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior};
+use writ_model::Catalog;
+use writ_model::config::{ColumnClassification, Database};
+
+use super::table_growth::RowCounts;
+use super::sample::{DatabaseFindings, look_into};
+use super::{ColumnClassifierFn, DatabaseReadError, open_reader};
+use crate::upstream::{CredentialSources, ConnectTarget, UpstreamConnection};
+
+/// The interval at which empty tables are sampled again.
+const EMPTY_TABLES_AGAIN: Duration = Duration::from_secs(60);
+/// The interval at which the server's statistics are checked for tables that have grown.
+const GROWTH_EVERY: Duration = Duration::from_secs(1);
+
+type SampledCatalog = Option<Arc<Catalog>>;
+
+/// A handle to the sampling task and its findings. Dropping it aborts the task.
+#[derive(Debug)]
+pub(super) struct TableSamplerHandle {
+    findings: Arc<Mutex<DatabaseFindings>>,
+    catalogs: watch::Sender<SampledCatalog>,
+    /// The latest catalog whose tables have all been sampled. Also signalled whenever tables that
+    /// have grown are sampled again.
+    done: watch::Receiver<SampledCatalog>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for TableSamplerHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl TableSamplerHandle {
+    pub(super) fn start(
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        classifier: ColumnClassifierFn,
+    ) -> Self {
+        let findings: Arc<Mutex<DatabaseFindings>> = Arc::default();
+        let (catalogs, wanted) = watch::channel(None);
+        let (tell, done) = watch::channel(None);
+        let examiner = TableSamplerTask {
+            database,
+            credentials,
+            classifier,
+            connection: None,
+            findings: Arc::clone(&findings),
+            wanted,
+            done: tell,
+            looked_at_empty: Instant::now(),
+        };
+        Self { findings, catalogs, done, task: tokio::spawn(examiner.run()) }
+    }
+
+    /// Starts sampling the tables of a new catalog, and waits up to `wait` for it to finish.
+    /// Sampling continues after the timeout.
+    pub(super) async fn look_into(&mut self, catalog: &Arc<Catalog>, wait: Duration) {
+        self.catalogs.send_replace(Some(Arc::clone(catalog)));
+        let is_it = |done: &SampledCatalog| done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
+        // Tables that have not been sampled by then stay unclassified.
+        let _ = tokio::time::timeout(wait, self.done.wait_for(is_it)).await;
+    }
+
+    /// Waits until there are new findings. Never returns if the task has ended.
+    pub(super) async fn goes_on(&mut self) {
+        if self.done.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Returns a counter that increases whenever the findings may have changed.
+    pub(super) fn looks(&self) -> u64 {
+        self.findings.lock().looks()
+    }
+
+    /// Returns the findings for a catalog's tables, and whether all of them have been sampled.
+    pub(super) fn of(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
+        self.findings.lock().of(catalog)
+    }
+}
+
+/// The background task that samples tables.
+struct TableSamplerTask {
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    classifier: ColumnClassifierFn,
+    connection: Option<UpstreamConnection>,
+    findings: Arc<Mutex<DatabaseFindings>>,
+    wanted: watch::Receiver<SampledCatalog>,
+    done: watch::Sender<SampledCatalog>,
+    looked_at_empty: Instant,
+}
+
+impl TableSamplerTask {
+    async fn run(mut self) {
+        let mut ticks = tokio::time::interval(GROWTH_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut trouble = false;
+        loop {
+            let is_tick = tokio::select! {
+                _ = ticks.tick() => true,
+                wanted = self.wanted.changed() => match wanted {
+                    Ok(()) => false,
+                    Err(_) => return,
+                },
+            };
+            let Some(catalog) = self.wanted.borrow_and_update().clone() else { continue };
+            // The connection may have been lost while idle, so retry once on a new one.
+            let was_open = self.connection.is_some();
+            let mut looked = self.look(&catalog, is_tick).await;
+            if looked.is_err() && was_open {
+                looked = self.look(&catalog, is_tick).await;
+            }
+            if let Err(error) = &looked
+                && !trouble
+            {
+                let database = self.database.name.as_str();
+                tracing::warn!(database, %error, "could not sample tables; new columns stay unclassified");
+            }
+            trouble = looked.is_err();
+        }
+    }
+
+    async fn look(&mut self, catalog: &Arc<Catalog>, is_tick: bool) -> Result<(), DatabaseReadError> {
+        let mut upstream = match self.connection.take() {
+            Some(upstream) => upstream,
+            None => {
+                let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+                open_reader(target).await?
+            }
+        };
+        let before = self.findings.lock().looks();
+        if is_tick {
+            let counts = RowCounts::ask(&mut upstream).await?;
+            self.findings.lock().note_growth(&counts, catalog);
+        }
+        if self.looked_at_empty.elapsed() >= EMPTY_TABLES_AGAIN {
+            self.looked_at_empty = Instant::now();
+            self.findings.lock().note_empty();
+        }
+        let wanted = &self.wanted;
+        let is_over = || wanted.has_changed().unwrap_or(true);
+        look_into(&self.findings, &mut upstream, catalog, &self.classifier, is_over).await?;
+        // Reuse the connection only after success: an error leaves it in an unknown state.
+        self.connection = Some(upstream);
+        if !self.wanted.has_changed().unwrap_or(true) {
+            let looks = self.findings.lock().looks();
+            self.done.send_if_modified(|done| {
+                let is_new = !done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
+                *done = Some(Arc::clone(catalog));
+                is_new || looks != before
+            });
+        }
+        Ok(())
+    }
+}

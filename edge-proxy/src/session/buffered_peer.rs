@@ -1,0 +1,205 @@
+//! Buffered socket I/O for the client and server sides of a session.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use writ_edge_core::Outbox;
+
+use crate::session::read_batching::ReadBatching;
+use crate::session::buffer_pool::{SPARE_BYTES, lend, take_back};
+use crate::accept::handshake::ClientStream;
+use crate::upstream::UpstreamStream;
+
+/// Backpressure limit: one side is not read while this many bytes are queued for the other.
+const BACKLOG_BYTES_MAX: usize = 256 * 1024;
+/// Initial read size, in bytes. The size doubles when a read fills it, and halves when a read
+/// returns little.
+const READ_BYTES_MIN: u32 = SPARE_BYTES as u32;
+/// Maximum read size, in bytes.
+const READ_BYTES_MAX: u32 = 128 * 1024;
+
+/// A connection to the client or the server, with its receive buffer.
+pub struct BufferedPeer<S> {
+    pub(crate) stream: S,
+    /// Received bytes that have not been processed yet.
+    pub(crate) inbox: BytesMut,
+    read_bytes: u32,
+    pub(crate) eof: bool,
+    /// True if the last write has not been flushed. TLS buffers its output.
+    pub(crate) unflushed: bool,
+    /// The read batching state, while a large result is being received.
+    bulk: Option<Box<ReadBatching>>,
+}
+
+/// The side whose connection failed.
+pub(crate) enum FailedPeer {
+    /// The client connection.
+    Client,
+    /// The server connection.
+    Upstream,
+}
+
+/// Writes queued output to both sides and reads their input. Returns `Ready` if a read completed or
+/// a connection failed.
+pub(crate) fn poll_io(
+    client: &mut BufferedPeer<ClientStream>,
+    mut upstream: Option<&mut BufferedPeer<UpstreamStream>>,
+    outbox: &mut Outbox,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), FailedPeer>> {
+    if let Poll::Ready(Err(_)) = client.poll_send(&mut outbox.to_client, cx) {
+        return Poll::Ready(Err(FailedPeer::Client));
+    }
+    if let Some(upstream) = &mut upstream {
+        if !outbox.to_upstream().is_empty() {
+            upstream.end_bulk();
+        }
+        if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.to_upstream(), cx) {
+            return Poll::Ready(Err(FailedPeer::Upstream));
+        }
+    }
+    let mut read = false;
+    if !client.eof
+        && client.inbox.len() < client.room()
+        && outbox.to_upstream().len() < BACKLOG_BYTES_MAX
+    {
+        match client.poll_receive(cx) {
+            Poll::Ready(Ok(())) => read = true,
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Client)),
+            Poll::Pending => {}
+        }
+    }
+    if let Some(upstream) = &mut upstream
+        && !upstream.eof
+        && outbox.to_client.len() < BACKLOG_BYTES_MAX
+    {
+        let before = upstream.inbox.len();
+        match upstream.poll_receive(cx) {
+            Poll::Ready(Ok(())) => {
+                read = true;
+                upstream.note_bulk(upstream.inbox.len() - before);
+            }
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
+            Poll::Pending => upstream.poll_lull(cx),
+        }
+    }
+    if read {
+        return Poll::Ready(Ok(()));
+    }
+    // Sessions are idle most of the time, so return empty buffers to the pool.
+    take_back(&mut client.inbox);
+    if let Some(upstream) = upstream {
+        take_back(&mut upstream.inbox);
+    }
+    take_back(&mut outbox.to_client);
+    take_back(outbox.to_upstream());
+    Poll::Pending
+}
+
+impl BufferedPeer<UpstreamStream> {
+    /// Stops read batching, because the next bytes belong to another request or session.
+    pub(crate) fn end_bulk(&mut self) {
+        if let Some(mut bulk) = self.bulk.take() {
+            bulk.end(self.stream.tcp());
+        }
+    }
+
+    fn note_bulk(&mut self, count: usize) {
+        // The read size grows only for large results.
+        if self.bulk.is_none() && self.read_bytes > READ_BYTES_MIN {
+            self.bulk = Some(Box::default());
+        }
+        if let Some(bulk) = &mut self.bulk {
+            bulk.received(self.stream.tcp(), count);
+        }
+    }
+
+    fn poll_lull(&mut self, cx: &mut Context<'_>) {
+        if let Some(bulk) = &mut self.bulk {
+            bulk.poll_lull(self.stream.tcp(), cx);
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
+    /// Wraps a stream. `inbox` holds the bytes that were already read from it.
+    #[must_use]
+    pub fn new(stream: S, inbox: BytesMut) -> Self {
+        Self { stream, inbox, read_bytes: READ_BYTES_MIN, eof: false, unflushed: false, bulk: None }
+    }
+
+    /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
+    /// be inspected whole.
+    fn room(&self) -> usize {
+        match writ_edge_core::wire::frame::scan(&self.inbox) {
+            writ_edge_core::wire::frame::FrameScan::Frame(header)
+                if header.total <= writ_edge_core::client_message_bytes_max(header.tag) =>
+            {
+                header.total.max(BACKLOG_BYTES_MAX)
+            }
+            _ => BACKLOG_BYTES_MAX,
+        }
+    }
+
+    fn poll_send(&mut self, bytes: &mut BytesMut, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !bytes.is_empty() {
+            match Pin::new(&mut self.stream).poll_write(cx, bytes) {
+                Poll::Ready(Ok(0)) => {
+                    return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+                }
+                Poll::Ready(Ok(count)) => {
+                    bytes.advance(count);
+                    self.unflushed = true;
+                }
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        bytes.clear();
+        if self.unflushed {
+            match Pin::new(&mut self.stream).poll_flush(cx) {
+                Poll::Ready(Ok(())) => self.unflushed = false,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        lend(&mut self.inbox);
+        let room = self.read_bytes as usize;
+        self.inbox.reserve(room);
+        let spare = self.inbox.spare_capacity_mut();
+        let room = spare.len().min(room);
+        let Some(spare) = spare.get_mut(..room) else { return Poll::Pending };
+        let mut buffer = ReadBuf::uninit(spare);
+        match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            Poll::Ready(Ok(())) => {
+                let count = buffer.filled().len();
+                self.eof = count == 0;
+                self.grow_by(count);
+                if count == room {
+                    self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
+                } else if count < room / 4 {
+                    self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
+                }
+                Poll::Ready(Ok(()))
+            }
+        }
+    }
+
+    /// Extends the receive buffer by `count` bytes that were read into its spare capacity.
+    #[allow(unsafe_code)]
+    fn grow_by(&mut self, count: usize) {
+        let length = self.inbox.len() + count;
+        // SAFETY: the preceding read initialized the first `count` bytes of the spare capacity, as
+        // its `ReadBuf` reports, so the new length is within the capacity.
+        unsafe { self.inbox.set_len(length) };
+    }
+}

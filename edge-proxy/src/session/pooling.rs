@@ -1,0 +1,102 @@
+//! The parts of a session that acquire and release pooled connections.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use writ_edge_core::StepContext;
+use writ_edge_core::EndReason;
+use writ_edge_core::wire::write::DiagnosticMessage;
+
+use crate::accept::acceptor::{ClientRefusal, client_encoding, connect, no_connection, put_parameter};
+use crate::session::task::{AcquireResult, SessionTask, UpstreamLink, PooledLink};
+use crate::upstream::pool::LeasedConnection;
+
+impl SessionTask {
+    /// Takes an idle connection, or starts to wait for one.
+    pub(crate) fn acquire(&mut self) {
+        let UpstreamLink::Shared(sharing) = &mut self.link else { return };
+        let Some(pool) = self.served.pool() else { return };
+        if sharing.leased.is_some() || sharing.acquiring.is_some() {
+            return;
+        }
+        if let Some(leased) = pool.take(&sharing.key) {
+            return self.attach(leased);
+        }
+        let (pool, key, served) = (Arc::clone(pool), sharing.key.clone(), Arc::clone(&self.served));
+        // Box the connect future. It is much larger than the wait, and is rarely needed.
+        let acquiring =
+            async move { pool.acquire(&key, || connect(&served, key.parameters()).boxed()).await };
+        sharing.acquiring = Some(acquiring.boxed());
+    }
+
+    /// Stops waiting for a connection.
+    pub(crate) fn stop_acquiring(&mut self) {
+        if let UpstreamLink::Shared(sharing) = &mut self.link {
+            sharing.acquiring = None;
+        }
+    }
+
+    /// Attaches the acquired connection, or ends the session if acquiring one failed.
+    pub(crate) fn acquired(&mut self, acquired: AcquireResult) {
+        let UpstreamLink::Shared(sharing) = &mut self.link else { return };
+        sharing.acquiring = None;
+        match acquired {
+            Ok(leased) => self.attach(leased),
+            Err(error) => {
+                let ClientRefusal { code, reason, hint } = no_connection(&self.served, error);
+                let message = DiagnosticMessage::fatal(code, reason, hint);
+                let now = (self.shared.clock)();
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
+            }
+        }
+    }
+
+    fn attach(&mut self, mut leased: LeasedConnection) {
+        let UpstreamLink::Shared(sharing) = &mut self.link else { return };
+        let greeting = &leased.pooled.greeting;
+        if !Arc::ptr_eq(&greeting.parameters, &sharing.told) {
+            for (name, value) in greeting.parameters.iter() {
+                if !sharing.told.iter().any(|told| told.0 == *name && told.1 == *value) {
+                    put_parameter(name, value, &mut self.outbox.to_client);
+                }
+            }
+            sharing.told = Arc::clone(&greeting.parameters);
+        }
+        if let Some(trace) = self.journal.trace() {
+            let server = &leased.pooled.cancel_key.server;
+            trace.at_server(&self.served.database().dbname, server);
+        }
+        let backend = std::mem::take(&mut leased.pooled.backend);
+        self.session.attach(backend, &greeting.names, client_encoding(&greeting.parameters));
+        sharing.leased = Some(leased);
+    }
+
+    /// Releases the connection between transactions if other sessions are waiting, so that a
+    /// pipelining client cannot starve them.
+    pub(crate) fn give_way(&mut self) {
+        if self.served.pool().is_some_and(|pool| pool.is_contended()) {
+            self.release();
+        }
+    }
+
+    /// Returns the connection to the pool if it holds no state or pending I/O of this session.
+    pub(crate) fn release(&mut self) {
+        let UpstreamLink::Shared(PooledLink { key, leased, .. }) = &mut self.link else { return };
+        let quiet = |leased: &mut LeasedConnection| {
+            let side = &leased.pooled.side;
+            side.inbox.is_empty() && !side.eof && !side.unflushed
+        };
+        if !leased.as_mut().is_some_and(quiet) || !self.outbox.to_upstream().is_empty() {
+            return;
+        }
+        if let Some(pool) = self.served.pool()
+            && let Some(backend) = self.session.detach()
+            && let Some(mut given) = leased.take()
+        {
+            given.pooled.backend = backend;
+            given.pooled.side.end_bulk();
+            pool.put(key, given);
+        }
+    }
+}

@@ -1,0 +1,542 @@
+//! The registry of open sessions. It routes cancel requests, revocations and broadcasts to them.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use writ_audit::SessionProfile;
+use writ_edge_core::policy_gate::OwnSessionPredicate;
+use writ_edge_core::rate_limit::TokenBucket;
+use writ_edge_core::wire::startup::CancelRequest;
+use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, EndReason, FIRST_PROCESS_ID, StopRequest};
+use writ_model::config::EdgeConfig;
+use writ_model::login::CertificateLogin;
+use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
+use writ_proto::{session_credentials, v1};
+
+use crate::limits::cancel_rate;
+use crate::accept::authentication::{CurrentConfigFn, VerifiedIdentity, client_cas};
+use crate::session::mailbox::EventSender;
+
+/// An event that a session receives from outside its two sockets.
+#[derive(Debug)]
+pub enum SessionEvent {
+    /// The client sent a cancel request on another connection. The requester waits until the sender
+    /// is dropped.
+    Cancel(oneshot::Sender<()>),
+    /// The planner's row estimate is ready.
+    Estimate(Option<u64>),
+    /// The delay of a rate-limited statement has elapsed.
+    Wake,
+    /// A cancel request that the session itself sent to the server has finished.
+    CancelSent,
+    /// An update on the approval request for the statement with this number.
+    Approval(u64, ApprovalUpdate),
+    /// The database's catalog was reloaded.
+    DatabaseFresh,
+    /// Reloading the database's catalog failed.
+    DatabaseUnread,
+    /// A request for the session's current activity.
+    Describe(mpsc::UnboundedSender<ActivityReport>),
+    /// The session's principal or credential was revoked.
+    Revoked,
+    /// A principal terminated the session, or the control plane removed the edge.
+    Killed(Arc<TerminationNotice>),
+    /// The edge is draining or shutting down. The session should end as soon as it is idle.
+    Drain,
+    /// The drain was cancelled.
+    Resume,
+    /// The session must end immediately.
+    Kill,
+}
+
+/// A session's report of its current activity.
+#[derive(Debug, Clone)]
+pub struct ActivityReport {
+    /// The session's id.
+    pub session: SessionId,
+    /// The session's current activity.
+    pub activity: ActivitySnapshot,
+    /// The time at which its statement began to wait for approval, if it is waiting.
+    pub held_since: Option<Timestamp>,
+}
+
+/// Who ended a session, and why.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TerminationNotice {
+    /// The principal that ended the session, or "the control plane".
+    pub by: String,
+    /// The stated reason.
+    pub reason: String,
+    /// The number of the event in the control plane's log, if there is one.
+    pub event: Option<u64>,
+    /// The hint for the client.
+    pub next_step: &'static str,
+}
+
+impl fmt::Display for TerminationNotice {
+    /// Formats the reason as it appears in the session's audit record.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} by {}: {}", EndReason::Killed.as_str(), self.by, self.reason)
+    }
+}
+
+/// A handle to an open session, with its identity and its mailbox.
+#[derive(Clone)]
+pub struct SessionHandle {
+    /// The cancel key. It comes from a secure random source.
+    pub key: Secret<Vec<u8>>,
+    /// The client's verified identity and credential.
+    pub proven: Arc<VerifiedIdentity>,
+    /// The session's profile, as it appears in audit records.
+    pub profile: Arc<SessionProfile>,
+    /// The time at which the session opened.
+    pub opened_at: Timestamp,
+    /// The session's mailbox.
+    pub events: EventSender,
+}
+
+/// A registry entry.
+struct RegistryEntry {
+    reach: SessionHandle,
+    cancels: TokenBucket,
+}
+
+/// The outcome of a cancel request. It is not reported to the client.
+#[derive(Debug)]
+pub enum CancelDelivery {
+    /// The session was notified. The receiver completes once the server has the request, or if
+    /// there was nothing to cancel.
+    Told(oneshot::Receiver<()>),
+    /// The process id is unknown, or the key is wrong.
+    InVain,
+    /// The session's cancel rate limit was exceeded. An earlier request is already cancelling the
+    /// statement.
+    TooMany,
+}
+
+/// The registry of open sessions.
+#[derive(Default)]
+pub struct SessionRegistry {
+    next: AtomicI32,
+    open: Mutex<HashMap<i32, RegistryEntry>>,
+    /// The client certificate rule at the last sweep.
+    swept_for: Mutex<Option<CertificateLogin>>,
+    /// Revocations that arrived before the configuration that contains them.
+    ahead: Mutex<Vec<v1::Revocation>>,
+}
+
+/// A guard that keeps a session in the registry until it is dropped.
+pub struct SessionRegistration {
+    sessions: Arc<SessionRegistry>,
+    /// The process id that the client receives.
+    pub process_id: i32,
+}
+
+impl Drop for SessionRegistration {
+    fn drop(&mut self) {
+        self.sessions.open.lock().remove(&self.process_id);
+    }
+}
+
+impl SessionRegistry {
+    /// Registers a session. Returns `None` if its credential was revoked after authentication.
+    ///
+    /// A new configuration takes effect before its sweep, and this function reads the configuration
+    /// after it registers the session. One of the two checks therefore sees every revocation (C6).
+    pub(crate) fn enter(self: &Arc<Self>, reach: SessionHandle, newest: CurrentConfigFn<'_>) -> Option<SessionRegistration> {
+        let proven = Arc::clone(&reach.proven);
+        let place = self.place(reach);
+        // Check early revocations before the configuration. One is dropped only after the
+        // configuration contains it.
+        let is_its = |revoked: &v1::Revocation| proven.grounds().any(|own| own == revoked.ground);
+        let is_revoked = self.ahead.lock().iter().any(is_its);
+        newest().is_some_and(|config| !is_revoked && proven.stands(&config)).then_some(place)
+    }
+
+    fn place(self: &Arc<Self>, reach: SessionHandle) -> SessionRegistration {
+        let mut open = self.open.lock();
+        let process_id = loop {
+            let id = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX | FIRST_PROCESS_ID;
+            if !open.contains_key(&id) {
+                break id;
+            }
+        };
+        open.insert(process_id, RegistryEntry { reach, cancels: cancel_rate() });
+        SessionRegistration { sessions: Arc::clone(self), process_id }
+    }
+
+    /// Cancels the running statement of the session with this key. A wrong key is silently ignored.
+    pub fn cancel(&self, request: &CancelRequest, now: Timestamp) -> CancelDelivery {
+        let open = self.open.lock();
+        let Some(RegistryEntry { reach, cancels }) = open.get(&request.process_id) else {
+            return CancelDelivery::InVain;
+        };
+        // Compare the whole key in constant time. A prefix must not match.
+        let (key, given) = (reach.key.expose(), request.key.expose());
+        if aws_lc_rs::constant_time::verify_slices_are_equal(key, given).is_err() {
+            return CancelDelivery::InVain;
+        }
+        // Rate limited, because each request opens a database connection.
+        if !cancels.take_now(now) {
+            return CancelDelivery::TooMany;
+        }
+        let (done, over) = oneshot::channel();
+        let _ = reach.events.send(SessionEvent::Cancel(done));
+        CancelDelivery::Told(over)
+    }
+
+    /// Returns a test for whether [`Self::stop`] would find a session of `principal` under a process id.
+    pub fn of(self: &Arc<Self>, principal: PrincipalId) -> OwnSessionPredicate {
+        let sessions = Arc::clone(self);
+        Box::new(move |process_id| {
+            let open = sessions.open.lock();
+            open.get(&process_id).is_some_and(|open| open.reach.proven.rests_on(&principal))
+        })
+    }
+
+    /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
+    /// that depends on `principal` has that process id.
+    pub fn stop(&self, principal: &PrincipalId, stop: StopRequest, now: Timestamp) -> bool {
+        let open = self.open.lock();
+        let Some(RegistryEntry { reach, cancels }) =
+            open.get(&stop.process_id).filter(|open| open.reach.proven.rests_on(principal))
+        else {
+            return false;
+        };
+        if stop.ends {
+            let (by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
+            let next_step = "connect again";
+            let killed = TerminationNotice { by, reason, event: None, next_step };
+            return reach.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
+        }
+        // If the rate limit is exceeded, an earlier request is already cancelling the statement.
+        !cancels.take_now(now)
+            || reach.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
+    }
+
+    /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token
+    /// that it issued.
+    pub fn revoke(&self, principal: &PrincipalId) {
+        for RegistryEntry { reach, .. } in
+            self.open.lock().values().filter(|o| o.reach.proven.rests_on(principal))
+        {
+            let _ = reach.events.send(SessionEvent::Revoked);
+        }
+    }
+
+    /// Ends the sessions that depend on a revoked principal or token. Refuses new ones until the
+    /// configuration with that revocation arrives.
+    pub(crate) fn revoke_ahead(&self, revocation: v1::Revocation, newest: CurrentConfigFn<'_>) {
+        let (ground, epoch) = (revocation.ground.clone(), revocation.epoch);
+        {
+            let mut ahead = self.ahead.lock();
+            // The configuration has already arrived, and its sweep has ended these sessions.
+            if newest().is_some_and(|config| config.epoch.0 >= epoch) {
+                return;
+            }
+            ahead.push(revocation);
+        }
+        for (proven, events) in self.all() {
+            if proven.grounds().any(|own| own == ground) {
+                let _ = events.send(SessionEvent::Revoked);
+            }
+        }
+    }
+
+    /// Returns digests of the principals and tokens that open sessions depend on, for the
+    /// heartbeat.
+    #[must_use]
+    pub fn grounds(&self) -> Vec<u32> {
+        let all = self.all();
+        let all = all.iter().flat_map(|(proven, _)| proven.grounds());
+        session_credentials::bounded(all.map(|ground| session_credentials::digest(&ground)).collect())
+    }
+
+    /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
+    fn all(&self) -> Vec<(Arc<VerifiedIdentity>, EventSender)> {
+        let open = self.open.lock();
+        open.values().map(|o| (Arc::clone(&o.reach.proven), o.reach.events.clone())).collect()
+    }
+
+    /// Ends the sessions that `config` no longer admits, even if the edge missed the revocation
+    /// message (E5). This includes principals that were disabled and then enabled again.
+    pub fn sweep(&self, config: &EdgeConfig) {
+        let rule = config.environment.as_ref().and_then(|e| e.logins.certificates.clone());
+        // Verifying a chain takes about 100 µs, so do it only if the rule changed, and outside the
+        // lock.
+        let is_new = std::mem::replace(&mut *self.swept_for.lock(), rule.clone()) != rule;
+        let cas = is_new.then(|| client_cas(config));
+        self.ahead.lock().retain(|revocation| revocation.epoch > config.epoch.0);
+        for (proven, events) in self.all() {
+            let is_trusted = cas.as_ref().is_none_or(|cas| proven.is_trusted(cas.as_ref()));
+            if !is_trusted || !proven.may_act(config) {
+                let _ = events.send(SessionEvent::Revoked);
+            }
+        }
+    }
+
+    /// Asks the session with this id, or all sessions if `session` is empty, to send their activity
+    /// to `answers`. Returns the sessions that were asked.
+    pub fn describe(
+        &self,
+        session: &str,
+        answers: &mpsc::UnboundedSender<ActivityReport>,
+    ) -> Vec<SessionHandle> {
+        let open = self.open.lock();
+        let wanted =
+            |reach: &&SessionHandle| session.is_empty() || reach.profile.session.as_str() == session;
+        let asked: Vec<SessionHandle> =
+            open.values().map(|open| &open.reach).filter(wanted).cloned().collect();
+        for reach in &asked {
+            // A session that is ending does not reply, and is listed without its activity.
+            let _ = reach.events.send(SessionEvent::Describe(answers.clone()));
+        }
+        asked
+    }
+
+    /// Terminates one session. Returns false if no session has this id.
+    pub fn kill(&self, session: &SessionId, killed: &Arc<TerminationNotice>) -> bool {
+        let open = self.open.lock();
+        let found =
+            open.values().map(|open| &open.reach).find(|reach| reach.profile.session == *session);
+        found.is_some_and(|reach| {
+            reach.events.send(SessionEvent::Killed(Arc::clone(killed))).is_ok()
+        })
+    }
+
+    /// Sends an event to every session.
+    pub fn tell_all(&self, event: impl Fn() -> SessionEvent) {
+        for RegistryEntry { reach, .. } in self.open.lock().values() {
+            let _ = reach.events.send(event());
+        }
+    }
+
+    /// Returns the number of open sessions.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.open.lock().len()
+    }
+}
+
+/// Sessions for tests.
+#[cfg(test)]
+pub(crate) mod testing {
+    use writ_model::Principal;
+
+    use super::*;
+    use crate::session::mailbox::{EventReceiver, mailbox};
+
+    pub(crate) fn config(who: &str, disabled: bool) -> EdgeConfig {
+        let id: PrincipalId = who.parse().expect("an id");
+        let principal = Principal {
+            id: id.clone(),
+            display_name: who.to_owned(),
+            groups: [].into(),
+            on_behalf_of: None,
+            disabled,
+            token_generation: 0,
+        };
+        EdgeConfig { principals: [(id, principal)].into(), ..EdgeConfig::default() }
+    }
+
+    pub(crate) fn reach(who: &str, session: &str, key: &[u8]) -> (SessionHandle, EventReceiver) {
+        let (events, incoming) = mailbox();
+        let principal: PrincipalId = who.parse().expect("an id");
+        let actor = config(who, false).actor(&principal).expect("an actor");
+        let profile = SessionProfile {
+            session: session.parse().expect("an id"),
+            principal,
+            on_behalf_of: vec![],
+            client_address: "127.0.0.1:1".into(),
+            application_name: "test".into(),
+            database: "shop".parse().expect("a name"),
+            environment: "prod".parse().expect("a name"),
+            database_role: "app".into(),
+        };
+        let reach = SessionHandle {
+            key: Secret::new(key.to_vec()),
+            proven: Arc::new(VerifiedIdentity::of_test(actor)),
+            profile: Arc::new(profile),
+            opened_at: Timestamp(1),
+            events,
+        };
+        (reach, incoming)
+    }
+
+    /// Registers a session without checking the configuration.
+    pub(crate) fn take_in(sessions: &Arc<SessionRegistry>, reach: SessionHandle) -> SessionRegistration {
+        sessions.place(reach)
+    }
+
+    pub(crate) fn enter(
+        sessions: &Arc<SessionRegistry>,
+        who: &str,
+        session: &str,
+    ) -> (SessionRegistration, EventReceiver) {
+        let (reach, incoming) = reach(who, session, &[0; 4]);
+        (sessions.place(reach), incoming)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+    use writ_model::Principal;
+
+    use super::testing::{config, enter, reach};
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
+
+    fn key(bytes: &[u8]) -> Secret<Vec<u8>> {
+        Secret::new(bytes.to_vec())
+    }
+
+    #[test]
+    fn only_the_whole_key_of_the_session_cancels() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let long: Vec<u8> = (0..32).collect();
+        for own in [&long[..], &long[..4]] {
+            let (reach, mut incoming) = reach("user:ada", "s", own);
+            let place = sessions.place(reach);
+            let mut cancels = |process_id, given: &[u8]| {
+                let request = CancelRequest { process_id, key: key(given) };
+                let cancelled = sessions.cancel(&request, NOW);
+                let asked = incoming.try_recv();
+                match cancelled {
+                    // Who asked waits as long as the session deals with it.
+                    CancelDelivery::Told(mut over) => {
+                        assert_eq!(over.try_recv(), Err(TryRecvError::Empty));
+                        assert!(asked.is_some());
+                        true
+                    }
+                    CancelDelivery::InVain | CancelDelivery::TooMany => {
+                        assert!(asked.is_none());
+                        false
+                    }
+                }
+            };
+            let mut last_differs = own.to_vec();
+            *last_differs.last_mut().expect("a byte") ^= 1;
+            let too_long = [own, &[0]].concat();
+            for wrong in [&own[..own.len() - 1], &own[..3], &last_differs, &too_long, &[]] {
+                assert!(!cancels(place.process_id, wrong), "{wrong:?} of {own:?}");
+            }
+            assert_eq!(cancels(place.process_id, &long[..4]), own.len() == 4, "the beginning");
+            assert!(!cancels(place.process_id + 1, own), "another session");
+            assert!(cancels(place.process_id, own), "control");
+        }
+    }
+
+    #[test]
+    fn a_flood_of_cancel_requests_reaches_the_database_at_a_bounded_rate() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let flooding = |session| {
+            let (reach, incoming) = reach("user:ada", session, &[7; 4]);
+            (sessions.place(reach), incoming)
+        };
+        let ((flooded, mut incoming), (other, _incoming)) = (flooding("a"), flooding("b"));
+        let cancel = |place: &SessionRegistration, now| {
+            let request = CancelRequest { process_id: place.process_id, key: key(&[7; 4]) };
+            sessions.cancel(&request, now)
+        };
+        let told = |place, now| matches!(cancel(place, now), CancelDelivery::Told(_));
+        assert_eq!((0..1_000).filter(|_| told(&flooded, NOW)).count(), 10);
+        assert_eq!(std::iter::from_fn(|| incoming.try_recv()).count(), 10);
+        assert!(matches!(cancel(&flooded, NOW), CancelDelivery::TooMany));
+        assert!(told(&other, NOW), "control: another session");
+        assert!(told(&flooded, Timestamp(NOW.0 + 1_000_000)), "later");
+    }
+
+    #[test]
+    fn a_session_is_stopped_by_its_number_for_whom_it_is() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let (place, mut incoming) = enter(&sessions, "user:ada", "a");
+        let mut stops = |who: &str, process_id, ends| {
+            let who: PrincipalId = who.parse().expect("an id");
+            (sessions.stop(&who, StopRequest { process_id, ends }, NOW), incoming.try_recv())
+        };
+        assert!(matches!(stops("user:dana", place.process_id, true), (false, None)), "another's");
+        assert!(matches!(stops("user:ada", place.process_id + 1, true), (false, None)));
+        let (stopped, event) = stops("user:ada", place.process_id, false);
+        assert!(stopped && matches!(event, Some(SessionEvent::Cancel(_))), "{event:?}");
+        let (stopped, event) = stops("user:ada", place.process_id, true);
+        assert!(stopped && matches!(event, Some(SessionEvent::Killed(_))), "{event:?}");
+    }
+
+    #[test]
+    fn who_is_disabled_while_it_logs_in_is_not_let_in() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let with = |token_generation| {
+            let mut config = config("user:dana", false);
+            config
+                .principals
+                .values_mut()
+                .for_each(|dana| dana.token_generation = token_generation);
+            Arc::new(config)
+        };
+        // Disabled and enabled again; the sweep was before the session came in.
+        sessions.sweep(&with(1));
+        let (late, _incoming) = reach("user:dana", "late", &[0; 4]);
+        assert!(sessions.enter(late, &|| Some(with(1))).is_none());
+        let (none, _incoming) = reach("user:dana", "none", &[0; 4]);
+        assert!(sessions.enter(none, &|| None).is_none(), "nobody says that it may");
+        assert_eq!(sessions.count(), 0);
+        let (in_time, _incoming) = reach("user:dana", "early", &[0; 4]);
+        assert!(sessions.enter(in_time, &|| Some(with(0))).is_some(), "control");
+    }
+
+    #[test]
+    fn a_revocation_holds_until_its_configuration_is_there() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let at = |epoch| {
+            Some(Arc::new(EdgeConfig {
+                epoch: writ_model::Epoch(epoch),
+                ..config("user:dana", false)
+            }))
+        };
+        let enters =
+            |epoch| sessions.enter(reach("user:dana", "new", &[0; 4]).0, &|| at(epoch)).is_some();
+        let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
+        let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
+        assert!(sessions.grounds().contains(&session_credentials::digest("user:dana")));
+        let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
+        sessions.revoke_ahead(revocation.clone(), &|| at(8));
+        assert!(
+            enters(8) && of_dana.try_recv().is_none(),
+            "control: it comes late, and is old news"
+        );
+        sessions.revoke_ahead(revocation, &|| at(6));
+        assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
+        assert!(of_ada.try_recv().is_none(), "nobody else");
+        sessions.sweep(&at(7).expect("one"));
+        assert!(!enters(7), "that one does not know of it");
+        sessions.sweep(&at(8).expect("one"));
+        assert!(enters(8), "from here on the configuration decides");
+    }
+
+    #[test]
+    fn a_configuration_ends_the_sessions_of_those_whom_it_lets_in_no_more() {
+        let sessions = Arc::new(SessionRegistry::default());
+        let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
+        let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
+        let config = |disabled, token_generation| {
+            let mut both = config("user:ada", false);
+            let dana = config("user:dana", disabled).principals.into_values();
+            let dana = dana.map(|dana| (dana.id.clone(), Principal { token_generation, ..dana }));
+            both.principals.extend(dana);
+            both
+        };
+        sessions.sweep(&config(false, 0));
+        assert!(of_dana.try_recv().is_none(), "control: enabled");
+        sessions.sweep(&config(true, 1));
+        assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
+        sessions.sweep(&config(false, 1));
+        assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)), "enabled again");
+        assert!(of_ada.try_recv().is_none(), "nobody else");
+    }
+}

@@ -1,0 +1,176 @@
+//! Handles a session's mailbox events, and executes the effects that its core requests.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_core::{StepContext, Effect, EndReason};
+use writ_model::{Timestamp, sqlstate};
+
+use super::{SessionTask, UpstreamLink, PooledLink};
+use crate::database::expected_rows;
+use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
+use crate::upstream::pool::CancelInFlight;
+use crate::session::registry::{ActivityReport, SessionEvent};
+
+impl SessionTask {
+    /// Asks the server to cancel the running statement, if there is one.
+    pub(crate) fn cancel_running(&self) {
+        if self.session.running_since().is_some() {
+            self.cancel_upstream(|| {});
+        }
+    }
+
+    /// Handles one mailbox event.
+    pub(super) fn on_event(&mut self, event: SessionEvent) {
+        if let SessionEvent::Describe(answers) = event {
+            return self.describe(&answers);
+        }
+        if matches!(event, SessionEvent::Revoked | SessionEvent::Killed(_) | SessionEvent::Kill) {
+            // C4: cancel the running statement, so that it does not continue after the connection
+            // closes.
+            self.cancel_running();
+        }
+        let now = (self.shared.clock)();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        match event {
+            SessionEvent::Cancel(done) => {
+                if self.session.on_cancel(&mut cx) {
+                    self.cancel_upstream(move || drop(done));
+                }
+            }
+            SessionEvent::Estimate(rows) => self.session.on_estimate(rows),
+            SessionEvent::Wake => self.session.on_wake(),
+            SessionEvent::CancelSent => self.session.on_cancel_sent(),
+            SessionEvent::Approval(number, news) => self.on_approval(number, news),
+            SessionEvent::DatabaseFresh => self.session.on_database_fresh(),
+            SessionEvent::DatabaseUnread => self.session.on_database_unread(),
+            SessionEvent::Revoked => {
+                let text =
+                    "access was revoked for this session's principal or its credentials";
+                self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
+            }
+            SessionEvent::Killed(killed) => {
+                let mut message = DiagnosticMessage::fatal(
+                    sqlstate::ADMIN_SHUTDOWN,
+                    format!("this session was ended by {}: {}", killed.by, killed.reason),
+                    killed.next_step,
+                );
+                message.detail =
+                    killed.event.map(|event| format!("event={event}")).unwrap_or_default();
+                self.session.end_saying(&message, EndReason::Killed, &mut cx);
+                self.killed = Some(killed);
+            }
+            // Answered above.
+            SessionEvent::Describe(_) => {}
+            SessionEvent::Drain => self.draining = true,
+            SessionEvent::Resume => self.draining = false,
+            SessionEvent::Kill => {
+                self.session.end_with(
+                    sqlstate::ADMIN_SHUTDOWN,
+                    super::DRAINED,
+                    EndReason::Drained,
+                    &mut cx,
+                );
+            }
+        }
+    }
+
+    /// Replies with the session's current activity.
+    fn describe(&self, answers: &mpsc::UnboundedSender<ActivityReport>) {
+        let held_since = self.held.map(|since| {
+            let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
+            Timestamp((self.shared.clock)().0.saturating_sub(micros))
+        });
+        let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
+        // The requester may have timed out.
+        let session = self.session.id().clone();
+        let _ = answers.send(ActivityReport { session, activity, held_since });
+    }
+
+    /// Executes one effect.
+    pub(super) fn carry_out(&mut self, effect: Effect) {
+        match effect {
+            Effect::Sync(_) => self.shared.spool.request_sync(),
+            Effect::Acquire => self.acquire(),
+            Effect::StopAcquiring => self.stop_acquiring(),
+            Effect::Wake { at, refused } => self.wake_at(at, refused),
+            Effect::RequestApproval(ask) => self.request_approval(*ask),
+            Effect::UseGrant { number, id, digest, epoch } => {
+                self.use_grant(number, id, digest, epoch);
+            }
+            Effect::CancelApproval { reason, .. } => self.give_up_approval(reason),
+            Effect::Estimate { search_path, text, parameters } => {
+                let served = Arc::clone(&self.served);
+                let role = self.session.gate_mut().role().map(str::to_owned);
+                let is_restricted = self.session.gate_mut().is_restricted();
+                let events = self.events.clone();
+                self.shared.background.spawn(async move {
+                    let rows = async {
+                        let (target, role) =
+                            (served.session_target(is_restricted)?, role.as_deref());
+                        expected_rows(target, role, &search_path, &text, parameters).await
+                    };
+                    let _ = events.send(SessionEvent::Estimate(rows.await));
+                });
+            }
+            Effect::CancelUpstream => {
+                let events = self.events.clone();
+                // Sending fails only if the session has ended.
+                self.cancel_upstream(move || {
+                    let _ = events.send(SessionEvent::CancelSent);
+                });
+            }
+            Effect::Stop(stop) => {
+                let now = (self.shared.clock)();
+                let principal = &self.session.profile().principal;
+                if !self.shared.sessions.stop(principal, stop, now) {
+                    let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                    self.session.on_nobody_stopped(stop.process_id, &mut cx);
+                }
+            }
+            Effect::Redefining => self.redefining = Some(self.served.redefinitions().begin()),
+            Effect::Redefined => self.redefining = None,
+            Effect::RefreshDatabase => {
+                let served = Arc::clone(&self.served);
+                let events = self.events.clone();
+                self.shared.background.spawn(async move {
+                    let _ = events.send(match served.refresh().await {
+                        true => SessionEvent::DatabaseFresh,
+                        false => SessionEvent::DatabaseUnread,
+                    });
+                });
+            }
+            Effect::End(reason) => {
+                self.end = Some(reason);
+                let now = (self.shared.clock)();
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                self.session.note_unrun(&self.client.inbox, &mut cx);
+            }
+        }
+    }
+
+    /// Sends a cancel request to the server, then calls `then` whether or not the request
+    /// succeeded.
+    fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
+        let served = Arc::clone(&self.served);
+        let (key, hold) = match &self.link {
+            UpstreamLink::Own { cancel_key, .. } => (Some(cancel_key), None),
+            UpstreamLink::Shared(PooledLink { leased: Some(leased), .. }) => {
+                (Some(&leased.pooled.cancel_key), leased.pooled.hold())
+            }
+            UpstreamLink::Shared(_) => (None, None),
+        };
+        let Some(key) = key.cloned() else { return then() };
+        self.shared.background.spawn(async move {
+            // Keep the connection from going to another session until the cancel request is done.
+            let hold = hold;
+            let asked = crate::upstream::cancel(served.target(), &key).await;
+            if let Err(reason) = asked {
+                hold.iter().for_each(CancelInFlight::lost);
+                tracing::warn!(%reason, "could not forward a cancel request");
+            }
+            then();
+        });
+    }
+}

@@ -1,0 +1,364 @@
+//! The task that runs one session. It moves bytes between the two sockets and the session core, and
+//! executes the core's effects.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BytesMut};
+use futures::future::BoxFuture;
+use tokio::io::AsyncWriteExt;
+use tokio::runtime::Handle;
+use writ_edge_core::policy_gate::PolicyGate;
+use writ_edge_core::{StepContext, EndReason, Outbox, Session};
+use writ_model::sqlstate;
+use writ_proto::node::Clock;
+
+use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
+use crate::accept::acceptor::ClientRefusal;
+use crate::spool::journal::SpoolJournal;
+use crate::limits::BufferShare;
+use crate::session::mailbox::{EventReceiver, EventSender};
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::upstream::pool::{AcquireError, PoolKey, LeasedConnection};
+use crate::database::ddl_tracker::DdlGuard;
+use crate::session::registry::{TerminationNotice, SessionEvent, SessionRegistry};
+use crate::session::buffered_peer::{FailedPeer, BufferedPeer, poll_io};
+use crate::session::buffer_pool::lend;
+use crate::spool::Spool;
+use crate::accept::handshake::ClientStream;
+use crate::database::registry::DatabaseHandle;
+use crate::telemetry::SessionWaits;
+use crate::upstream::{CancelKey, UpstreamStream};
+
+mod effects;
+
+/// Timeout for writing the final bytes to the client or the server.
+const FAREWELL: Duration = Duration::from_secs(5);
+/// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
+/// be reading.
+const FAREWELL_REVOKED: Duration = Duration::from_millis(100);
+
+/// The error message for a session that ends because of a drain or shutdown.
+const DRAINED: &str = "terminating connection because this edge is being drained or is shutting down";
+
+/// The inputs for building a `SessionTask`.
+pub struct SessionTaskParts {
+    /// The session core.
+    pub session: Session<PolicyGate>,
+    /// The connection to the client.
+    pub client: ClientStream,
+    /// The connection to the server.
+    pub link: UpstreamLink,
+    /// The database.
+    pub served: Arc<DatabaseHandle>,
+    /// The session's mailbox.
+    pub events: (EventSender, EventReceiver),
+    /// The session's share of the edge's buffer budget.
+    pub buffers: BufferShare,
+}
+
+/// The services that all sessions share.
+#[derive(Clone)]
+pub struct SessionServices {
+    /// Writes audit records.
+    pub journal: SpoolJournal,
+    /// Stores audit records on disk.
+    pub spool: Spool,
+    /// The client for approval requests.
+    pub approvals: ApprovalClient,
+    /// The registry of open sessions.
+    pub sessions: Arc<SessionRegistry>,
+    /// The edge's metrics.
+    pub metrics: Arc<EdgeMetrics>,
+    /// The clock.
+    pub clock: Clock,
+    /// The runtime for a session's background tasks, which must not occupy the thread that it
+    /// shares with other sessions.
+    pub background: Handle,
+}
+
+/// The connection to the server.
+pub enum UpstreamLink {
+    /// A dedicated connection.
+    Own {
+        /// The connection.
+        side: BufferedPeer<UpstreamStream>,
+        /// The server's cancel key.
+        cancel_key: CancelKey,
+    },
+    /// A pooled connection, held for one transaction at a time.
+    Shared(PooledLink),
+}
+
+/// The state of a session that uses transaction pooling.
+pub struct PooledLink {
+    /// The pool key, which selects the connections that the session may use.
+    pub key: PoolKey,
+    /// The ParameterStatus values that the client has received.
+    pub told: Arc<Vec<(String, String)>>,
+    /// The connection that the session currently holds.
+    pub(crate) leased: Option<LeasedConnection>,
+    /// The pending wait for a connection.
+    pub(crate) acquiring: Option<BoxFuture<'static, AcquireResult>>,
+}
+
+pub(crate) type AcquireResult = Result<LeasedConnection, AcquireError<ClientRefusal>>;
+
+impl PooledLink {
+    /// Creates the state of a session that holds no connection yet.
+    #[must_use]
+    pub fn new(key: PoolKey, told: Arc<Vec<(String, String)>>) -> Self {
+        Self { key, told, leased: None, acquiring: None }
+    }
+}
+
+impl UpstreamLink {
+    pub(crate) fn side(&mut self) -> Option<&mut BufferedPeer<UpstreamStream>> {
+        match self {
+            Self::Own { side, .. } => Some(side),
+            Self::Shared(sharing) => Some(&mut sharing.leased.as_mut()?.pooled.side),
+        }
+    }
+
+    fn poll_acquired(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
+        match self {
+            Self::Shared(PooledLink { acquiring: Some(acquiring), .. }) => acquiring.as_mut().poll(cx),
+            _ => Poll::Pending,
+        }
+    }
+}
+
+pub(crate) struct SessionTask {
+    pub(crate) session: Session<PolicyGate>,
+    pub(crate) client: BufferedPeer<ClientStream>,
+    pub(crate) link: UpstreamLink,
+    pub(crate) outbox: Outbox,
+    pub(crate) shared: SessionServices,
+    pub(crate) served: Arc<DatabaseHandle>,
+    pub(crate) events: EventSender,
+    incoming: EventReceiver,
+    pub(crate) journal: SpoolJournal,
+    pub(crate) asking: Option<Box<ApprovalHandle>>,
+    draining: bool,
+    pub(crate) held: Option<Instant>,
+    pub(crate) buffers: BufferShare,
+    end: Option<EndReason>,
+    killed: Option<Arc<TerminationNotice>>,
+    /// Held while a transaction of this session that ran DDL is ending.
+    redefining: Option<DdlGuard>,
+}
+
+/// The summary of a finished session.
+pub(crate) struct SessionSummary {
+    /// The reason that the session ended, as written to its audit record.
+    pub(crate) reason: String,
+    /// The number of statements that were decided in the session.
+    pub(crate) statements: u64,
+}
+
+impl SessionTask {
+    /// Creates a session. It is boxed to keep the task's future small.
+    pub(crate) fn new(parts: SessionTaskParts, shared: SessionServices) -> Box<Self> {
+        let SessionTaskParts { session, client, link, served, events: (events, incoming), buffers } = parts;
+        let mut journal = shared.journal.of_session(session.profile());
+        if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
+            trace.at_server(&served.database().dbname, &cancel_key.server);
+        }
+        Box::new(Self {
+            session,
+            client: BufferedPeer::new(client, BytesMut::new()),
+            link,
+            outbox: Outbox::default(),
+            shared,
+            served,
+            events,
+            incoming,
+            journal,
+            asking: None,
+            draining: false,
+            held: None,
+            buffers,
+            end: None,
+            killed: None,
+            redefining: None,
+        })
+    }
+
+    /// Runs the session until it ends.
+    pub(crate) async fn run(mut self: Box<Self>) -> SessionSummary {
+        while self.end.is_none() {
+            self.turn().await;
+        }
+        Box::pin(self.farewell()).await;
+        let end = self.end.unwrap_or(EndReason::ClientGone);
+        let reason = match &self.killed {
+            Some(killed) if end == EndReason::Killed => killed.to_string(),
+            _ => end.as_str().to_owned(),
+        };
+        SessionSummary { reason, statements: self.session.statement_count() }
+    }
+
+    /// Waits for one event and handles it.
+    async fn turn(&mut self) {
+        match self.something().await {
+            SessionWakeup::Io(Ok(())) => {}
+            SessionWakeup::Io(Err(FailedPeer::Client)) => {
+                let now = (self.shared.clock)();
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                self.session.on_client_closed(&mut cx);
+            }
+            SessionWakeup::Io(Err(FailedPeer::Upstream)) => {
+                if let Some(side) = self.link.side() {
+                    side.eof = true;
+                }
+            }
+            SessionWakeup::Acquired(acquired) => self.acquired(*acquired),
+            SessionWakeup::Durable(seq) => self.session.on_durable(seq),
+            SessionWakeup::Event(event) => self.on_event(event),
+        }
+        self.note_buffers();
+        self.work();
+    }
+
+    /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
+    fn something(&mut self) -> impl Future<Output = SessionWakeup> {
+        let recorded = self.session.awaits_durable();
+        std::future::poll_fn(move |cx| {
+            // Check the mailbox first. A busy session always has I/O ready, which must not delay a
+            // revocation.
+            if let Some(event) = self.incoming.try_recv() {
+                return Poll::Ready(SessionWakeup::Event(event));
+            }
+            if let Poll::Ready(acquired) = self.link.poll_acquired(cx) {
+                return Poll::Ready(SessionWakeup::Acquired(Box::new(acquired)));
+            }
+            // E6
+            if let Some(seq) = recorded
+                && let Poll::Ready(durable) = self.shared.spool.poll_durable(seq, cx)
+            {
+                let never = SessionWakeup::Event(SessionEvent::Kill);
+                return Poll::Ready(durable.map_or(never, SessionWakeup::Durable));
+            }
+            if let Poll::Ready(io) =
+                poll_io(&mut self.client, self.link.side(), &mut self.outbox, cx)
+            {
+                return Poll::Ready(SessionWakeup::Io(io));
+            }
+            self.incoming.poll_recv(cx).map(SessionWakeup::Event)
+        })
+    }
+
+    /// Feeds buffered input to the core and executes its effects, until the core makes no more
+    /// progress.
+    fn work(&mut self) {
+        let before = self.session.statement_count();
+        let now = (self.shared.clock)();
+        lend(&mut self.outbox.to_client);
+        lend(self.outbox.to_upstream());
+        loop {
+            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+            let mut from_upstream = 0;
+            if let Some(side) = self.link.side() {
+                from_upstream = self.session.on_upstream(&side.inbox, &mut cx);
+                side.inbox.advance(from_upstream);
+            }
+            if from_upstream > 0 {
+                self.give_way();
+            }
+            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+            let from_client = self.session.on_client(&self.client.inbox, &mut cx);
+            self.client.inbox.advance(from_client);
+            let effects = std::mem::take(&mut self.outbox.effects);
+            let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
+            for effect in effects {
+                self.carry_out(effect);
+            }
+            if idle || self.end.is_some() {
+                break;
+            }
+        }
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        let is_over = !self.session.keeps_answer() && self.session.ended().is_none();
+        if self.link.side().is_some_and(|side| side.eof) && is_over {
+            self.session.on_upstream_closed(&mut cx);
+        } else if self.client.eof && self.session.ended().is_none() {
+            self.session.on_client_eof(&mut cx);
+        } else if self.draining && self.session.is_idle() {
+            self.session.end_with(sqlstate::ADMIN_SHUTDOWN, DRAINED, EndReason::Drained, &mut cx);
+        }
+        for effect in std::mem::take(&mut self.outbox.effects) {
+            self.carry_out(effect);
+        }
+        if self.link.side().is_none() && !self.outbox.to_upstream().is_empty() {
+            self.acquire();
+        }
+        self.release();
+        let screened = std::mem::take(&mut self.outbox.values_screened);
+        if screened > 0 {
+            self.shared.metrics.values_screened.add(screened);
+        }
+        self.note_held();
+        if self.session.statement_count() > before {
+            let took = (self.shared.clock)().0.saturating_sub(now.0);
+            self.journal.class().decide.observe_us(u64::try_from(took).unwrap_or(0));
+        }
+        if let Some(trace) = self.journal.trace() {
+            trace.turn_ended(now, waits(&self.session, &self.client.inbox, &self.link));
+        }
+    }
+
+    /// Flushes the remaining output to the client, and sends Terminate to the server.
+    async fn farewell(&mut self) {
+        if self.held.take().is_some() {
+            self.shared.metrics.held.add(-1);
+        }
+        self.release();
+        let last = self.outbox.to_client.split();
+        let client = &mut self.client.stream;
+        let told = async {
+            client.write_all(&last).await?;
+            client.shutdown().await
+        };
+        let thrown_out = matches!(self.end, Some(EndReason::Revoked | EndReason::Killed));
+        let patience = if thrown_out { FAREWELL_REVOKED } else { FAREWELL };
+        let told = tokio::time::timeout(patience, told);
+        let upstream = self.link.side().map(|side| &mut side.stream);
+        let parted = async {
+            let Some(upstream) = upstream else { return Ok(()) };
+            upstream.write_all(b"X\0\0\0\x04").await?;
+            upstream.shutdown().await
+        };
+        // Run both concurrently, so that a client that does not read cannot keep the server
+        // connection open.
+        let _ = tokio::join!(told, tokio::time::timeout(FAREWELL, parted));
+    }
+}
+
+/// Returns the reasons that the session is waiting, for tracing.
+fn waits(session: &Session<PolicyGate>, inbox: &BytesMut, link: &UpstreamLink) -> SessionWaits {
+    let connection = matches!(link, UpstreamLink::Shared(PooledLink { acquiring: Some(_), .. }));
+    SessionWaits { in_line: !inbox.is_empty(), held: session.is_held(), connection }
+}
+
+enum SessionWakeup {
+    Io(Result<(), FailedPeer>),
+    Acquired(Box<AcquireResult>),
+    Event(SessionEvent),
+    Durable(u64),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Maximum size of a `SessionTask`, in bytes. It is an allocator size class.
+    const IDLE_BYTES_MAX: usize = 2_560;
+
+    #[test]
+    fn an_idle_session_is_small() {
+        assert!(size_of::<SessionTask>() <= IDLE_BYTES_MAX, "{}", size_of::<SessionTask>());
+        // An empty mailbox allocates no space for events.
+        assert!(size_of::<SessionEvent>() <= 64, "{}", size_of::<SessionEvent>());
+    }
+}

@@ -1,0 +1,175 @@
+//! The spool directories of one edge.
+//!
+//! Each process locks a directory of its own, so two are in use during a takeover. Each spool is a
+//! separate stream to the lake ([`writ_audit::stream_names`]).
+//!
+//! A process leaves records behind if it is killed, or if it exits while the lake is unreachable. A
+//! later process ships them. Only the holder of a directory's lock ships from it, so nothing is
+//! shipped twice (L1).
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, flock};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use writ_audit::{
+    LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
+};
+use writ_proto::node::private_directory;
+
+use crate::spool::shipper;
+use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};
+use crate::spool::{SpoolRecoveryReport, Spool, SpoolConfig, SpoolError, all_shipped};
+
+/// The lock file of the process that accepts connections. Only one process per data directory does.
+const SERVING_FILE: &str = "serving.lock";
+/// The file in a spool directory that holds the stream's name, if the stream has a random id
+/// instead of a number.
+const STREAM_FILE: &str = "stream";
+/// Interval for scanning for spools that other processes left behind.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Interval for checking whether an orphaned spool is fully shipped.
+const SHIPPED_EVERY: Duration = Duration::from_millis(100);
+
+/// Takes the data directory's serving lock, which is held while the returned file is open. Returns
+/// `None` if another process holds it.
+pub fn serve_from(data_dir: &Path) -> Result<Option<File>, SpoolError> {
+    let path = data_dir.join(SERVING_FILE);
+    let opened = private_directory(data_dir).and_then(|()| File::create(&path));
+    let file = opened.map_err(|source| SpoolError::File { path, source })?;
+    Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
+}
+
+/// The location and size limits of an edge's spools.
+#[derive(Debug, Clone)]
+pub struct SpoolDirectories {
+    /// The edge's data directory.
+    pub data_dir: PathBuf,
+    /// The edge's name.
+    pub source: String,
+    /// Maximum size of each spool, in bytes.
+    pub bytes_max: u64,
+    /// The size of a segment, in bytes.
+    pub segment_bytes: u64,
+}
+
+impl SpoolDirectories {
+    fn dir(&self, number: u8) -> PathBuf {
+        let first = self.data_dir.join("spool");
+        if number == 1 { first } else { self.data_dir.join(format!("spool-{number}")) }
+    }
+
+    fn config(&self, number: u8) -> SpoolConfig {
+        let dir = self.dir(number);
+        // Ignore a file that does not name one of this edge's streams.
+        let lone = std::fs::read_to_string(dir.join(STREAM_FILE)).ok();
+        let lone = lone.filter(|name| is_lone_stream(name) && is_stream_of(name, &self.source));
+        SpoolConfig {
+            dir,
+            source: lone.unwrap_or_else(|| stream_name(&self.source, number)),
+            bytes_max: self.bytes_max,
+            segment_bytes: self.segment_bytes,
+        }
+    }
+
+    /// Opens the first spool that no other process has locked.
+    pub fn open(&self) -> Result<(Spool, SpoolRecoveryReport), SpoolError> {
+        let mut locked = None;
+        for number in 1..=STREAMS_MAX {
+            match Spool::open(self.config(number)) {
+                Err(error @ SpoolError::Locked(_)) => locked = Some(error),
+                other => return other,
+            }
+        }
+        // All are locked. The last error tells the operator what to do.
+        Err(locked.unwrap_or_else(|| SpoolError::Locked(self.dir(1))))
+    }
+
+    /// Switches an empty spool to a new stream that is named by the random `id`.
+    ///
+    /// This is for a lake that is unreachable at startup. The lake may have records of the usual
+    /// stream from a lost disk, so the next sequence number is unknown. The new stream is shipped
+    /// later like any other (L1).
+    pub fn go_alone(&self, spool: &Spool, id: [u8; LONE_ID_BYTES]) -> Result<(), SpoolError> {
+        let name = lone_stream_name(&self.source, id);
+        // The lake may have answered just now.
+        if is_lone_stream(spool.source()) || !spool.rename(name.clone()) {
+            return Ok(());
+        }
+        tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");
+        // Persist the name before the first record, so that the next process knows which stream the
+        // records belong to.
+        let path = spool.directory().join(STREAM_FILE);
+        let written = std::fs::write(&path, &name).and_then(|()| File::open(&path)?.sync_all());
+        written.map_err(|source| SpoolError::File { path, source })
+    }
+
+    /// Returns the numbers of the spools that may hold unshipped records, including locked ones.
+    fn with_records(&self) -> Vec<u8> {
+        let left = |number: &u8| {
+            let dir = self.dir(*number);
+            dir.is_dir() && !all_shipped(&dir)
+        };
+        (1..=STREAMS_MAX).filter(left).collect()
+    }
+}
+
+/// Ships the spools that exited processes left behind, until `shutdown` is cancelled.
+pub async fn ship_left_behind(spools: SpoolDirectories, route: LakeRoute, shutdown: CancellationToken) {
+    let mut failed = BTreeSet::new();
+    let mut shipping = JoinSet::new();
+    loop {
+        while shipping.try_join_next().is_some() {}
+        for number in spools.with_records() {
+            let config = spools.config(number);
+            let dir = config.dir.clone();
+            match tokio::task::spawn_blocking(move || Spool::open(config)).await {
+                Ok(Ok((spool, recovered))) => {
+                    let records = recovered.last_seq.saturating_sub(spool.acknowledged().seq);
+                    tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
+                    shipping.spawn(ship_all(spool, route.clone(), shutdown.child_token()));
+                }
+                // A live process owns it, or it is already being shipped.
+                Ok(Err(SpoolError::Locked(_))) => {}
+                Ok(Err(error)) if failed.insert(number) => {
+                    tracing::error!(%error, "could not ship records left behind by a previous process");
+                }
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+    }
+}
+
+/// Ships one spool until the lake has acknowledged all of its records, then closes it.
+async fn ship_all(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
+    let (status, seen) = watch::channel(ShipStatus::default());
+    let ports = ShipPorts { route, status, metrics: std::sync::Arc::default() };
+    let all = async {
+        // Even an empty spool must first learn the lake's position, so that no sequence number is
+        // used twice.
+        while *seen.borrow() != ShipStatus::Shipping || spool.stats().records_unshipped > 0 {
+            tokio::time::sleep(SHIPPED_EVERY).await;
+        }
+    };
+    tokio::select! {
+        () = shipper::run(spool.clone(), ports, shutdown) => return,
+        () = all => {}
+    }
+    let closed = tokio::task::spawn_blocking(move || spool.close()).await;
+    match closed {
+        Ok(Ok(())) => tracing::info!("finished shipping the records left behind by a previous process"),
+        Ok(Err(error)) => tracing::error!(%error, "a spool that was shipped could not be closed"),
+        Err(_) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;

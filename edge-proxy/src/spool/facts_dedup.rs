@@ -1,0 +1,185 @@
+//! Deduplicates statement facts in the spool. Facts are written once, and later intent records
+//! refer to them by digest.
+
+use std::collections::HashSet;
+
+use parking_lot::Mutex;
+use writ_audit::{EncodedInputs, FactsDigest};
+use writ_model::Timestamp;
+
+/// Interval after which facts that are still in use are written again, in microseconds. The records
+/// of any retained day then include their facts.
+const PERIOD: i64 = 24 * 3_600 * 1_000_000;
+/// Maximum number of remembered digests. At this size the set is cleared, and facts are written
+/// again.
+const KNOWN_MAX: usize = 65_536;
+
+/// Returns the number of the period that contains `at`. It is never 0.
+pub(crate) fn period(at: Timestamp) -> u64 {
+    at.0.div_euclid(PERIOD).unsigned_abs() + 1
+}
+
+/// The digests of the facts that were written to one spool in the current period.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenFacts(Mutex<PeriodDigests>);
+
+#[derive(Debug, Default)]
+struct PeriodDigests {
+    period: u64,
+    known: HashSet<FactsDigest>,
+}
+
+impl WrittenFacts {
+    /// Calls `write` unless the facts of `inputs` were already written in this period. After this
+    /// returns `Ok`, intents may refer to them.
+    pub(crate) fn write_once<E>(
+        &self,
+        inputs: &EncodedInputs,
+        period: u64,
+        write: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        // Hold the lock during the write, so that no intent can refer to the facts before they are
+        // in the spool.
+        let mut written = self.0.lock();
+        if written.period != period || written.known.len() >= KNOWN_MAX {
+            *written = PeriodDigests { period, known: HashSet::new() };
+        }
+        if !written.known.contains(&inputs.digest()) {
+            write()?;
+            written.known.insert(inputs.digest());
+        }
+        inputs.note_written(period);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use writ_audit::record::RECORD_VERSION;
+    use writ_audit::{
+        BindValuesRef, RecordBody, DecisionInputs, StatementEffect, EncodedSession, EncodedStatement, RecordedFacts,
+        IntentRef, ProtocolKind, Record, SessionProfile, StatementProfile, TextValue,
+    };
+    use writ_edge_core::Journal;
+    use writ_model::{Epoch, StatementFacts};
+
+    use super::*;
+    use crate::spool::journal::SpoolJournal;
+    use crate::spool::{Spool, SpoolConfig};
+
+    const DAY: i64 = PERIOD;
+
+    fn session() -> SessionProfile {
+        SessionProfile {
+            session: "s-1".parse().expect("id"),
+            principal: "user:dana".parse().expect("id"),
+            on_behalf_of: vec![],
+            client_address: String::new(),
+            application_name: String::new(),
+            database: "shop".parse().expect("id"),
+            environment: "prod".parse().expect("id"),
+            database_role: "app".into(),
+        }
+    }
+
+    fn statement() -> StatementProfile {
+        StatementProfile {
+            text: TextValue::Clear("SELECT 1".into()),
+            kinds: vec![],
+            reads: vec![],
+            writes: vec![],
+            functions: vec![],
+            opaque: vec![],
+            decision: writ_audit::DecisionKind::Allow,
+            rules: vec![],
+            reason: String::new(),
+            epoch: Epoch(1),
+            masked_columns: vec![],
+            rewritten: false,
+        }
+    }
+
+    fn asked(functions: &[&str]) -> EncodedInputs {
+        let functions = functions.iter().map(|name| (*name).to_owned()).collect();
+        let facts = StatementFacts { functions, ..StatementFacts::default() };
+        EncodedInputs::new(&RecordedFacts::new(&facts, |_, _| vec![]), |facts| DecisionInputs {
+            facts,
+            at: None,
+            rows_expected: None,
+            rows_undone: None,
+            rows_last_hour: None,
+            bytes_last_hour: None,
+        })
+    }
+
+    fn write(journal: &mut SpoolJournal, at: i64, inputs: &EncodedInputs) {
+        let intent = IntentRef {
+            statement: "s-1-1",
+            session: &EncodedSession::from(&session()),
+            profile: &EncodedStatement::from(&statement()),
+            protocol: ProtocolKind::Simple,
+            effect: StatementEffect::Forwarded,
+            decided: "allow",
+            epoch: Epoch(1),
+            text: b"",
+            approval: None,
+            binds: BindValuesRef::None,
+            inputs: Some(inputs),
+        };
+        journal.intent(Timestamp(at), &intent).expect("room");
+    }
+
+    /// Returns a summary of each facts record and intent record in the spool.
+    fn written(spool: &Spool) -> Vec<String> {
+        let records = spool.read_after(0, usize::MAX).expect("read");
+        let told = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {
+            RecordBody::Facts(facts) => format!("facts {}", facts.functions.join(",")),
+            RecordBody::Intent(intent) => match intent.inputs {
+                Some(inputs) if inputs.facts == asked(&["one"]).digest() => "intent one".to_owned(),
+                Some(_) => "intent other".to_owned(),
+                None => "intent".to_owned(),
+            },
+            other => panic!("{other:?}"),
+        };
+        records.iter().map(|framed| told(&framed.bytes)).collect()
+    }
+
+    #[test]
+    fn facts_are_written_once_a_day_and_before_who_names_them() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let config = SpoolConfig {
+            dir: directory.path().to_owned(),
+            source: "edge-1".into(),
+            bytes_max: 1024 * 1024,
+            segment_bytes: 64 * 1024,
+        };
+        let (spool, _) = Spool::open(config).expect("open");
+        let mut journal =
+            SpoolJournal::new(spool.clone(), Arc::default(), None).of_session(&session());
+        let (one, same, other) = (asked(&["one"]), asked(&["one"]), asked(&["two"]));
+        write(&mut journal, 0, &one);
+        assert_eq!(written(&spool), ["intent"], "a lake of an earlier version takes no more");
+        spool.note_lake_takes(RECORD_VERSION);
+        for inputs in [&one, &one, &same, &other] {
+            write(&mut journal, 1, inputs);
+        }
+        write(&mut journal, DAY + 1, &one);
+        let expected = [
+            "intent",
+            "facts one",
+            "intent one",
+            "intent one",
+            "intent one",
+            "facts two",
+            "intent other",
+            "facts one",
+            "intent one",
+        ];
+        assert_eq!(written(&spool), expected);
+        spool.note_lake_takes(1);
+        write(&mut journal, DAY + 2, &one);
+        assert_eq!(written(&spool).last().map(String::as_str), Some("intent"));
+    }
+}

@@ -1,0 +1,477 @@
+//! The implementation of the session core's `Journal`, which writes audit records to the spool.
+
+use writ_audit::record::{
+    ConnectionRefused, FACTS_VERSION, RecordGap, SERVER_VERSION, SessionClosed, SessionOpened,
+    SourceStarted,
+};
+use writ_audit::{
+    APART_VERSION, RecordBody, EncodedInputs, RecordHeader, IntentRef, OutcomeRef, Record, SaltedDigest,
+    SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+    is_lone_stream,
+};
+use writ_edge_core::{Journal, JournalFull};
+use writ_model::Timestamp;
+use writ_proto::node::Clock;
+
+use crate::database::AuditRecordSink;
+use crate::spool::facts_dedup::{WrittenFacts, period};
+use crate::telemetry::metrics::{StatementMetrics, EdgeMetrics};
+use crate::spool::{SpoolRecoveryReport, Spool, SpoolFull};
+use crate::spool::quotas::{SpoolQuota, SpoolQuotas};
+use crate::telemetry::{SessionTrace, Telemetry};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+/// Percentage of the spool that intents may not use. It leaves room for their outcomes and for
+/// session records.
+const RESERVE_PERCENT: u64 = 5;
+
+/// Length at which an unauthenticated client's user and database names are truncated in records, in
+/// bytes. Valid names are shorter.
+const STRANGERS_NAME_BYTES_MAX: usize = 256;
+
+/// Minimum interval between gap records, in microseconds, so that repeated refusals cannot fill the
+/// spool with them.
+const GAPS_EVERY_US: i64 = 10_000_000;
+
+/// The state that all sessions' journals share.
+struct JournalState {
+    spool: Spool,
+    metrics: Arc<EdgeMetrics>,
+    shares: SpoolQuotas,
+    /// Number of refused connections that went unrecorded since the last recorded one.
+    refusals_unwritten: AtomicU64,
+    /// Number of records dropped for lack of space since the last gap record.
+    lost_unnamed: AtomicU64,
+    /// Time of the last gap record, in microseconds of Unix time.
+    lost_named_at: AtomicI64,
+    telemetry: Option<Telemetry>,
+    facts: WrittenFacts,
+    /// Set once the `SourceStarted` record is written. Server records are rejected until then.
+    has_started: AtomicBool,
+}
+
+/// Writes audit records to the spool. It is cheap to clone.
+#[derive(Clone)]
+pub struct SpoolJournal {
+    common: Arc<JournalState>,
+    class: Arc<StatementMetrics>,
+    /// The spool quota of the session's user. Outside a session, it is the quota of all
+    /// unauthenticated clients.
+    share: SpoolQuota,
+    /// The session's trace, if tracing is enabled.
+    trace: Option<Box<SessionTrace>>,
+}
+
+impl SpoolJournal {
+    /// Creates a journal on `spool`. With `telemetry`, recorded statements also produce spans.
+    #[must_use]
+    pub fn new(spool: Spool, metrics: Arc<EdgeMetrics>, telemetry: Option<Telemetry>) -> Self {
+        let common = JournalState {
+            spool,
+            metrics,
+            shares: SpoolQuotas::default(),
+            refusals_unwritten: AtomicU64::new(0),
+            lost_unnamed: AtomicU64::new(0),
+            lost_named_at: AtomicI64::new(i64::MIN),
+            telemetry,
+            facts: WrittenFacts::default(),
+            has_started: AtomicBool::new(false),
+        };
+        let (class, share) = (Arc::default(), SpoolQuota::default());
+        Self { common: Arc::new(common), class, share, trace: None }
+    }
+
+    /// Returns the span sink, if tracing is enabled.
+    #[must_use]
+    pub fn telemetry(&self) -> Option<&Telemetry> {
+        self.common.telemetry.as_ref()
+    }
+
+    /// Returns a journal for one session, with that session's metrics, spool quota and trace.
+    #[must_use]
+    pub fn of_session(&self, profile: &SessionProfile) -> Self {
+        let common = Arc::clone(&self.common);
+        let class = Arc::new(common.metrics.class(&profile.database, &profile.principal));
+        let share = common.shares.of(profile);
+        let trace = common.telemetry.as_ref().map(|telemetry| Box::new(telemetry.session(profile)));
+        Self { common, class, share, trace }
+    }
+
+    /// Returns the session's trace, if tracing is enabled.
+    pub fn trace(&mut self) -> Option<&mut SessionTrace> {
+        self.trace.as_deref_mut()
+    }
+
+    /// Returns the metrics that count the session's statements.
+    #[must_use]
+    pub fn class(&self) -> &StatementMetrics {
+        &self.class
+    }
+
+    /// Writes a record that is not on the hot path.
+    pub fn write(&self, at: Timestamp, body: RecordBody) {
+        self.common.name_lost(at);
+        let counts = SpoolQuotas::count(&self.common.spool);
+        let mut bytes = 0;
+        let written = self.common.spool.append(at, |header, out| {
+            let before = out.len();
+            let record = Record { source: header.source.to_owned(), seq: header.seq, at, body };
+            record.encode(out);
+            bytes = out.len() - before;
+        });
+        match written {
+            Ok(seq) if counts => self.share.take(seq, bytes),
+            Ok(_) => {}
+            Err(_full) => self.lost(),
+        }
+    }
+
+    /// Records the process start, followed by a gap record for any loss that spool recovery found.
+    pub fn started(&self, at: Timestamp, environment: &str, recovered: &SpoolRecoveryReport) {
+        let SpoolRecoveryReport { clean, fresh, torn_bytes, .. } = *recovered;
+        let begins_at = self.common.spool.last_seq();
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let environment = environment.to_owned();
+        self.write(at, RecordBody::SourceStarted(SourceStarted { version, environment, clean }));
+        if torn_bytes > 0 {
+            let text = format!("the last {torn_bytes} bytes of the spool were damaged");
+            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+        }
+        if fresh && (begins_at > 0 || is_lone_stream(self.common.spool.source())) {
+            let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
+            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+        }
+        self.common.has_started.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns a sink for records about database servers. It rejects them until the start is
+    /// recorded and the lake supports them.
+    #[must_use]
+    pub fn of_servers(&self, clock: &Clock) -> AuditRecordSink {
+        let (journal, clock) = (self.clone(), Arc::clone(clock));
+        Arc::new(move |body| {
+            let common = &journal.common;
+            let is_taken = common.has_started.load(Ordering::Relaxed)
+                && common.spool.lake_takes() >= SERVER_VERSION;
+            if is_taken {
+                journal.write(clock(), body);
+            }
+            is_taken
+        })
+    }
+
+    /// Records a refused connection.
+    ///
+    /// Unauthenticated clients cannot be limited individually, so they share one spool quota.
+    /// Refusals beyond the quota are only counted, and the next one that is recorded includes the
+    /// count.
+    pub fn refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
+        self.common.metrics.connections_refused.add(1);
+        for said in [&mut refused.user, &mut refused.database] {
+            if said.len() > STRANGERS_NAME_BYTES_MAX {
+                said.truncate(said.floor_char_boundary(STRANGERS_NAME_BYTES_MAX));
+                said.push('…');
+            }
+        }
+        let unwritten = &self.common.refusals_unwritten;
+        if SpoolQuotas::count(&self.common.spool) && !self.share.has_room(&self.common.spool) {
+            unwritten.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        match unwritten.swap(0, Ordering::Relaxed) {
+            0 => {}
+            more => {
+                let more = format!(
+                    "; before it {more} others were refused, and the spool had no room for them"
+                );
+                refused.reason.push_str(&more);
+            }
+        }
+        self.write(at, RecordBody::ConnectionRefused(refused));
+    }
+
+    /// Records that a session opened.
+    pub fn opened(&self, at: Timestamp, opened: SessionOpened) {
+        self.write(at, RecordBody::SessionOpened(opened));
+    }
+
+    /// Records that a session closed.
+    pub fn closed(&self, at: Timestamp, closed: SessionClosed) {
+        self.write(at, RecordBody::SessionClosed(closed));
+    }
+
+    /// Writes the facts that an intent refers to, unless the spool already has them.
+    #[cold]
+    fn write_facts(
+        &self,
+        at: Timestamp,
+        inputs: &EncodedInputs,
+        reserve_bytes: u64,
+        counts: bool,
+    ) -> Result<(), SpoolFull> {
+        self.common.facts.write_once(inputs, period(at), || {
+            let mut bytes = 0;
+            let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
+                let before = out.len();
+                encode_facts(header, inputs, out);
+                bytes = out.len() - before;
+            };
+            let seq = self.common.spool.append_leaving(reserve_bytes, at, encode)?;
+            if counts {
+                self.share.take(seq, bytes);
+            }
+            Ok(())
+        })
+    }
+
+    /// Writes an intent, after the facts that it refers to. Omits the facts and the reference if
+    /// the lake is too old to accept them.
+    fn append_intent(
+        &self,
+        at: Timestamp,
+        intent: &IntentRef<'_>,
+        reserve_bytes: u64,
+        counts: bool,
+    ) -> Result<u64, SpoolFull> {
+        let spool = &self.common.spool;
+        let without;
+        let intent = match intent.inputs {
+            None => intent,
+            Some(_) if spool.lake_takes() < FACTS_VERSION => {
+                without = IntentRef { inputs: None, ..*intent };
+                &without
+            }
+            Some(inputs) => {
+                if inputs.written_in() != period(at) {
+                    self.write_facts(at, inputs, reserve_bytes, counts)?;
+                }
+                intent
+            }
+        };
+        let mut bytes = 0;
+        let lies_apart = spool.lake_takes() >= APART_VERSION;
+        // Compute the seal before the spool is locked.
+        let seal = lies_apart.then(|| SaltedDigest::of(intent, rand::random())).flatten();
+        let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
+            let before = out.len();
+            match lies_apart {
+                true => encode_intent_apart(header, intent, seal.as_ref(), out),
+                false => encode_intent(header, intent, out),
+            }
+            bytes = out.len() - before;
+        };
+        let seq = spool.append_leaving(reserve_bytes, at, encode)?;
+        if counts {
+            self.share.take(seq, bytes);
+        }
+        Ok(seq)
+    }
+
+    fn lost(&self) {
+        // E6: a loss is never silent. It shows in the metrics, and statements are refused while the
+        // spool is full.
+        self.common.metrics.records_lost.add(1);
+        self.common.lost_unnamed.fetch_add(1, Ordering::Relaxed);
+        tracing::error!("the audit spool is full: a record was not written");
+    }
+}
+
+impl JournalState {
+    fn reserve_bytes(&self) -> u64 {
+        self.spool.bytes_max() / 100 * RESERVE_PERCENT
+    }
+
+    /// L1: once there is space again, writes a gap record with the number of dropped records.
+    fn name_lost(&self, at: Timestamp) {
+        if self.lost_unnamed.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let named_at = self.lost_named_at.load(Ordering::Relaxed);
+        let is_due = at.0.saturating_sub(named_at) >= GAPS_EVERY_US;
+        // Only one thread writes the gap record.
+        let relaxed = Ordering::Relaxed;
+        if !is_due || self.lost_named_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err()
+        {
+            return;
+        }
+        let count = self.lost_unnamed.swap(0, Ordering::Relaxed);
+        let text = "the spool had no room; statements among them were refused".to_owned();
+        let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
+        let written = self.spool.append_leaving(self.reserve_bytes(), at, |header, out| {
+            Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
+        });
+        if written.is_err() {
+            self.lost_unnamed.fetch_add(count, Ordering::Relaxed);
+            self.lost_named_at.store(named_at, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a statement that is refused because it cannot be recorded.
+    fn refuse(&self) -> JournalFull {
+        self.metrics.statements_unrecorded.add(1);
+        self.lost_unnamed.fetch_add(1, Ordering::Relaxed);
+        JournalFull
+    }
+}
+
+impl Journal for SpoolJournal {
+    fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+        self.common.name_lost(at);
+        let reserve = self.common.reserve_bytes();
+        let counts = SpoolQuotas::count(&self.common.spool);
+        if counts && !self.share.has_room(&self.common.spool) {
+            return Err(self.common.refuse());
+        }
+        match self.append_intent(at, intent, reserve, counts) {
+            Ok(seq) => {
+                self.common.metrics.statements.add(1);
+                let decided = match intent.decided {
+                    "mask" => &self.class.masked,
+                    "hold" => &self.class.held,
+                    "deny" => &self.class.denied,
+                    _ => &self.class.allowed,
+                };
+                decided.add(1);
+                if let Some(trace) = &mut self.trace {
+                    trace.intent(at, intent);
+                }
+                Ok(seq)
+            }
+            Err(_full) => Err(self.common.refuse()),
+        }
+    }
+
+    fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
+        self.class.statement.observe_us(outcome.duration_us);
+        if let Some(trace) = &mut self.trace {
+            trace.outcome(at, outcome);
+        }
+        self.common.name_lost(at);
+        if self.common.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
+        {
+            self.lost();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spool::SpoolConfig;
+    use writ_audit::{ServerDatabase, ServerRoles};
+
+    /// A journal on a small spool.
+    fn journal() -> (tempfile::TempDir, Spool, SpoolJournal) {
+        let directory = tempfile::tempdir().expect("a directory");
+        let config = SpoolConfig {
+            dir: directory.path().to_owned(),
+            source: "edge-1".into(),
+            bytes_max: 1024 * 1024,
+            segment_bytes: 16 * 1024,
+        };
+        let (spool, _) = Spool::open(config).expect("open");
+        let journal = SpoolJournal::new(spool.clone(), Arc::default(), None);
+        (directory, spool, journal)
+    }
+
+    fn gaps(spool: &Spool) -> Vec<String> {
+        let framed = spool.read_after(spool.acknowledged().seq, usize::MAX).expect("read");
+        let records = framed.iter().map(|frame| Record::decode(&frame.bytes).expect("a record"));
+        let gap = |record: Record| match record.body {
+            RecordBody::Gap(gap) => Some(gap.to_string()),
+            _ => None,
+        };
+        records.filter_map(gap).collect()
+    }
+
+    #[test]
+    fn what_had_no_room_is_named_once_there_is_some() {
+        let (_directory, spool, journal) = journal();
+        let closed = |n: i64| {
+            let reason = "x".repeat(4_000);
+            let session = "s-1".parse().expect("an id");
+            let closed = SessionClosed { session, reason, statements: 1, duration_us: 1 };
+            journal.closed(Timestamp(n), closed);
+        };
+        while journal.common.metrics.records_lost.get() < 7 {
+            closed(0);
+        }
+        assert_eq!(gaps(&spool), [""; 0], "there is no room to say so");
+        spool.acknowledge(spool.last_seq());
+        while !spool.has_room_beside(spool.bytes_max() / 2) {
+            std::thread::yield_now();
+        }
+        closed(1);
+        closed(2);
+        let text = "7 records were lost: the spool had no room; statements among them were refused";
+        assert_eq!(gaps(&spool), [text], "once");
+    }
+
+    #[test]
+    fn what_a_start_finds_lost_is_named() {
+        let (_directory, spool, journal) = journal();
+        let found = |fresh, torn_bytes| SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes, fresh };
+        journal.started(Timestamp(0), "prod", &found(true, 0));
+        assert_eq!(gaps(&spool), [""; 0], "the first start of all");
+        journal.started(Timestamp(0), "prod", &found(false, 0));
+        assert_eq!(gaps(&spool), [""; 0], "a process was killed, and nothing is lost");
+        journal.started(Timestamp(0), "prod", &found(true, 12));
+        let expected = [
+            "records were lost: the last 12 bytes of the spool were damaged",
+            "records were lost: the edge began with an empty disk: what it had not shipped before, if there was any",
+        ];
+        assert_eq!(gaps(&spool), expected);
+    }
+
+    /// An older lake would accept nothing after a record that it cannot decode.
+    #[test]
+    fn what_servers_say_waits_for_a_lake_that_takes_it() {
+        let (_directory, spool, journal) = journal();
+        let clock: Clock = Arc::new(|| Timestamp(1));
+        let records = journal.of_servers(&clock);
+        let said = || {
+            let place = ServerDatabase {
+                database: "shop".parse().expect("an id"),
+                environment: "prod".parse().expect("an id"),
+                server: "db:5432/shop".into(),
+            };
+            let (own, roles, left_out) = Default::default();
+            RecordBody::ServerRoles(ServerRoles { place, own, roles, left_out })
+        };
+        spool.note_lake_takes(SERVER_VERSION);
+        assert!(!records(said()), "the start comes first");
+        let found = SpoolRecoveryReport { last_seq: 0, clean: true, torn_bytes: 0, fresh: true };
+        journal.started(Timestamp(0), "prod", &found);
+        spool.note_lake_takes(FACTS_VERSION);
+        let before = spool.last_seq();
+        assert!(!records(said()), "the lake is of an earlier version");
+        assert_eq!(spool.last_seq(), before);
+        spool.note_lake_takes(SERVER_VERSION);
+        assert!(records(said()));
+        assert_eq!(spool.last_seq(), before + 1);
+    }
+
+    #[test]
+    fn strangers_fill_no_spool() {
+        let (_directory, spool, journal) = journal();
+        let refused = || ConnectionRefused {
+            client_address: "10.0.0.1:1".into(),
+            user: "u".repeat(5_000),
+            database: "d".repeat(5_000),
+            sqlstate: "28000".into(),
+            reason: "this edge requires TLS".into(),
+        };
+        for _ in 0..10_000 {
+            journal.refused(Timestamp(0), refused());
+        }
+        let left = spool.bytes_max() / 100 * 30;
+        assert!(spool.has_room_beside(left), "{:?}", spool.stats());
+        assert_eq!(journal.common.metrics.records_lost.get(), 0);
+        let unwritten = || journal.common.refusals_unwritten.load(Ordering::Relaxed);
+        assert!(unwritten() > 1_000);
+        spool.acknowledge(spool.last_seq());
+        journal.refused(Timestamp(0), refused());
+        assert_eq!(unwritten(), 0, "the next record tells");
+    }
+}

@@ -1,0 +1,403 @@
+//! Ships audit records from the spool to the lake.
+//!
+//! The shipper resumes after the lake's last record, and frees records once they are acknowledged.
+//! It reconnects indefinitely. If the two hash chains diverge, it stops shipping and reports an
+//! error.
+//!
+//! It sends only records that are durable locally. The lake is therefore never ahead of this disk
+//! after a power loss, and no sequence number is used twice (L1).
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use writ_audit::{ChainHash, ChainState, ChainedRecord};
+use writ_model::EdgeId;
+use writ_model::config::EdgeConfig;
+use writ_proto::GRPC_MESSAGE_BYTES_MAX;
+use writ_proto::node::NodeIdentity;
+use writ_proto::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
+use writ_proto::v1;
+use writ_proto::v1::ingest_service_client::IngestServiceClient;
+
+use crate::spool::{ReadLimits, Spool, SpoolError};
+
+/// Maximum size of a batch, in bytes. A larger record is sent in a batch of its own.
+pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of records in a batch.
+pub const BATCH_RECORDS_MAX: usize = 4_096;
+/// Maximum number of unacknowledged batches.
+pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
+/// Time that a batch waits for more records. Each batch costs an fsync, but the lake must get a
+/// record within a second.
+const LINGER: Duration = Duration::from_millis(50);
+/// Initial reconnect delay. It doubles up to [`RECONNECT_MAX`].
+const RECONNECT_MIN: Duration = Duration::from_millis(100);
+/// Maximum reconnect delay.
+const RECONNECT_MAX: Duration = Duration::from_secs(2);
+/// Timeout for the lake's reply to `Resume`.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates a channel to the lake, using the edge's current certificate.
+pub type LakeConnector = Arc<dyn Fn() -> Result<Channel, String> + Send + Sync>;
+
+/// The means of connecting to the lake.
+#[derive(Clone)]
+pub struct LakeRoute {
+    /// Called to open each connection.
+    pub connect: LakeConnector,
+    /// The configuration, which lists the enrolled lakes. The shipper reconnects when that list
+    /// changes.
+    pub config: watch::Receiver<Arc<EdgeConfig>>,
+}
+
+/// The shipper's dependencies and outputs.
+#[derive(Clone)]
+pub struct ShipPorts {
+    /// The route to the lake.
+    pub route: LakeRoute,
+    /// Publishes the shipper's status.
+    pub status: watch::Sender<ShipStatus>,
+    /// The shipper's counters.
+    pub metrics: Arc<ShipMetrics>,
+}
+
+/// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
+/// configuration does not list lakes.
+fn is_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
+    let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
+    !config.names_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
+}
+
+/// Returns a route that connects to an enrolled lake at `https://host:port` over mutual TLS, using
+/// the edge's current certificate.
+#[must_use]
+pub fn lake_route(
+    identity: watch::Receiver<Arc<NodeIdentity>>,
+    config: watch::Receiver<Arc<EdgeConfig>>,
+    lake_url: String,
+) -> LakeRoute {
+    let seen = config.clone();
+    let enrolled: EnrollmentCheck = Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
+    let connect = move || {
+        let lake = ExpectedPeer::enrolled(PeerRole::Lake, Arc::clone(&enrolled));
+        identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
+    };
+    LakeRoute { connect: Arc::new(connect), config }
+}
+
+/// Waits until the set of enrolled lakes changes.
+async fn others_enrolled(mut config: watch::Receiver<Arc<EdgeConfig>>) {
+    let before = Arc::clone(&config.borrow_and_update());
+    let lakes = |config: &EdgeConfig| (config.names_lakes, config.nodes.clone());
+    if config.wait_for(|now| lakes(now) != lakes(&before)).await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// The status of the shipper.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum ShipStatus {
+    /// The shipper is not connected.
+    #[default]
+    Connecting,
+    /// The chains match and records are being shipped. A new spool now knows its first sequence
+    /// number.
+    Shipping,
+    /// The chains have diverged. Nothing is shipped until an operator resolves this.
+    Diverged(ChainDivergence),
+}
+
+impl ShipStatus {
+    /// Returns a description of the divergence, or an empty string if there is none.
+    #[must_use]
+    pub fn divergence(&self) -> String {
+        match self {
+            Self::Diverged(divergence) => divergence.to_string(),
+            Self::Connecting | Self::Shipping => String::new(),
+        }
+    }
+}
+
+/// A mismatch between the spool's hash chain and the lake's chain for the same source.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChainDivergence {
+    /// The lake lost records that it had acknowledged (L2).
+    #[error(
+        "the lake was rolled back: it has this edge's records up to {lake}, but it acknowledged {acked}; \
+         restore the lake's newer state, or follow \"A lake from a copy\" in docs/operations.md"
+    )]
+    LakeBehind {
+        /// The lake's last sequence number.
+        lake: u64,
+        /// The last sequence number that the lake had acknowledged.
+        acked: u64,
+    },
+    /// The lake has records that this spool never wrote.
+    #[error(
+        "the lake has this edge's records up to {lake}, but the spool ends at {last}: the spool was rolled \
+         back, or two edges use one name; restore the spool, or give this edge a new name"
+    )]
+    LakeAhead {
+        /// The lake's last sequence number.
+        lake: u64,
+        /// The spool's last sequence number.
+        last: u64,
+    },
+    /// The lake and the spool have different records with the same sequence number.
+    #[error(
+        "record {seq} is not the same in the lake and in the spool: one of them was altered, or two edges \
+         use one name; compare them with `writ audit verify`"
+    )]
+    Forked {
+        /// The record's sequence number.
+        seq: u64,
+    },
+}
+
+/// The shipper's counters since it started.
+#[derive(Debug, Default)]
+pub struct ShipMetrics {
+    /// Connections on which the chains matched.
+    pub connections: AtomicU64,
+    /// Connections that failed or ended.
+    pub failures: AtomicU64,
+    /// Connections on which the chains had diverged.
+    pub divergences: AtomicU64,
+    /// Batches sent.
+    pub batches: AtomicU64,
+    /// Records sent.
+    pub records: AtomicU64,
+    /// Bytes of records sent.
+    pub bytes: AtomicU64,
+    /// Batches acknowledged.
+    pub acknowledged: AtomicU64,
+}
+
+fn count(counter: &AtomicU64, more: usize) {
+    counter.fetch_add(more as u64, Ordering::Relaxed);
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ShipError {
+    #[error("{0}")]
+    Connection(String),
+    #[error(transparent)]
+    Diverged(#[from] ChainDivergence),
+    #[error(transparent)]
+    Spool(#[from] SpoolError),
+    #[error(
+        "the lake acknowledged record {acked}, but the last record sent was {sent}; the lake cannot be trusted"
+    )]
+    FalseAck { acked: u64, sent: u64 },
+}
+
+impl From<tonic::Status> for ShipError {
+    fn from(status: tonic::Status) -> Self {
+        let cause = std::error::Error::source(&status).map(|cause| format!(": {cause}"));
+        Self::Connection(format!("{}{}", status.message(), cause.unwrap_or_default()))
+    }
+}
+
+/// Ships records until `shutdown` is cancelled.
+pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
+    let mut wait = RECONNECT_MIN;
+    loop {
+        let agreed = ports.metrics.connections.load(Ordering::Relaxed);
+        let ended = tokio::select! {
+            () = shutdown.cancelled() => return,
+            ended = connected(&spool, &ports) => ended,
+            // C6: the lake's certificate was checked only at the handshake, so reconnect to check
+            // it again.
+            () = others_enrolled(ports.route.config.clone()) => {
+                Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
+            }
+        };
+        if ports.metrics.connections.load(Ordering::Relaxed) > agreed {
+            wait = RECONNECT_MIN;
+        }
+        report(ended, &ports);
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(wait) => {}
+        }
+        wait = (wait * 2).min(RECONNECT_MAX);
+    }
+}
+
+fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
+    count(&ports.metrics.failures, 1);
+    let status = match ended {
+        Err(ShipError::Diverged(divergence)) => {
+            // L1, L2: never ship across a divergence.
+            count(&ports.metrics.divergences, 1);
+            tracing::error!(%divergence, "audit record shipping has stopped");
+            ShipStatus::Diverged(divergence)
+        }
+        Err(error) => {
+            tracing::warn!(%error, "not connected to the lake; records wait in the spool");
+            ShipStatus::Connecting
+        }
+        Ok(()) => ShipStatus::Connecting,
+    };
+    ports.status.send_replace(status);
+}
+
+/// The window of unacknowledged batches.
+struct InFlightBatches {
+    room: Semaphore,
+    /// The last sequence number of each unacknowledged batch.
+    sent: Mutex<VecDeque<u64>>,
+}
+
+/// Ships records over one connection, until it ends.
+async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
+    let channel = (ports.route.connect)().map_err(ShipError::Connection)?;
+    let mut client = IngestServiceClient::new(channel)
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let source = spool.source();
+    let request = v1::ResumeRequest { source: source.to_owned() };
+    let reply = tokio::time::timeout(RESUME_TIMEOUT, client.resume(request))
+        .await
+        .map_err(|_| ShipError::Connection("the lake did not respond in time".to_owned()))??
+        .into_inner();
+    let from = match settle(spool, source, &reply) {
+        // The spool switched to a new stream in the meantime, so the reply does not apply.
+        Err(_) if spool.source() != source => return Ok(()),
+        settled => settled?,
+    };
+    spool.note_lake_takes(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
+    count(&ports.metrics.connections, 1);
+    ports.status.send_replace(ShipStatus::Shipping);
+
+    let (send, batches) = mpsc::channel(1);
+    let room = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
+    let flight = InFlightBatches { room, sent: Mutex::new(VecDeque::new()) };
+    // The lake may answer only after the first batch: both run at once.
+    tokio::select! {
+        ended = feed(spool, ports, from, &send, &flight) => ended,
+        ended = async {
+            let mut acks = client.ship(ReceiverStream::new(batches)).await?.into_inner();
+            while let Some(v1::ShipAck { seq }) = acks.next().await.transpose()? {
+                acknowledged(spool, ports, seq, &flight)?;
+            }
+            Ok(())
+        } => ended,
+    }
+}
+
+/// Compares the lake's chain for `source` with the spool's. Returns the sequence number after which
+/// to resume.
+fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, ShipError> {
+    let v1::ResumeReply { seq, chain, record_version: _ } = reply;
+    let lake = match ChainHash::from_slice(chain) {
+        Some(chain) => ChainState { seq: *seq, chain },
+        None if *seq == 0 => ChainState::default(),
+        None => return Err(ChainDivergence::Forked { seq: *seq }.into()),
+    };
+    if spool.last_seq() == 0 && lake.seq > 0 {
+        spool.resume_from(source, lake.seq, lake.chain)?;
+        tracing::info!(seq = lake.seq, "the spool is empty; resuming after the lake's last sequence number");
+        return Ok(lake.seq);
+    }
+    let (acked, last) = (spool.acknowledged().seq, spool.last_seq());
+    if lake.seq < acked {
+        return Err(ChainDivergence::LakeBehind { lake: lake.seq, acked }.into());
+    }
+    if lake.seq > last {
+        return Err(ChainDivergence::LakeAhead { lake: lake.seq, last }.into());
+    }
+    if spool.chain_at(lake.seq) != Some(lake.chain) {
+        return Err(ChainDivergence::Forked { seq: lake.seq }.into());
+    }
+    // L1: this replaces any acknowledgement that was lost, so records are not sent twice.
+    spool.acknowledge(lake.seq);
+    Ok(lake.seq)
+}
+
+/// Sends the records after `from` as they become durable, until the stream ends.
+async fn feed(
+    spool: &Spool,
+    ports: &ShipPorts,
+    from: u64,
+    send: &mpsc::Sender<v1::ShipBatch>,
+    flight: &InFlightBatches,
+) -> Result<(), ShipError> {
+    let mut durable = spool.durable();
+    let mut sent = from;
+    loop {
+        let up_to = next_durable(spool, sent, &mut durable).await;
+        while sent < up_to {
+            let Ok(permit) = flight.room.acquire().await else { return Ok(()) };
+            permit.forget(); // given back by the acknowledgement
+            let limits =
+                ReadLimits { up_to, bytes_max: BATCH_BYTES_MAX, records_max: BATCH_RECORDS_MAX };
+            let records = spool.read_within(sent, limits)?;
+            let Some(last) = records.last() else { break };
+            sent = last.seq;
+            flight.sent.lock().push_back(sent);
+            if send.send(batch(spool.source(), records, &ports.metrics)).await.is_err() {
+                return Err(ShipError::Connection("the lake ended the stream".to_owned()));
+            }
+        }
+    }
+}
+
+/// Waits until records after `sent` are durable, and returns the last durable sequence number.
+/// Never returns if the spool has stopped syncing and all durable records were sent.
+async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u64>) -> u64 {
+    if *durable.borrow() <= sent {
+        let wanted = spool.appended_after(sent).await;
+        tokio::time::sleep(LINGER).await;
+        spool.request_sync();
+        let _ = durable.wait_for(|seq| *seq >= wanted).await;
+    }
+    let seq = *durable.borrow();
+    if seq > sent {
+        return seq;
+    }
+    std::future::pending().await
+}
+
+fn batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1::ShipBatch {
+    count(&metrics.batches, 1);
+    count(&metrics.records, records.len());
+    count(&metrics.bytes, records.iter().map(|record| record.bytes.len()).sum());
+    let framed = |ChainedRecord { seq, bytes, chain }| v1::FramedRecord {
+        seq,
+        record: bytes,
+        chain: chain.0.to_vec(),
+    };
+    v1::ShipBatch { source: source.to_owned(), records: records.into_iter().map(framed).collect() }
+}
+
+fn acknowledged(
+    spool: &Spool,
+    ports: &ShipPorts,
+    acked: u64,
+    flight: &InFlightBatches,
+) -> Result<(), ShipError> {
+    let mut sent = flight.sent.lock();
+    let newest = sent.back().copied().unwrap_or(0).max(spool.acknowledged().seq);
+    if acked > newest {
+        return Err(ShipError::FalseAck { acked, sent: newest });
+    }
+    let done = sent.partition_point(|last| *last <= acked);
+    sent.drain(..done);
+    drop(sent);
+    flight.room.add_permits(done);
+    count(&ports.metrics.acknowledged, done);
+    spool.acknowledge(acked);
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Routes cancel requests. They arrive at the process that accepts connections, but may target a
+//! session of the process that it took over from.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use writ_edge_core::wire::startup::CancelRequest;
+use writ_model::Secret;
+use writ_proto::node::Clock;
+
+use super::wire::TakeoverConnection;
+use super::{SuccessorMessage, PredecessorMessage};
+use crate::session::registry::{CancelDelivery, SessionRegistry};
+
+/// The maximum time to wait for a cancel request to reach the database.
+pub const CANCEL_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of requests in flight between two processes. Further requests are rejected.
+const REQUESTS_MAX: usize = 64;
+
+/// The outcome of a cancel request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CancelRequestOutcome {
+    /// The session received the request, and the wait for its delivery has ended.
+    Reached,
+    /// There is no such session, or the key is wrong.
+    InVain,
+    /// Too many requests are in flight.
+    TooMany,
+}
+
+type ForwardedCancel = (CancelRequest, oneshot::Sender<CancelRequestOutcome>);
+
+/// Routes cancel requests to a local session or to the previous process.
+pub struct CancelRouter {
+    sessions: Arc<SessionRegistry>,
+    clock: Clock,
+    /// The channel to the previous process, while it is running.
+    before: OnceLock<mpsc::Sender<ForwardedCancel>>,
+}
+
+impl CancelRouter {
+    /// Creates a router for these sessions.
+    #[must_use]
+    pub fn new(sessions: Arc<SessionRegistry>, clock: Clock) -> Self {
+        Self { sessions, clock, before: OnceLock::new() }
+    }
+
+    /// Cancels the running statement of the session with this key, in this process or the previous
+    /// one, and waits for the outcome.
+    pub async fn cancel(&self, request: &CancelRequest) -> CancelRequestOutcome {
+        match self.sessions.cancel(request, (self.clock)()) {
+            CancelDelivery::Told(over) => {
+                let _ = tokio::time::timeout(CANCEL_WAIT_MAX, over).await;
+                CancelRequestOutcome::Reached
+            }
+            CancelDelivery::TooMany => CancelRequestOutcome::TooMany,
+            CancelDelivery::InVain => self.elsewhere(request).await,
+        }
+    }
+
+    async fn elsewhere(&self, request: &CancelRequest) -> CancelRequestOutcome {
+        let Some(before) = self.before.get() else { return CancelRequestOutcome::InVain };
+        let (answer, heard) = oneshot::channel();
+        match before.try_send((request.clone(), answer)) {
+            Ok(()) => {}
+            Err(mpsc::error::TrySendError::Full(_)) => return CancelRequestOutcome::TooMany,
+            Err(mpsc::error::TrySendError::Closed(_)) => return CancelRequestOutcome::InVain,
+        }
+        let heard = tokio::time::timeout(CANCEL_WAIT_MAX, heard).await;
+        heard.ok().and_then(Result::ok).unwrap_or(CancelRequestOutcome::InVain)
+    }
+
+    /// Forwards requests to the previous process until it exits.
+    pub async fn pass_on(&self, mut wire: TakeoverConnection) {
+        let (asks, mut asked) = mpsc::channel(REQUESTS_MAX);
+        if self.before.set(asks).is_err() {
+            return;
+        }
+        match ask_for(&mut wire, &mut asked).await {
+            Ok(()) => tracing::info!("the previous process has exited"),
+            Err(error) => {
+                tracing::warn!(%error, "cancel requests can no longer be forwarded to the previous process");
+            }
+        }
+    }
+
+    /// Handles requests forwarded by the next process until it exits.
+    pub async fn serve(self: Arc<Self>, mut wire: TakeoverConnection) -> io::Result<()> {
+        let mut running = JoinSet::new();
+        loop {
+            let (number, outcome) = tokio::select! {
+                said = wire.receive::<SuccessorMessage>() => match said? {
+                    None => return Ok(()),
+                    Some((SuccessorMessage::Cancel { number, process_id, key }, _)) => {
+                        if running.len() < REQUESTS_MAX {
+                            let this = Arc::clone(&self);
+                            let request = CancelRequest { process_id, key: Secret::new(key) };
+                            running.spawn(async move { (number, this.cancel(&request).await) });
+                            continue;
+                        }
+                        (number, CancelRequestOutcome::TooMany)
+                    }
+                    // Other messages from a newer process need no action here.
+                    Some(_) => continue,
+                },
+                Some(done) = running.join_next() => match done {
+                    Ok(done) => done,
+                    Err(_) => continue,
+                },
+            };
+            wire.send(&PredecessorMessage::Cancelled { number, outcome }, &[]).await?;
+        }
+    }
+}
+
+async fn ask_for(wire: &mut TakeoverConnection, asked: &mut mpsc::Receiver<ForwardedCancel>) -> io::Result<()> {
+    let mut waiting: HashMap<u64, oneshot::Sender<CancelRequestOutcome>> = HashMap::new();
+    let mut number = 0;
+    loop {
+        tokio::select! {
+            said = wire.receive::<PredecessorMessage>() => match said? {
+                None => return Ok(()),
+                Some((PredecessorMessage::Cancelled { number, outcome }, _)) => {
+                    if let Some(answer) = waiting.remove(&number) {
+                        // Whoever asked may have given up.
+                        let _ = answer.send(outcome);
+                    }
+                }
+                Some(_) => {}
+            },
+            Some((request, answer)) = asked.recv() => {
+                waiting.retain(|_, answer| !answer.is_closed());
+                number += 1;
+                waiting.insert(number, answer);
+                let CancelRequest { process_id, key } = request;
+                let key = key.expose().clone();
+                wire.send(&SuccessorMessage::Cancel { number, process_id, key }, &[]).await?;
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The new process's side of a takeover.
+
+use std::fs::File;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::geteuid;
+use socket2::SockRef;
+use tokio::time::Instant;
+
+use super::wire::TakeoverConnection;
+use super::{ANSWER_WITHIN, SuccessorMessage, PredecessorMessage, ListenerDescription, EdgeReadiness, READY_WITHIN, ListenerRole, TakeOverError, VERSIONS, control_socket};
+
+/// The interval at which this process checks whether it is ready.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// The sockets and lock that a running edge has offered. That edge keeps serving until
+/// [`TakeoverOffer::finish`].
+#[derive(Debug)]
+pub struct TakeoverOffer {
+    wire: TakeoverConnection,
+    listeners: Vec<(ListenerDescription, TcpListener)>,
+    serving: Option<File>,
+    at: EdgeReadiness,
+}
+
+/// Requests a takeover from the edge that uses this data directory. Returns `None` if no edge is
+/// running.
+pub async fn begin(data_dir: &Path, edge: &str) -> Result<Option<TakeoverOffer>, TakeOverError> {
+    begin_as(geteuid().as_raw(), data_dir, edge).await
+}
+
+/// Like [`begin`], with an explicit user ID for this process.
+pub(super) async fn begin_as(
+    ours: u32,
+    data_dir: &Path,
+    edge: &str,
+) -> Result<Option<TakeoverOffer>, TakeOverError> {
+    let failed = |source| TakeOverError::Socket { path: control_socket::path(data_dir), source };
+    let Some(stream) = control_socket::connect(data_dir).await.map_err(failed)? else {
+        return Ok(None);
+    };
+    let mut wire = TakeoverConnection::new(stream);
+    let theirs = wire.peer().map_err(failed)?;
+    if ours != theirs {
+        return Err(TakeOverError::Stranger { theirs, ours });
+    }
+    let hello = SuccessorMessage::TakeOver {
+        oldest: *VERSIONS.start(),
+        newest: *VERSIONS.end(),
+        edge: edge.to_owned(),
+        software: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
+    let answer = tokio::time::timeout(ANSWER_WITHIN, wire.receive()).await;
+    match answer {
+        Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
+            if VERSIONS.contains(&version) =>
+        {
+            let (listeners, serving) = match_up(listeners, descriptors)?;
+            Ok(Some(TakeoverOffer { wire, listeners, serving: Some(serving), at }))
+        }
+        Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => Err(TakeOverError::Refused(reason)),
+        Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
+        Ok(Ok(None)) => Err(TakeOverError::Silent("it closed the connection".to_owned())),
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Err(TakeOverError::Protocol(error.to_string()))
+        }
+        Ok(Err(error)) => Err(TakeOverError::Silent(error.to_string())),
+        Err(_) => Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs()))),
+    }
+}
+
+type InheritedListeners = Vec<(ListenerDescription, TcpListener)>;
+
+/// Pairs each file descriptor with its listener, and splits off the serving lock.
+fn match_up(
+    listeners: Vec<ListenerDescription>,
+    mut descriptors: Vec<OwnedFd>,
+) -> Result<(InheritedListeners, File), TakeOverError> {
+    let unexpected = |what: &str| TakeOverError::Protocol(what.to_owned());
+    let serving = descriptors.pop().ok_or_else(|| unexpected("no file descriptors"))?;
+    if descriptors.len() != listeners.len() {
+        return Err(unexpected("the number of sockets does not match the list of listeners"));
+    }
+    let sockets = listeners.into_iter().zip(descriptors).map(|(listener, descriptor)| {
+        if !SockRef::from(&descriptor).is_listener().unwrap_or(false) {
+            return Err(unexpected("a descriptor that is not a listening socket"));
+        }
+        Ok((listener, TcpListener::from(descriptor)))
+    });
+    Ok((sockets.collect::<Result<_, _>>()?, File::from(serving)))
+}
+
+impl TakeoverOffer {
+    /// Takes the running edge's serving lock. Both processes hold it until the old one releases it.
+    pub fn serving(&mut self) -> Option<File> {
+        self.serving.take()
+    }
+
+    /// Takes the running edge's socket for `role`, if it listens on `address`.
+    pub fn listener(&mut self, role: ListenerRole, address: SocketAddr) -> Option<TcpListener> {
+        let fits = |(listener, socket): &(ListenerDescription, TcpListener)| {
+            let same =
+                listener.configured == address || socket.local_addr().is_ok_and(|a| a == address);
+            listener.role == role && same
+        };
+        let found = self.listeners.iter().position(fits)?;
+        Some(self.listeners.swap_remove(found).1)
+    }
+
+    /// Waits until this process has caught up with the running edge, then completes the handover.
+    /// Returns the connection to the old process, which stays open while that process has sessions.
+    /// Returns `None` if it has already exited.
+    pub async fn finish(
+        mut self,
+        position: impl Fn() -> EdgeReadiness,
+    ) -> Result<Option<TakeoverConnection>, TakeOverError> {
+        for (listener, socket) in &self.listeners {
+            let address = socket.local_addr().unwrap_or(listener.configured);
+            tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
+        }
+        let deadline = Instant::now() + READY_WITHIN;
+        while let Some(lacking) = position().lacks(&self.at) {
+            if Instant::now() >= deadline {
+                return Err(TakeOverError::NotReady(lacking));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        // If sending fails, the old process is gone, which the next read detects.
+        let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
+        match tokio::time::timeout(ANSWER_WITHIN, self.wire.receive()).await {
+            Ok(Ok(Some((PredecessorMessage::Yours, _)))) => Ok(Some(self.wire)),
+            Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => Err(TakeOverError::Refused(reason)),
+            Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
+                Err(TakeOverError::Protocol(error.to_string()))
+            }
+            // An old process that keeps serving would have sent a refusal. It has exited, so the
+            // sockets are ours.
+            Ok(Ok(None) | Err(_)) => {
+                tracing::warn!(
+                    "the running edge exited during the takeover; serving in its place"
+                );
+                Ok(None)
+            }
+            Err(_) => {
+                Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs())))
+            }
+        }
+    }
+}

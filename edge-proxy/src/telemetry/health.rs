@@ -1,0 +1,84 @@
+//! The edge's readiness check, and the gauges that are computed at scrape time.
+
+use std::sync::Arc;
+
+use writ_model::DatabaseName;
+use writ_proto::node::Clock;
+
+use crate::drain::DrainController;
+use crate::limits::ResourceLimiter;
+use crate::telemetry::metrics::HealthSource;
+use crate::session::registry::SessionRegistry;
+use crate::spool::Spool;
+use crate::database::registry::DatabaseRegistry;
+use crate::takeover::EdgeReadiness;
+
+/// The sources of the edge's readiness and status gauges.
+pub(crate) struct EdgeHealth {
+    pub(crate) databases: Arc<DatabaseRegistry>,
+    pub(crate) spool: Spool,
+    pub(crate) clock: Clock,
+    pub(crate) drain: Arc<DrainController>,
+    pub(crate) sessions: Arc<SessionRegistry>,
+    pub(crate) limits: Arc<ResourceLimiter>,
+}
+
+/// Returns the configuration's epoch, and the names of the databases whose catalog has not been
+/// loaded yet.
+pub(crate) fn unreached(databases: &DatabaseRegistry) -> (u64, Vec<String>) {
+    let config = databases.config();
+    let unready = |name: &&DatabaseName| !databases.get(name).is_some_and(|one| one.is_ready());
+    let names = config.iter().flat_map(|config| config.databases.keys());
+    let epoch = config.as_ref().map_or(0, |config| config.epoch.0);
+    (epoch, names.filter(unready).map(ToString::to_string).collect())
+}
+
+/// Returns those of the databases whose address is a connection pooler.
+pub(crate) fn behind_pooler(databases: &DatabaseRegistry, names: &[String]) -> Vec<String> {
+    let served = |name: &str| databases.get(&name.parse().ok()?);
+    let is_behind = |name: &&String| served(name).is_some_and(|one| one.watch().is_behind_pooler());
+    names.iter().filter(is_behind).cloned().collect()
+}
+
+impl EdgeHealth {
+    /// Returns the process's epoch, its last control plane contact and its unready databases, for
+    /// comparison during a takeover.
+    pub(crate) fn position(&self) -> EdgeReadiness {
+        let (epoch, unready) = unreached(&self.databases);
+        let last_heard = self.databases.last_heard((self.clock)());
+        EdgeReadiness { epoch, last_heard_micros: last_heard.0, unready }
+    }
+}
+
+impl HealthSource for EdgeHealth {
+    fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let stats = self.spool.stats();
+        let epoch = self.databases.config().map_or(0, |c| c.epoch.0);
+        let now = (self.clock)();
+        let behind = now.since(self.databases.last_heard(now)).0;
+        vec![
+            ("epoch", "The configuration's epoch", epoch),
+            ("behind_milliseconds", "Time since the last contact with the control plane", behind),
+            ("spool_bytes", "Bytes in the spool", stats.bytes_used),
+            ("spool_bytes_max", "Maximum size of the spool", stats.bytes_max),
+            ("draining", "1 if the edge refuses new sessions", u64::from(self.drain.reason().is_some())),
+            ("buffer_bytes", "Bytes in sessions' buffers", self.limits.buffers().held() as u64),
+            ("records_unshipped", "Records not yet acknowledged by the lake", stats.records_unshipped),
+        ]
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        if let Some(reason) = self.drain.removed() {
+            return Some(format!("{reason}; see the edge's log for how to enroll it again"));
+        }
+        if let Some(reason) = self.drain.reason() {
+            let left = self.sessions.count();
+            return Some(format!("draining: {reason}; {left} sessions are left"));
+        }
+        if self.databases.config().is_none() {
+            return Some("no configuration yet".into());
+        }
+        let unready = self.position().unready;
+        unready.first().map(|name| format!("the catalog of {name} has not been read yet"))
+    }
+}

@@ -1,0 +1,543 @@
+//! Transaction pooling of database connections.
+//!
+//! A connection is shared only between sessions that have the same principal and the same startup
+//! parameters. No state can leak from one principal to another.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+use writ_edge_core::{BackendStatements, SessionNames};
+use writ_model::PrincipalId;
+use writ_model::config::Database;
+
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::session::buffered_peer::BufferedPeer;
+use crate::thread_number;
+use crate::upstream::{CancelKey, UpstreamConnection, UpstreamStream};
+
+mod permit_queue;
+
+use permit_queue::{PermitCount, PermitQueue};
+
+/// Maximum time that a session waits for a connection.
+pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Maximum age at which a connection is reused. A server backend's memory grows over time.
+const AGE_MAX: Duration = Duration::from_secs(60 * 60);
+/// Idle time after which a connection is closed. It is checked when another connection of the same
+/// key is returned.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// Number of cached keys at which those without idle connections are evicted.
+const KEYS_MAX: usize = 1_024;
+
+/// Identifies interchangeable connections by their startup parameters, which include the principal.
+#[derive(Clone)]
+pub struct PoolKey(Arc<PoolKeyData>);
+
+struct PoolKeyData {
+    /// The precomputed hash of `all`. A key is looked up for every transaction.
+    hash: u64,
+    all: Vec<(String, String)>,
+    /// The principal's permit count, shared by all of its keys.
+    held: Arc<PermitCount>,
+}
+
+impl fmt::Debug for PoolKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Values may be secrets.
+        f.debug_list().entries(self.0.all.iter().map(|(name, _)| name)).finish()
+    }
+}
+
+impl PartialEq for PoolKey {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || (self.0.hash == other.0.hash && self.0.all == other.0.all)
+    }
+}
+
+impl Eq for PoolKey {}
+
+impl Hash for PoolKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.0.hash);
+    }
+}
+
+/// A hasher that passes through the precomputed hash of a `PoolKey`.
+#[derive(Default)]
+struct PrecomputedHasher(u64);
+
+impl Hasher for PrecomputedHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a key writes one number");
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// A map that uses the precomputed hash of a `PoolKey`.
+type PoolKeyMap<T> = HashMap<PoolKey, T, BuildHasherDefault<PrecomputedHasher>>;
+
+impl PoolKey {
+    fn held(&self) -> &Arc<PermitCount> {
+        &self.0.held
+    }
+
+    /// Returns the startup parameters.
+    #[must_use]
+    pub fn parameters(&self) -> &[(String, String)] {
+        &self.0.all
+    }
+}
+
+/// The values that a session learns from a server connection at startup.
+#[derive(Debug, Clone)]
+pub struct ServerGreeting {
+    /// The server's ParameterStatus values.
+    pub parameters: Arc<Vec<(String, String)>>,
+    /// The settings that determine how names resolve.
+    pub names: Arc<SessionNames>,
+}
+
+/// A pooled server connection.
+pub struct PooledConnection {
+    /// The connection.
+    pub side: BufferedPeer<UpstreamStream>,
+    /// The server's cancel key.
+    pub cancel_key: CancelKey,
+    /// The connection's startup values.
+    pub greeting: ServerGreeting,
+    /// The server-side state that earlier sessions left on the connection.
+    pub backend: BackendStatements,
+    /// Read-locked by each cancel request in flight. The connection is not reused until all have
+    /// finished.
+    cancelling: Arc<RwLock<CancelTracking>>,
+    since: Instant,
+    slot: ConnectionSlot,
+}
+
+/// The outcome of the cancel requests for a connection.
+#[derive(Default)]
+struct CancelTracking {
+    /// True if a cancel request may still reach the server.
+    lost: AtomicBool,
+}
+
+/// A guard for a cancel request in flight. While it exists, no other session gets the connection.
+pub struct CancelInFlight(OwnedRwLockReadGuard<CancelTracking>);
+
+impl CancelInFlight {
+    /// Marks the cancel request's outcome as unknown. The connection is then closed instead of
+    /// reused, so that a late request cannot cancel another session's statement.
+    pub fn lost(&self) {
+        self.0.lost.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A connection that a session has checked out of the pool.
+pub struct LeasedConnection {
+    /// The connection. It is boxed because it moves with every transaction.
+    pub pooled: Box<PooledConnection>,
+}
+
+/// An error in acquiring a pooled connection.
+#[derive(Debug)]
+pub enum AcquireError<E> {
+    /// No connection became free before the timeout.
+    Busy,
+    /// Opening a new connection failed.
+    Connect(E),
+}
+
+struct IdleConnection {
+    pooled: Box<PooledConnection>,
+    since: Instant,
+}
+
+struct ConnectionPoolState {
+    line: PermitQueue,
+    idle: PoolKeyMap<Vec<IdleConnection>>,
+    greetings: PoolKeyMap<ServerGreeting>,
+    held: HashMap<PrincipalId, Arc<PermitCount>>,
+}
+
+/// The connection pool of one database.
+pub struct ConnectionPool {
+    connections_max: usize,
+    wait_max: Duration,
+    shelf: Mutex<ConnectionPoolState>,
+    hasher: RandomState,
+    /// Number of waiting sessions. It changes only while `shelf` is locked.
+    waiting: AtomicUsize,
+    /// Number of open connections, idle or in use. It increases only while `shelf` is locked.
+    open: AtomicUsize,
+    metrics: Arc<EdgeMetrics>,
+    background: Handle,
+}
+
+/// A guard that counts one open connection. Dropping it lowers the count, and returns the permit if
+/// the connection was checked out.
+struct ConnectionSlot {
+    pool: Weak<ConnectionPool>,
+    metrics: Arc<EdgeMetrics>,
+    held: Arc<PermitCount>,
+    /// True while a session has the connection.
+    lent: bool,
+    /// The number of the thread whose event loop owns the socket.
+    home: usize,
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.metrics.pool_connections.add(-1);
+        if let Some(pool) = self.pool.upgrade() {
+            pool.open.fetch_sub(1, Ordering::Relaxed);
+            if self.lent {
+                pool.give_back(pool.shelf.lock(), &self.held, self.home);
+            }
+        }
+    }
+}
+
+/// A permit to use one connection, held until a connection is attached to it. It is returned on
+/// drop.
+struct PoolPermit<'a>(&'a ConnectionPool, &'a PermitCount);
+
+impl PoolPermit<'_> {
+    /// Transfers the permit to the connection.
+    fn lend(self, mut pooled: Box<PooledConnection>) -> LeasedConnection {
+        pooled.slot.lent = true;
+        std::mem::forget(self);
+        LeasedConnection { pooled }
+    }
+}
+
+impl Drop for PoolPermit<'_> {
+    fn drop(&mut self) {
+        self.0.give_back(self.0.shelf.lock(), self.1, thread_number::number());
+    }
+}
+
+/// The next step in acquiring a connection: reuse an idle one, or open a new one.
+enum AcquireStep {
+    Take(IdleConnection),
+    Connect(ConnectionSlot, Option<IdleConnection>),
+}
+
+impl ConnectionPool {
+    /// Creates a pool of at most `connections_max` connections. Sessions wait up to `wait_max` for
+    /// one. Cleanup tasks run on `background`.
+    #[must_use]
+    pub fn new(
+        connections_max: usize,
+        wait_max: Duration,
+        metrics: Arc<EdgeMetrics>,
+        background: Handle,
+    ) -> Self {
+        let line = PermitQueue::new(connections_max);
+        let (idle, greetings, held) = Default::default();
+        Self {
+            connections_max,
+            wait_max,
+            shelf: Mutex::new(ConnectionPoolState { line, idle, greetings, held }),
+            hasher: RandomState::new(),
+            waiting: AtomicUsize::new(0),
+            open: AtomicUsize::new(0),
+            metrics,
+            background,
+        }
+    }
+
+    /// Returns the key for these startup parameters. Known keys are interned, so that lookups
+    /// compare pointers instead of parameters.
+    #[must_use]
+    pub fn key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> PoolKey {
+        let hash = self.hasher.hash_one(&all);
+        let mut shelf = self.shelf.lock();
+        let held = Arc::clone(shelf.held.entry(principal.clone()).or_default());
+        let key = PoolKey(Arc::new(PoolKeyData { hash, all, held }));
+        shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
+    }
+
+    /// Returns the cached greeting of an earlier connection with this key.
+    #[must_use]
+    pub fn greeting(&self, key: &PoolKey) -> Option<ServerGreeting> {
+        self.shelf.lock().greetings.get(key).cloned()
+    }
+
+    /// Returns true if any session is waiting for a connection.
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    fn note_waiting(&self, shelf: &ConnectionPoolState) {
+        let (before, now) = (self.waiting.load(Ordering::Relaxed), shelf.line.len());
+        if before != now {
+            self.waiting.store(now, Ordering::Relaxed);
+            let more = i64::try_from(now).unwrap_or(i64::MAX);
+            self.metrics.pool_waiting.add(more.saturating_sub_unsigned(before as u64));
+        }
+    }
+
+    /// Returns a permit and wakes the waiter that receives it, preferring one on thread `home`.
+    fn give_back(&self, mut shelf: MutexGuard<'_, ConnectionPoolState>, held: &PermitCount, home: usize) {
+        let next = shelf.line.give_back(held, home);
+        self.note_waiting(&shelf);
+        drop(shelf);
+        if let Some(next) = next {
+            next.wake();
+        }
+    }
+
+    /// Returns an idle connection of the current thread, if one is available without waiting.
+    pub fn take(self: &Arc<Self>, key: &PoolKey) -> Option<LeasedConnection> {
+        loop {
+            let mut shelf = self.shelf.lock();
+            let is_free = shelf.line.is_free(key.held());
+            let idle = is_free.then(|| shelf.take_near(key, thread_number::number()))??;
+            shelf.line.take(key.held());
+            drop(shelf);
+            let right = PoolPermit(self, key.held());
+            if let Some(pooled) = idle.into_fresh() {
+                return Some(right.lend(pooled));
+            }
+        }
+    }
+
+    /// Waits in the queue for a permit, then returns an idle connection or opens a new one with
+    /// `connect`.
+    pub async fn acquire<E, F: Future<Output = Result<(UpstreamConnection, SessionNames), E>>>(
+        self: &Arc<Self>,
+        key: &PoolKey,
+        connect: impl Fn() -> F,
+    ) -> Result<LeasedConnection, AcquireError<E>> {
+        let began = Instant::now();
+        let served = self.wait_in_line(key.held()).await;
+        self.metrics.pool_wait.observe_since(began);
+        if !served {
+            self.metrics.pool_timeouts.add(1);
+            return Err(AcquireError::Busy);
+        }
+        let right = PoolPermit(self, key.held());
+        loop {
+            match self.next(key) {
+                AcquireStep::Take(idle) => {
+                    if let Some(pooled) = idle.into_fresh() {
+                        return Ok(right.lend(pooled));
+                    }
+                }
+                AcquireStep::Connect(slot, evicted) => {
+                    self.part(evicted);
+                    let (upstream, names) = connect().await.map_err(AcquireError::Connect)?;
+                    return Ok(right.lend(self.welcome(key, upstream, names, slot)));
+                }
+            }
+        }
+    }
+
+    fn next(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
+        let mut shelf = self.shelf.lock();
+        if let Some(idle) = shelf.take_near(key, thread_number::number()) {
+            return AcquireStep::Take(idle);
+        }
+        if self.open.load(Ordering::Relaxed) < self.connections_max {
+            return AcquireStep::Connect(self.slot(key), None);
+        }
+        if let Some(idle) = shelf.take_any(key) {
+            return AcquireStep::Take(idle);
+        }
+        // A permit guarantees a connection, so evict an idle connection of another key.
+        let evicted = shelf.take_oldest();
+        AcquireStep::Connect(self.slot(key), evicted)
+    }
+
+    fn slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        self.metrics.pool_connections.add(1);
+        let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
+        ConnectionSlot { pool, metrics, held: Arc::clone(key.held()), lent: false, home: thread_number::number() }
+    }
+
+    fn welcome(
+        &self,
+        key: &PoolKey,
+        upstream: UpstreamConnection,
+        names: SessionNames,
+        slot: ConnectionSlot,
+    ) -> Box<PooledConnection> {
+        let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
+        let mut shelf = self.shelf.lock();
+        let known = shelf.greetings.get(key);
+        let same = known.filter(|g| *g.names == names && *g.parameters == parameters).cloned();
+        let greeting = same.unwrap_or_else(|| ServerGreeting {
+            parameters: Arc::new(parameters),
+            names: Arc::new(names),
+        });
+        shelf.greetings.insert(key.clone(), greeting.clone());
+        shelf.forget_keys();
+        Box::new(PooledConnection {
+            side: BufferedPeer::new(stream, leftover),
+            cancel_key,
+            greeting,
+            backend: BackendStatements::default(),
+            cancelling: Arc::default(),
+            since: Instant::now(),
+            slot,
+        })
+    }
+
+    /// Returns a connection to the pool. It must have no open transaction or unread data.
+    pub fn put(self: &Arc<Self>, key: &PoolKey, leased: LeasedConnection) {
+        let mut pooled = leased.pooled;
+        // Each cancel request in flight holds a clone of this `Arc`.
+        match Arc::get_mut(&mut pooled.cancelling) {
+            Some(cancels) => {
+                let lost = *cancels.get_mut().lost.get_mut();
+                self.shelve(key, pooled, lost);
+            }
+            None => {
+                let (pool, key) = (Arc::clone(self), key.clone());
+                self.background.spawn(async move {
+                    let cancels = Arc::clone(&pooled.cancelling).write_owned().await;
+                    let lost = cancels.lost.load(Ordering::Relaxed);
+                    drop(cancels);
+                    pool.shelve(&key, pooled, lost);
+                });
+            }
+        }
+    }
+
+    fn shelve(&self, key: &PoolKey, mut pooled: Box<PooledConnection>, lost: bool) {
+        let now = Instant::now();
+        let age = |since| now.saturating_duration_since(since);
+        pooled.slot.lent = false;
+        let home = pooled.slot.home;
+        let worn = lost || pooled.backend.is_worn() || age(pooled.since) > AGE_MAX;
+        let idle = IdleConnection { pooled, since: now };
+        let mut shelf = self.shelf.lock();
+        if worn {
+            self.give_back(shelf, key.held(), home);
+            return self.part(Some(idle));
+        }
+        let of_key = match shelf.idle.get_mut(key) {
+            Some(of_key) => of_key,
+            None => shelf.idle.entry(key.clone()).or_default(),
+        };
+        of_key.push(idle);
+        let stale = of_key.first().is_some_and(|first| age(first.since) > IDLE_MAX);
+        let stale = stale.then(|| of_key.remove(0));
+        self.give_back(shelf, key.held(), home);
+        self.part(stale);
+    }
+
+    /// Closes an idle connection in the background.
+    fn part(&self, idle: Option<IdleConnection>) {
+        if let Some(idle) = idle {
+            self.background.spawn(async move { idle.pooled.close().await });
+        }
+    }
+}
+
+impl ConnectionPoolState {
+    /// Evicts unused keys once there are more than `KEYS_MAX`.
+    fn forget_keys(&mut self) {
+        let Self { idle, greetings, held, .. } = self;
+        if greetings.len() > KEYS_MAX {
+            idle.retain(|_, of_key| !of_key.is_empty());
+            greetings.retain(|key, _| idle.contains_key(key));
+            held.retain(|_, held| Arc::strong_count(held) > 1);
+        }
+    }
+
+    fn take_where(&mut self, key: &PoolKey, wanted: impl Fn(&IdleConnection) -> bool) -> Option<IdleConnection> {
+        let of_key = self.idle.get_mut(key)?;
+        let at = of_key.iter().rposition(wanted)?;
+        Some(of_key.remove(at))
+    }
+
+    /// Takes an idle connection whose socket belongs to thread `here`. Using another thread's
+    /// socket would wake both threads.
+    fn take_near(&mut self, key: &PoolKey, here: usize) -> Option<IdleConnection> {
+        self.take_where(key, |idle| idle.pooled.slot.home == here)
+    }
+
+    fn take_any(&mut self, key: &PoolKey) -> Option<IdleConnection> {
+        self.take_where(key, |_| true)
+    }
+
+    fn take_oldest(&mut self) -> Option<IdleConnection> {
+        let since = |idle: &Vec<IdleConnection>| idle.first().map(|first| first.since);
+        let (_, oldest) = self
+            .idle
+            .iter_mut()
+            .filter(|(_, idle)| !idle.is_empty())
+            .min_by_key(|(_, idle)| since(idle))?;
+        Some(oldest.remove(0))
+    }
+}
+
+impl IdleConnection {
+    /// Returns the connection if the server sent nothing while it was idle. An unsolicited message
+    /// means that the connection is closing or has changed.
+    fn into_fresh(mut self) -> Option<Box<PooledConnection>> {
+        let mut byte = [std::mem::MaybeUninit::uninit(); 1];
+        let mut buffer = ReadBuf::uninit(&mut byte);
+        let mut cx = Context::from_waker(Waker::noop());
+        match std::pin::Pin::new(&mut self.pooled.side.stream).poll_read(&mut cx, &mut buffer) {
+            Poll::Pending => Some(self.pooled),
+            Poll::Ready(_) => None,
+        }
+    }
+}
+
+impl PooledConnection {
+    /// Sends Terminate and closes the connection.
+    pub async fn close(self) {
+        let PooledConnection { side, cancel_key, .. } = self;
+        let upstream = UpstreamConnection {
+            stream: side.stream,
+            leftover: BytesMut::new(),
+            parameters: Vec::new(),
+            cancel_key,
+        };
+        upstream.close().await;
+    }
+
+    /// Reserves the connection for a cancel request. Returns `None` if it is already being handed
+    /// to another session.
+    #[must_use]
+    pub fn hold(&self) -> Option<CancelInFlight> {
+        Arc::clone(&self.cancelling).try_read_owned().ok().map(CancelInFlight)
+    }
+}
+
+/// Returns the database's pool size, or `None` if it does not use transaction pooling.
+#[must_use]
+pub fn connections_max(database: &Database) -> Option<usize> {
+    match database.pooling {
+        writ_model::config::ConnectionPooling::Session => None,
+        writ_model::config::ConnectionPooling::Transaction { connections_max } => {
+            Some(usize::from(connections_max.max(1)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,284 @@
+//! The queue of sessions that wait for a pooled connection.
+//!
+//! Waiters are served in FIFO order until their deadline. As a bounded exception, a waiter may skip
+//! ahead if it runs on the thread that owns the free connection's socket.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+
+use futures::task::AtomicWaker;
+use tokio::time::Instant;
+
+use super::ConnectionPool;
+use crate::thread_number;
+
+/// Maximum number of times that a waiter is skipped in favor of one on the connection's own thread.
+/// Using another thread's connection wakes that thread twice per transaction.
+const OVERTAKEN_MAX: u64 = 16;
+/// Number of waiters that are scanned for one on the connection's own thread.
+const LOOKED_AT_MAX: usize = 64;
+/// In a pool of at least this size, one principal cannot hold the last connection. A DBA can then still work when an
+/// application leaks transactions.
+const RESERVE_FROM: usize = 4;
+
+const WAITS: u8 = 0;
+const SERVED: u8 = 1;
+const LATE: u8 = 2;
+
+/// The number of permits that one principal holds. It changes only while the pool is locked.
+#[derive(Default)]
+pub(super) struct PermitCount(AtomicUsize);
+
+impl PermitCount {
+    fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn set(&self, count: usize) {
+        self.0.store(count, Ordering::Relaxed);
+    }
+}
+
+/// A session that waits for a permit.
+pub(super) struct PoolWaiter {
+    held: Arc<PermitCount>,
+    /// `WAITS`, `SERVED` or `LATE`. It changes only while the pool is locked.
+    turn: AtomicU8,
+    until: Instant,
+    /// The number of the waiter's thread.
+    thread: usize,
+    /// The value that `PermitQueue::left` has when this waiter's turn comes in strict FIFO order.
+    before: u64,
+    waker: AtomicWaker,
+}
+
+impl PoolWaiter {
+    fn turn(&self) -> u8 {
+        self.turn.load(Ordering::Acquire)
+    }
+
+    fn end(&self, turn: u8) {
+        self.turn.store(turn, Ordering::Release);
+    }
+
+    /// Wakes the waiter. Do not call this while the pool is locked.
+    pub(super) fn wake(&self) {
+        self.waker.wake();
+    }
+}
+
+/// The pool's permits, and the sessions that wait for one. There is one permit per connection. A
+/// session holds one while it uses or opens a connection.
+pub(super) struct PermitQueue {
+    free: usize,
+    /// Maximum number of permits that one principal can hold.
+    held_max: usize,
+    /// The waiters. While a permit is free, they all belong to principals that are at their limit.
+    waiting: VecDeque<Arc<PoolWaiter>>,
+    /// Number of waiters that have left the queue so far.
+    left: u64,
+    /// True while a task is enforcing the deadlines.
+    watched: bool,
+}
+
+impl PermitQueue {
+    pub(super) fn new(connections_max: usize) -> Self {
+        let held_max = connections_max - usize::from(connections_max >= RESERVE_FROM);
+        Self { free: connections_max, held_max, waiting: VecDeque::new(), left: 0, watched: false }
+    }
+
+    pub(super) fn is_free(&self, held: &PermitCount) -> bool {
+        self.free > 0 && held.get() < self.held_max
+    }
+
+    /// Takes a permit if the principal can have one. Returns true on success.
+    pub(super) fn take(&mut self, held: &PermitCount) -> bool {
+        let any = self.is_free(held);
+        self.free -= usize::from(any);
+        held.set(held.get() + usize::from(any));
+        any
+    }
+
+    /// Returns a permit whose connection belongs to thread `home`, and gives it to a waiter on that
+    /// thread. The first eligible waiter gets it instead if there is none on that thread, or if it
+    /// was skipped too often. The caller must wake the returned waiter.
+    pub(super) fn give_back(&mut self, held: &PermitCount, home: usize) -> Option<Arc<PoolWaiter>> {
+        self.free += 1;
+        held.set(held.get().saturating_sub(1));
+        let first = self.waiting.iter().position(|place| self.is_free(&place.held))?;
+        let overtaken = self.left.saturating_sub(self.waiting.get(first)?.before);
+        let near = |place: &Arc<PoolWaiter>| place.thread == home && self.is_free(&place.held);
+        let near = self.waiting.iter().take(LOOKED_AT_MAX).position(near);
+        let at = near.filter(|_| overtaken < OVERTAKEN_MAX).unwrap_or(first);
+        let next = self.waiting.remove(at)?;
+        self.take(&next.held);
+        self.left += 1;
+        next.end(SERVED);
+        Some(next)
+    }
+
+    /// Adds a waiter at the end of the queue.
+    fn join(&mut self, held: &Arc<PermitCount>, until: Instant, thread: usize) -> Arc<PoolWaiter> {
+        let before = self.left.saturating_add(self.waiting.len() as u64);
+        let (turn, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
+        let place = Arc::new(PoolWaiter { held: Arc::clone(held), turn, until, thread, before, waker });
+        self.waiting.push_back(Arc::clone(&place));
+        place
+    }
+
+    /// Removes a waiter that has stopped waiting.
+    fn leave(&mut self, place: &Arc<PoolWaiter>) {
+        let before = self.waiting.len();
+        self.waiting.retain(|other| !Arc::ptr_eq(other, place));
+        self.left += (before - self.waiting.len()) as u64;
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Removes and returns the waiters whose deadline has passed. All have the same timeout, so
+    /// these are at the front.
+    fn late(&mut self, now: Instant) -> Vec<Arc<PoolWaiter>> {
+        let late = self.waiting.partition_point(|place| place.until <= now);
+        let late: Vec<_> = self.waiting.drain(..late).collect();
+        self.left += late.len() as u64;
+        late.iter().for_each(|place| place.end(LATE));
+        late
+    }
+}
+
+/// A guard for a waiter. Dropping it removes the waiter from the queue.
+struct PoolWaiterGuard<'a> {
+    pool: &'a ConnectionPool,
+    place: Arc<PoolWaiter>,
+    over: bool,
+}
+
+impl PoolWaiterGuard<'_> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        self.place.waker.register(cx.waker());
+        let turn = self.place.turn();
+        self.over = turn != WAITS;
+        if self.over { Poll::Ready(turn == SERVED) } else { Poll::Pending }
+    }
+}
+
+impl Drop for PoolWaiterGuard<'_> {
+    fn drop(&mut self) {
+        let Self { pool, place, over } = self;
+        if *over {
+            return;
+        }
+        let mut shelf = pool.shelf.lock();
+        if place.turn() == SERVED {
+            // The waiter got a permit but never used it. Pass the permit on.
+            pool.give_back(shelf, &place.held, place.thread);
+        } else {
+            shelf.line.leave(place);
+            pool.note_waiting(&shelf);
+        }
+    }
+}
+
+impl ConnectionPool {
+    /// Waits for a permit. Returns false on timeout.
+    pub(super) async fn wait_in_line(self: &Arc<Self>, held: &Arc<PermitCount>) -> bool {
+        let Some(mut waits) = self.stand_in_line(held) else { return true };
+        std::future::poll_fn(|cx| waits.poll(cx)).await
+    }
+
+    /// Joins the queue, or takes a free permit and returns `None`.
+    fn stand_in_line(self: &Arc<Self>, held: &Arc<PermitCount>) -> Option<PoolWaiterGuard<'_>> {
+        let mut shelf = self.shelf.lock();
+        if shelf.line.take(held) {
+            return None;
+        }
+        // Read the clock under the lock, so that the queue is sorted by deadline.
+        let until = Instant::now() + self.wait_max;
+        let place = shelf.line.join(held, until, thread_number::number());
+        self.note_waiting(&shelf);
+        let watched = std::mem::replace(&mut shelf.line.watched, true);
+        drop(shelf);
+        if !watched {
+            self.background.spawn(watch(Arc::downgrade(self)));
+        }
+        Some(PoolWaiterGuard { pool: self, place, over: false })
+    }
+
+    /// Times out the overdue waiters. Returns the next deadline, or `None` if the queue is empty.
+    fn end_late_waits(&self) -> Option<Instant> {
+        let (late, next) = {
+            let mut shelf = self.shelf.lock();
+            let late = shelf.line.late(Instant::now());
+            self.note_waiting(&shelf);
+            let next = shelf.line.waiting.front().map(|first| first.until);
+            shelf.line.watched = next.is_some();
+            (late, next)
+        };
+        late.iter().for_each(|place| place.wake());
+        next
+    }
+}
+
+/// Enforces the deadlines of all waiters with one timer, until the queue is empty.
+async fn watch(pool: Weak<ConnectionPool>) {
+    while let Some(next) = pool.upgrade().and_then(|pool| pool.end_late_waits()) {
+        tokio::time::sleep_until(next).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_waits_on_a_connections_thread_may_go_first_but_not_for_ever() {
+        let (here, there, until) = (1, 2, Instant::now());
+        let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
+        assert!(line.take(&held));
+        let far = line.join(&held, until, there);
+        let near: Vec<_> = (0..=OVERTAKEN_MAX).map(|_| line.join(&held, until, here)).collect();
+        let is = |served: Option<Arc<PoolWaiter>>, place| Arc::ptr_eq(&served.expect("one"), place);
+        let (last, first) = near.split_last().expect("some");
+        for place in first {
+            assert!(is(line.give_back(&held, here), place), "in the order of one thread");
+            assert_eq!((far.turn(), place.turn()), (WAITS, SERVED));
+        }
+        assert!(is(line.give_back(&held, here), &far), "it was overtaken enough");
+        assert!(is(line.give_back(&held, there), last), "nobody else waits");
+        assert!(line.give_back(&held, here).is_none() && line.is_free(&held));
+    }
+
+    #[test]
+    fn who_leaves_the_line_lets_nobody_overtake_more_often() {
+        let (here, there, until) = (1, 2, Instant::now());
+        let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
+        assert!(line.take(&held));
+        let gone = line.join(&held, until, here);
+        let far = line.join(&held, until, there);
+        let near: Vec<_> = (0..=OVERTAKEN_MAX).map(|_| line.join(&held, until, here)).collect();
+        line.leave(&gone);
+        let mut overtaken = 0;
+        while !Arc::ptr_eq(&line.give_back(&held, here).expect("one"), &far) {
+            overtaken += 1;
+        }
+        assert_eq!((overtaken, line.len()), (OVERTAKEN_MAX, near.len() - OVERTAKEN_MAX as usize));
+    }
+
+    #[test]
+    fn one_principal_cannot_take_the_last_connection() {
+        let (mut line, until) = (PermitQueue::new(4), Instant::now());
+        let (app, dba) = (Arc::<PermitCount>::default(), Arc::<PermitCount>::default());
+        assert_eq!((0..4).filter(|_| line.take(&app)).count(), 3);
+        let fourth = line.join(&app, until, 0);
+        assert!(line.take(&dba));
+        let second = line.join(&dba, until, 0);
+        assert!(line.give_back(&dba, 0).is_some_and(|next| Arc::ptr_eq(&next, &second)));
+        assert!(line.give_back(&dba, 0).is_none(), "the free connection stays in reserve");
+        assert!(line.give_back(&app, 0).is_some_and(|next| Arc::ptr_eq(&next, &fourth)));
+        assert_eq!((app.get(), dba.get(), line.free), (3, 0, 1));
+    }
+}
