@@ -13,7 +13,7 @@ use writ_audit::{
     SessionProfile, StatementProfile, TextValue,
 };
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::{Ingest, IngestPort};
+use writ_audit_lake::{IngestHandle, IngestPort};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -268,7 +268,7 @@ fn outcome(id: &str, n: u64) -> Result<RecordBody, Error> {
     }))
 }
 
-async fn fill(ingest: &Ingest, wanted: &Wanted) -> Result<(), Error> {
+async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
     let source = |n| Source { name: format!("edge-{n}"), chain: ChainState::default() };
     let mut sources: Vec<Source> = (0..wanted.sources).map(source).collect();
     for source in &mut sources {

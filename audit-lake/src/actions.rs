@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::columns;
 use crate::data_files::parse_name;
-use crate::log::Listed;
-use crate::table::{DataFile, Position};
+use crate::log::CommittedFile;
+use crate::table::{DataFile, LakePosition};
 
 /// The tag of an add action that holds the file's SHA-256.
 pub(crate) const SHA256_TAG: &str = "writ.sha256";
@@ -19,8 +19,8 @@ pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
 const LONG_TAG: &str = "writ.long_bytes";
 
 /// Returns the add action that makes a file visible.
-pub(crate) fn add(listed: &Listed, millis: i64, data_change: bool) -> Value {
-    let Listed { file, sha256 } = listed;
+pub(crate) fn add(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
+    let CommittedFile { file, sha256 } = listed;
     let mut tags = json!({ SHA256_TAG: sha256 });
     if let Some(bytes) = file.record_bytes {
         tags[RECORD_BYTES_TAG] = bytes.to_string().into();
@@ -215,7 +215,7 @@ pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
 
 /// Checks that each source's `txn` version equals its chain's sequence number. This makes appends
 /// idempotent (L1).
-pub(crate) fn check_sequences(position: &Position, actions: &[Value]) -> Result<(), String> {
+pub(crate) fn check_sequences(position: &LakePosition, actions: &[Value]) -> Result<(), String> {
     let mut said: Vec<(&str, u64)> = actions
         .iter()
         .filter_map(|action| action.get("txn"))
@@ -231,7 +231,7 @@ pub(crate) fn check_sequences(position: &Position, actions: &[Value]) -> Result<
 }
 
 /// Returns the file that an add action makes visible. `schema` is its column version.
-pub(crate) fn data_file(add: &Value, schema: u32) -> Result<Listed, String> {
+pub(crate) fn data_file(add: &Value, schema: u32) -> Result<CommittedFile, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
     let (first, count) =
         parse_name(path).ok_or_else(|| format!("`{path}` is not a valid data file name"))?;
@@ -245,5 +245,5 @@ pub(crate) fn data_file(add: &Value, schema: u32) -> Result<Listed, String> {
     let long = tag(LONG_TAG).and_then(|long| long.parse().ok()).unwrap_or_default();
     let file =
         DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, long, schema };
-    Ok(Listed { file, sha256 })
+    Ok(CommittedFile { file, sha256 })
 }

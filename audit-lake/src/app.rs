@@ -17,16 +17,16 @@ use crate::auth::TokenAuthenticator;
 use crate::bucket::Bucket;
 use crate::error::StoreError;
 use crate::lake_error::LakeError;
-use crate::ingest::Cadence;
-use crate::lake::{LakeStatus, Shared};
-use crate::pg::recorder::{Ends, Recorder};
-use crate::pg::{PgPorts, Usage};
-use crate::retention::Retention;
+use crate::ingest::CommitIntervals;
+use crate::lake_state::{LakeStatus, LakeState};
+use crate::pg::recorder::{OwnChainEndFile, LakeRecorder};
+use crate::pg::{PgPorts, PortUsage};
+use crate::retention::RetentionConfig;
 pub use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::sql::SqlEngine;
-use crate::sql_host::{Connector, SqlHost, Supervisors};
+use crate::sql_host::{SessionConnector, SqlHost, SessionSupervisors};
 use crate::storage::{Lake, StorageConfig};
-use crate::workers::{Roster, Team};
+use crate::workers::{WorkerRoster, WorkerPoolConfig};
 use crate::{grpc, listen, metrics, pg, tls};
 
 /// An error that prevents the lake from starting.
@@ -39,7 +39,7 @@ const END_SESSIONS_MAX: usize = 256;
 
 /// The lake's configuration.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct LakeConfig {
     /// The lake's name, as enrolled.
     pub name: String,
     /// Holds the tables, the keys and the certificate.
@@ -61,53 +61,53 @@ pub struct Config {
     /// The join token, needed only at the first start.
     pub join_token: Option<String>,
     /// The commit and checkpoint intervals.
-    pub cadence: Cadence,
+    pub cadence: CommitIntervals,
     /// The retention rule for records.
-    pub retention: Retention,
+    pub retention: RetentionConfig,
     /// The workers across which large queries are distributed.
-    pub workers: Team,
+    pub workers: WorkerPoolConfig,
 }
 
 /// The lake's external dependencies.
 #[derive(Clone)]
-pub struct Ports {
+pub struct LakePorts {
     /// The wall clock.
     pub clock: Clock,
     /// The host that runs auditors' SQL.
     pub sql: SqlHost,
 }
 
-/// A running lake. Dropping it stops the lake abruptly; [`Running::shutdown`] stops it gracefully.
-pub struct Running {
+/// A running lake. Dropping it stops the lake abruptly; [`RunningLake::shutdown`] stops it gracefully.
+pub struct RunningLake {
     ingest_address: SocketAddr,
     sql_address: SocketAddr,
     metrics_address: Option<SocketAddr>,
     lake: Option<Lake>,
-    ends: Arc<Ends>,
-    usage: Arc<Usage>,
+    ends: Arc<OwnChainEndFile>,
+    usage: Arc<PortUsage>,
     public_key: PublicKey,
     followed: FollowerHandle,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl std::fmt::Debug for Running {
+impl std::fmt::Debug for RunningLake {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Running")
+        f.debug_struct("RunningLake")
             .field("ingest_address", &self.ingest_address)
             .field("sql_address", &self.sql_address)
             .finish_non_exhaustive()
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningLake {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
 /// Starts a lake, and returns once both ports are serving.
-pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
+pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     config.workers.urls()?;
@@ -127,13 +127,13 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let (connector, supervisor) =
         ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
     let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().as_recorded());
-    let ends = Ends::read(&config.data_dir.join(KEYS_DIRECTORY));
-    let recorder = Recorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
+    let ends = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
+    let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
     let begun = recorder.begin().await;
     let followed = follow(node, identity, follow_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.shared();
-    let mut running = Running {
+    let mut running = RunningLake {
         ingest_address: address(&ingest_listener, "ingest_listen")?,
         sql_address: address(&sql_listener, "sql_listen")?,
         metrics_address: metrics_listener.as_ref().and_then(|l| l.local_addr().ok()),
@@ -154,7 +154,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     Ok(running)
 }
 
-fn node_config(config: &Config) -> NodeConfig {
+fn node_config(config: &LakeConfig) -> NodeConfig {
     NodeConfig {
         kind: v1::NodeKind::Lake,
         name: config.name.clone(),
@@ -167,7 +167,7 @@ fn node_config(config: &Config) -> NodeConfig {
     }
 }
 
-impl Config {
+impl LakeConfig {
     /// Returns the lake's storage configuration.
     #[must_use]
     pub fn storage(&self) -> StorageConfig {
@@ -198,15 +198,15 @@ pub(crate) fn address(
     })
 }
 
-impl Running {
+impl RunningLake {
     /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
     /// process runs SQL.
-    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<Supervisors>, team: Team) {
-        let (rosters, roster) = watch::channel(Roster::default());
+    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<SessionSupervisors>, team: WorkerPoolConfig) {
+        let (rosters, roster) = watch::channel(WorkerRoster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
-            self.spawn(Roster::follow(team, &self.followed, move |roster| match &here {
+            self.spawn(WorkerRoster::follow(team, &self.followed, move |roster| match &here {
                 Some(workers) => workers.set(roster),
                 None => drop(rosters.send_replace(roster)),
             }));
@@ -220,8 +220,8 @@ impl Running {
         &mut self,
         ingest_listener: TcpListener,
         sql_listener: TcpListener,
-        configs: tls::Configs,
-        (connector, recorder, clock): (Connector, Arc<Recorder>, Clock),
+        configs: tls::PortTlsConfigs,
+        (connector, recorder, clock): (SessionConnector, Arc<LakeRecorder>, Clock),
     ) {
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
@@ -246,7 +246,7 @@ impl Running {
         self.tasks.close();
     }
 
-    fn serve_metrics(&self, listener: TcpListener, lake: Arc<Shared>) {
+    fn serve_metrics(&self, listener: TcpListener, lake: Arc<LakeState>) {
         let config = self.followed.config.clone();
         let not_ready = move || {
             (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in")

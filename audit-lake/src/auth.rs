@@ -9,8 +9,8 @@ use writ_model::{Actor, DurationMs, Timestamp};
 use writ_proto::node::{FollowerHandle, LastContact, NodeRemoval};
 use writ_proto::token::{Audience, TokenError, TokenVerifier};
 
-use crate::pg::{AuthError, Authenticator, Identity};
-use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, Reach, Scope};
+use crate::pg::{AuthError, Authenticator, AuditorIdentity};
+use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, PrincipalReach, ReadScope};
 
 /// The maximum age of the configuration. Beyond it all reads are refused, because access may have
 /// been revoked in the meantime.
@@ -64,7 +64,7 @@ impl Authenticator for TokenAuthenticator {
         user: &str,
         password: &str,
         now: Timestamp,
-    ) -> Result<Identity, AuthError> {
+    ) -> Result<AuditorIdentity, AuthError> {
         let config = self.current(now)?;
         let token = TokenVerifier::from(&*config).verify(password, &Audience::Lake, now);
         let token = token.map_err(refused)?;
@@ -76,12 +76,12 @@ impl Authenticator for TokenAuthenticator {
             return Err(AuthError::BadToken(text));
         }
         let scope = scope(token.actor(), &config)?;
-        Ok(Identity { token, scope })
+        Ok(AuditorIdentity { token, scope })
     }
 
-    fn still_reads(&self, identity: &Identity, now: Timestamp) -> Result<(), AuthError> {
+    fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError> {
         let config = self.current(now)?;
-        let Identity { token, scope: begun_with } = identity;
+        let AuditorIdentity { token, scope: begun_with } = identity;
         // C6: reading stops when the token is revoked or expires, or when the reader leaves the
         // group.
         token.holds(&*config, now).map_err(refused)?;
@@ -103,9 +103,9 @@ fn refused(error: TokenError) -> AuthError {
 
 /// Returns the scope that an actor may read. An agent may read only what every principal in its
 /// chain may read.
-fn scope(actor: &Actor, config: &EdgeConfig) -> Result<Scope, AuthError> {
+fn scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
-    let limited = all.filter_map(|principal| Some((principal, Reach::of(principal, config)?)));
+    let limited = all.filter_map(|principal| Some((principal, PrincipalReach::of(principal, config)?)));
     let checked = limited.map(|(principal, reach)| match reach.is_empty() {
         false => Ok(reach),
         true => Err(AuthError::NotAllowed(format!(
@@ -237,7 +237,7 @@ mod tests {
         groups(&["auditors-"]);
         assert_eq!(log_in().expect("an auditor of none").scope, own);
         groups(&["auditors-prod", "auditors"]);
-        assert_eq!(log_in().expect("an auditor").scope, Scope::ALL);
+        assert_eq!(log_in().expect("an auditor").scope, ReadScope::ALL);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Signed checkpoint files, `checkpoints/NNNNNNNNNNNNNNNNNNNN.json`. Each holds human-readable
-//! fields and the exact signed bytes. Older checkpoints are in [bundles](crate::bundles).
+//! fields and the exact signed bytes. Older checkpoints are in [bundles](crate::checkpoint_bundles).
 
 use std::io::Write;
 use std::path::Path;
@@ -14,13 +14,13 @@ pub const DIRECTORY: &str = "checkpoints";
 
 /// The serialized head of one source's hash chain.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct SourceHeadJson {
     source: String,
     seq: u64,
     chain: String,
 }
 
-impl Head {
+impl SourceHeadJson {
     pub(crate) fn of(head: &SourceHead) -> Self {
         let SourceHead { source, seq, chain } = head;
         Self { source: source.clone(), seq: *seq, chain: chain.to_string() }
@@ -35,13 +35,13 @@ impl Head {
 /// The contents of a checkpoint file. Only `signed` is authoritative; the other fields must agree
 /// with it.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct File {
+struct CheckpointJson {
     lake: String,
     number: u64,
     tree_size: u64,
     root: String,
     at_us: i64,
-    heads: Vec<Head>,
+    heads: Vec<SourceHeadJson>,
     previous: Option<String>,
     hash: String,
     key: String,
@@ -58,13 +58,13 @@ pub fn file_name(number: u64) -> String {
 #[must_use]
 pub fn render(signed: &SignedCheckpoint) -> String {
     let checkpoint = &signed.content;
-    let file = File {
+    let file = CheckpointJson {
         lake: checkpoint.lake.clone(),
         number: checkpoint.number,
         tree_size: checkpoint.tree_size,
         root: checkpoint.root.to_string(),
         at_us: checkpoint.at.0,
-        heads: checkpoint.heads.iter().map(Head::of).collect(),
+        heads: checkpoint.heads.iter().map(SourceHeadJson::of).collect(),
         previous: checkpoint.previous.map(|hash| hash.to_string()),
         hash: checkpoint.hash().to_string(),
         key: signed.key.to_string(),
@@ -75,7 +75,7 @@ pub fn render(signed: &SignedCheckpoint) -> String {
 
 /// Parses a checkpoint file. Fails if its readable fields differ from the signed bytes.
 pub fn parse(text: &str) -> Result<SignedCheckpoint, String> {
-    let file: File = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let file: CheckpointJson = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let bytes = hex::decode(&file.signed).map_err(|_| "`signed` is not hexadecimal".to_owned())?;
     let signed = SignedCheckpoint::decode(&bytes).map_err(|error| error.to_string())?;
     if render(&signed) == text {

@@ -9,14 +9,14 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 
-use crate::row::{Access, Row};
+use crate::row::{ColumnAccessRow, RecordRow};
 
-enum Column {
-    Text(fn(&Row) -> Option<&str>),
-    Integer(fn(&Row) -> Option<i64>),
-    Flag(fn(&Row) -> Option<bool>),
-    Bytes(fn(&Row) -> Option<&[u8]>),
-    Time(fn(&Row) -> Option<i64>),
+enum ColumnAccessor {
+    Text(fn(&RecordRow) -> Option<&str>),
+    Integer(fn(&RecordRow) -> Option<i64>),
+    Flag(fn(&RecordRow) -> Option<bool>),
+    Bytes(fn(&RecordRow) -> Option<&[u8]>),
+    Time(fn(&RecordRow) -> Option<i64>),
 }
 
 /// The column version of newly written files.
@@ -24,54 +24,54 @@ pub const VERSION: u32 = 3;
 
 /// Each column's name and accessor. All columns are nullable, which demands the least of Delta
 /// readers.
-const COLUMNS: &[(&str, Column)] = &[
-    ("lake_index", Column::Integer(|r| Some(r.lake_index))),
-    ("source", Column::Text(|r| Some(&r.source))),
-    ("seq", Column::Integer(|r| Some(r.seq))),
-    ("at", Column::Time(|r| Some(r.at))),
-    ("kind", Column::Text(|r| Some(r.kind))),
-    ("chain", Column::Bytes(|r| Some(&r.chain))),
-    (RECORD_COLUMN, Column::Bytes(|r| Some(&r.record))),
-    ("statement_id", Column::Text(|r| r.statement_id.as_deref())),
-    ("session_id", Column::Text(|r| r.session_id.as_deref())),
-    ("principal", Column::Text(|r| r.principal.as_deref())),
-    ("principal_kind", Column::Text(|r| r.principal_kind)),
-    ("on_behalf_of", Column::Text(|r| r.on_behalf_of.as_deref())),
-    ("client_address", Column::Text(|r| r.client_address.as_deref())),
-    ("application_name", Column::Text(|r| r.application_name.as_deref())),
-    ("environment", Column::Text(|r| r.environment.as_deref())),
-    ("database_name", Column::Text(|r| r.database_name.as_deref())),
-    ("database_role", Column::Text(|r| r.database_role.as_deref())),
-    ("statement_text", Column::Text(|r| r.statement_text.as_deref())),
-    ("statement_kinds", Column::Text(|r| r.statement_kinds.as_deref())),
-    ("protocol", Column::Text(|r| r.protocol)),
-    ("decision", Column::Text(|r| r.decision)),
-    ("effect", Column::Text(|r| r.effect)),
-    ("rules", Column::Text(|r| r.rules.as_deref())),
-    ("reason", Column::Text(|r| r.reason.as_deref())),
-    ("epoch", Column::Integer(|r| r.epoch)),
-    ("approval_id", Column::Text(|r| r.approval_id.as_deref())),
-    ("masked_columns", Column::Text(|r| r.masked_columns.as_deref())),
-    ("relations_read", Column::Text(|r| r.relations_read.as_deref())),
-    ("relations_written", Column::Text(|r| r.relations_written.as_deref())),
-    ("functions", Column::Text(|r| r.functions.as_deref())),
-    ("opaque", Column::Text(|r| r.opaque.as_deref())),
-    ("rewritten", Column::Flag(|r| r.rewritten)),
-    ("bind_values", Column::Text(|r| r.bind_values.as_deref())),
-    ("sqlstate", Column::Text(|r| r.sqlstate.as_deref())),
-    ("rows", Column::Integer(|r| r.rows)),
-    ("bytes", Column::Integer(|r| r.bytes)),
-    ("duration_us", Column::Integer(|r| r.duration_us)),
-    ("cancelled", Column::Flag(|r| r.cancelled)),
-    ("command_tag", Column::Text(|r| r.command_tag.as_deref())),
-    ("authentication", Column::Text(|r| r.authentication.as_deref())),
-    ("tls", Column::Flag(|r| r.tls)),
-    ("statements", Column::Integer(|r| r.statements)),
-    ("event_seq", Column::Integer(|r| r.event_seq)),
-    ("event_kind", Column::Text(|r| r.event_kind.as_deref())),
-    ("actor", Column::Text(|r| r.actor.as_deref())),
-    ("payload", Column::Text(|r| r.payload.as_deref())),
-    ("event_hash", Column::Text(|r| r.event_hash.as_deref())),
+const COLUMNS: &[(&str, ColumnAccessor)] = &[
+    ("lake_index", ColumnAccessor::Integer(|r| Some(r.lake_index))),
+    ("source", ColumnAccessor::Text(|r| Some(&r.source))),
+    ("seq", ColumnAccessor::Integer(|r| Some(r.seq))),
+    ("at", ColumnAccessor::Time(|r| Some(r.at))),
+    ("kind", ColumnAccessor::Text(|r| Some(r.kind))),
+    ("chain", ColumnAccessor::Bytes(|r| Some(&r.chain))),
+    (RECORD_COLUMN, ColumnAccessor::Bytes(|r| Some(&r.record))),
+    ("statement_id", ColumnAccessor::Text(|r| r.statement_id.as_deref())),
+    ("session_id", ColumnAccessor::Text(|r| r.session_id.as_deref())),
+    ("principal", ColumnAccessor::Text(|r| r.principal.as_deref())),
+    ("principal_kind", ColumnAccessor::Text(|r| r.principal_kind)),
+    ("on_behalf_of", ColumnAccessor::Text(|r| r.on_behalf_of.as_deref())),
+    ("client_address", ColumnAccessor::Text(|r| r.client_address.as_deref())),
+    ("application_name", ColumnAccessor::Text(|r| r.application_name.as_deref())),
+    ("environment", ColumnAccessor::Text(|r| r.environment.as_deref())),
+    ("database_name", ColumnAccessor::Text(|r| r.database_name.as_deref())),
+    ("database_role", ColumnAccessor::Text(|r| r.database_role.as_deref())),
+    ("statement_text", ColumnAccessor::Text(|r| r.statement_text.as_deref())),
+    ("statement_kinds", ColumnAccessor::Text(|r| r.statement_kinds.as_deref())),
+    ("protocol", ColumnAccessor::Text(|r| r.protocol)),
+    ("decision", ColumnAccessor::Text(|r| r.decision)),
+    ("effect", ColumnAccessor::Text(|r| r.effect)),
+    ("rules", ColumnAccessor::Text(|r| r.rules.as_deref())),
+    ("reason", ColumnAccessor::Text(|r| r.reason.as_deref())),
+    ("epoch", ColumnAccessor::Integer(|r| r.epoch)),
+    ("approval_id", ColumnAccessor::Text(|r| r.approval_id.as_deref())),
+    ("masked_columns", ColumnAccessor::Text(|r| r.masked_columns.as_deref())),
+    ("relations_read", ColumnAccessor::Text(|r| r.relations_read.as_deref())),
+    ("relations_written", ColumnAccessor::Text(|r| r.relations_written.as_deref())),
+    ("functions", ColumnAccessor::Text(|r| r.functions.as_deref())),
+    ("opaque", ColumnAccessor::Text(|r| r.opaque.as_deref())),
+    ("rewritten", ColumnAccessor::Flag(|r| r.rewritten)),
+    ("bind_values", ColumnAccessor::Text(|r| r.bind_values.as_deref())),
+    ("sqlstate", ColumnAccessor::Text(|r| r.sqlstate.as_deref())),
+    ("rows", ColumnAccessor::Integer(|r| r.rows)),
+    ("bytes", ColumnAccessor::Integer(|r| r.bytes)),
+    ("duration_us", ColumnAccessor::Integer(|r| r.duration_us)),
+    ("cancelled", ColumnAccessor::Flag(|r| r.cancelled)),
+    ("command_tag", ColumnAccessor::Text(|r| r.command_tag.as_deref())),
+    ("authentication", ColumnAccessor::Text(|r| r.authentication.as_deref())),
+    ("tls", ColumnAccessor::Flag(|r| r.tls)),
+    ("statements", ColumnAccessor::Integer(|r| r.statements)),
+    ("event_seq", ColumnAccessor::Integer(|r| r.event_seq)),
+    ("event_kind", ColumnAccessor::Text(|r| r.event_kind.as_deref())),
+    ("actor", ColumnAccessor::Text(|r| r.actor.as_deref())),
+    ("payload", ColumnAccessor::Text(|r| r.payload.as_deref())),
+    ("event_hash", ColumnAccessor::Text(|r| r.event_hash.as_deref())),
 ];
 
 /// The column that holds the canonical bytes.
@@ -84,14 +84,14 @@ pub const RECEIVED_COLUMN: &str = "received_at";
 
 /// Columns that were added later, each with the version that introduced it. Existing files are not
 /// rewritten.
-const LATER: &[(u32, &str, Column)] = &[
-    (2, RECEIVED_COLUMN, Column::Time(|r| r.received_at)),
-    (3, "facts", Column::Text(|r| r.facts.as_deref())),
-    (3, "rows_expected", Column::Integer(|r| r.rows_expected)),
+const LATER: &[(u32, &str, ColumnAccessor)] = &[
+    (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
+    (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
+    (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
 ];
 
-fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static Column)> {
-    let is_there = move |(since, ..): &&(u32, &str, Column)| *since <= version;
+fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
+    let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
     LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
 
@@ -117,7 +117,7 @@ fn access_item() -> Field {
     Field::new("element", DataType::Struct(access_fields()), true)
 }
 
-impl Column {
+impl ColumnAccessor {
     fn data_type(&self) -> DataType {
         match self {
             Self::Text(_) => DataType::Utf8,
@@ -128,7 +128,7 @@ impl Column {
         }
     }
 
-    fn array(&self, rows: &[Row]) -> ArrayRef {
+    fn array(&self, rows: &[RecordRow]) -> ArrayRef {
         match self {
             Self::Text(get) => Arc::new(rows.iter().map(get).collect::<StringArray>()),
             Self::Integer(get) => Arc::new(rows.iter().map(get).collect::<Int64Array>()),
@@ -151,7 +151,7 @@ pub fn schema() -> SchemaRef {
 /// The schema of files of this version.
 #[must_use]
 pub fn schema_of(version: u32) -> SchemaRef {
-    let field = |name: &str, column: &Column| Field::new(name, column.data_type(), true);
+    let field = |name: &str, column: &ColumnAccessor| Field::new(name, column.data_type(), true);
     let mut fields: Vec<Field> = COLUMNS.iter().map(|(name, column)| field(name, column)).collect();
     fields.push(Field::new(ACCESS_COLUMN, DataType::List(Arc::new(access_item())), true));
     fields.extend(later(version).map(|(name, column)| field(name, column)));
@@ -159,19 +159,19 @@ pub fn schema_of(version: u32) -> SchemaRef {
 }
 
 /// The rows as one batch of [`schema`].
-pub fn batch(rows: &[Row]) -> Result<RecordBatch, ArrowError> {
+pub fn batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
     batch_of(VERSION, rows)
 }
 
 /// The rows as one batch of [`schema_of`] this version.
-pub fn batch_of(version: u32, rows: &[Row]) -> Result<RecordBatch, ArrowError> {
+pub fn batch_of(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
     let mut arrays: Vec<ArrayRef> = COLUMNS.iter().map(|(_, column)| column.array(rows)).collect();
     arrays.push(access_array(rows));
     arrays.extend(later(version).map(|(_, column)| column.array(rows)));
     RecordBatch::try_new(schema_of(version), arrays)
 }
 
-fn access_array(rows: &[Row]) -> ArrayRef {
+fn access_array(rows: &[RecordRow]) -> ArrayRef {
     let structs = StructBuilder::from_fields(access_fields(), rows.len());
     let mut lists = ListBuilder::new(structs).with_field(access_item());
     for row in rows {
@@ -183,7 +183,7 @@ fn access_array(rows: &[Row]) -> ArrayRef {
     Arc::new(lists.finish())
 }
 
-fn append_access(builder: &mut StructBuilder, access: &Access) {
+fn append_access(builder: &mut StructBuilder, access: &ColumnAccessRow) {
     let texts = [
         Some(access.schema_name.as_str()),
         Some(access.relation_name.as_str()),

@@ -24,12 +24,12 @@ const DUE_PERCENT: u64 = 75;
 
 /// The combined size of one or more files.
 #[derive(Debug, Clone, Copy, Default)]
-struct Size {
+struct FileSizes {
     bytes: u64,
     record_bytes: u64,
 }
 
-impl Size {
+impl FileSizes {
     fn of(file: &DataFile) -> Self {
         // Files of earlier versions stay as they are.
         let is_of_today = file.schema == columns::VERSION;
@@ -45,7 +45,7 @@ impl Size {
     }
 }
 
-impl AddAssign for Size {
+impl AddAssign for FileSizes {
     fn add_assign(&mut self, other: Self) {
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.record_bytes = self.record_bytes.saturating_add(other.record_bytes);
@@ -54,7 +54,7 @@ impl AddAssign for Size {
 
 /// Returns the trailing `files` to merge next, or `None` if no merge is worthwhile yet.
 pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
-    let open = files.iter().rev().take_while(|file| Size::of(file).percent() < FULL_PERCENT);
+    let open = files.iter().rev().take_while(|file| FileSizes::of(file).percent() < FULL_PERCENT);
     let levels = open.map(DataFile::level).max()?;
     (0..=levels).find_map(|level| run(files, level))
 }
@@ -62,10 +62,10 @@ pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
 /// Returns the trailing files up to `level`, if enough of them are of exactly that level or
 /// together they fill a file.
 fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
-    let (mut size, mut same, mut is_due) = (Size::default(), 0, false);
+    let (mut size, mut same, mut is_due) = (FileSizes::default(), 0, false);
     let mut from = files.len();
     for file in files.iter().rev() {
-        let this = Size::of(file);
+        let this = FileSizes::of(file);
         size += this;
         if file.level() > level || this.percent() >= FULL_PERCENT || size.percent() > 100 {
             break;
@@ -100,7 +100,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: FOOTER_BYTES + bytes / packed_times,
                 record_bytes: Some(bytes),
-                long: crate::long::Long::default(),
+                long: crate::value_sizes::LongValueSizes::default(),
                 schema: columns::VERSION,
             };
             let bytes = |file: &DataFile| file.record_bytes.expect("known");
@@ -112,7 +112,7 @@ mod tests {
                 assert!(run.len() > 1, "{run:?}");
                 let all = run.iter().map(bytes).sum();
                 let merged = file(run[0].first, run.iter().map(|file| file.count).sum(), all);
-                assert!(Size::of(&merged).percent() <= 100, "{merged:?}");
+                assert!(FileSizes::of(&merged).percent() <= 100, "{merged:?}");
                 written += all;
                 files.truncate(files.len() - run.len());
                 files.push(merged);
@@ -168,7 +168,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: 1,
                 record_bytes,
-                long: crate::long::Long::default(),
+                long: crate::value_sizes::LongValueSizes::default(),
                 schema,
             };
             (0..40).map(file).collect::<Vec<_>>()

@@ -16,12 +16,12 @@ use parquet::column::writer::ColumnCloseResult;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use sha2::{Digest, Sha256};
 
-use crate::blank::with_addresses;
+use crate::empty_strings::with_addresses;
 use crate::columns;
-use crate::dirty::SteadyFile;
+use crate::write_throttle::ThrottledFile;
 use crate::error::StoreError;
-use crate::log::Listed;
-use crate::long::Long;
+use crate::log::CommittedFile;
+use crate::value_sizes::LongValueSizes;
 use crate::table::{DataFile, file_error, sync};
 
 /// The target size of a read batch, in bytes of records.
@@ -44,13 +44,13 @@ const UNORDERED: [&str; 5] =
     ["chain", columns::RECORD_COLUMN, "statement_text", "bind_values", "payload"];
 
 /// A writer that counts and hashes the bytes of a file.
-struct Hashing {
-    file: SteadyFile,
+struct HashingWriter {
+    file: ThrottledFile,
     sha256: Sha256,
     bytes: u64,
 }
 
-impl Write for Hashing {
+impl Write for HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.sha256.update(&bytes[..written]);
@@ -69,28 +69,28 @@ pub(crate) fn write(
     directory: &Path,
     (first, count): (u64, u64),
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
-) -> Result<Listed, StoreError> {
+) -> Result<CommittedFile, StoreError> {
     listed(directory, (first, count), |path| write_parts(path, columns::schema(), count, parts))
 }
 
 /// Writes the records of the adjacent files `run` to a new, uncommitted file.
-pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<Listed, StoreError> {
+pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile, StoreError> {
     let records =
         (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
     let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
-    let Some(groups) = Groups::of(&paths)? else {
+    let Some(groups) = CopyableRowGroups::of(&paths)? else {
         return write(directory, records, read(directory, run));
     };
-    let long = run.iter().map(|file| file.long).fold(Long::default(), Long::and);
+    let long = run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::and);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
-    listed(directory, records, |path| Ok(Written { long, record_bytes, ..groups.copy(path)? }))
+    listed(directory, records, |path| Ok(WrittenFile { long, record_bytes, ..groups.copy(path)? }))
 }
 
 fn listed(
     directory: &Path,
     (first, count): (u64, u64),
-    write: impl FnOnce(&Path) -> Result<Written, StoreError>,
-) -> Result<Listed, StoreError> {
+    write: impl FnOnce(&Path) -> Result<WrittenFile, StoreError>,
+) -> Result<CommittedFile, StoreError> {
     let name = file_name(first, count);
     let path = directory.join(&name);
     let written = write(&path).and_then(|written| {
@@ -98,12 +98,12 @@ fn listed(
         Ok(written)
     });
     match written {
-        Ok(Written { sha256, size_bytes, record_bytes, long }) => {
+        Ok(WrittenFile { sha256, size_bytes, record_bytes, long }) => {
             let record_bytes = Some(record_bytes);
             let schema = columns::VERSION;
             let file =
                 DataFile { first, count, path: name, size_bytes, record_bytes, long, schema };
-            Ok(Listed { file, sha256 })
+            Ok(CommittedFile { file, sha256 })
         }
         Err(error) => {
             // Failed attempts must not fill the disk. Report the original error.
@@ -114,10 +114,10 @@ fn listed(
 }
 
 /// The hash and sizes of a newly written file.
-pub(crate) struct Written {
+pub(crate) struct WrittenFile {
     pub(crate) sha256: String,
     pub(crate) size_bytes: u64,
-    pub(crate) long: Long,
+    pub(crate) long: LongValueSizes,
     record_bytes: u64,
 }
 
@@ -142,17 +142,17 @@ fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
     Ok(all.set_column_compression("chain".into(), Compression::UNCOMPRESSED).build())
 }
 
-impl Hashing {
+impl HashingWriter {
     fn create(path: &Path) -> Result<Self, StoreError> {
-        let file = SteadyFile::new(File::create_new(path).map_err(file_error(path))?);
+        let file = ThrottledFile::new(File::create_new(path).map_err(file_error(path))?);
         Ok(Self { file, sha256: Sha256::new(), bytes: 0 })
     }
 
     /// Makes the file at `path` durable.
-    fn finish(self, path: &Path) -> Result<Written, StoreError> {
+    fn finish(self, path: &Path) -> Result<WrittenFile, StoreError> {
         self.file.sync_all().map_err(file_error(path))?;
         let sha256 = hex::encode(self.sha256.finalize());
-        Ok(Written { sha256, size_bytes: self.bytes, long: Long::default(), record_bytes: 0 })
+        Ok(WrittenFile { sha256, size_bytes: self.bytes, long: LongValueSizes::default(), record_bytes: 0 })
     }
 }
 
@@ -162,31 +162,31 @@ pub(crate) fn write_parts(
     schema: SchemaRef,
     rows: u64,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
-) -> Result<Written, StoreError> {
+) -> Result<WrittenFile, StoreError> {
     let mut parts = parts.into_iter().peekable();
-    let is_long = |part: &RecordBatch| !Long::of(part).is_none();
+    let is_long = |part: &RecordBatch| !LongValueSizes::of(part).is_none();
     let is_few =
         rows < FEW_ROWS && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
     let mut writer =
-        ArrowWriter::try_new(Hashing::create(path)?, schema, Some(properties(is_few)?))?;
-    let (mut record_bytes, mut long) = (0, Long::default());
+        ArrowWriter::try_new(HashingWriter::create(path)?, schema, Some(properties(is_few)?))?;
+    let (mut record_bytes, mut long) = (0, LongValueSizes::default());
     for part in parts {
         let part = part?;
         record_bytes += bytes_of_records(&part);
-        long = long.and(Long::of(&part));
+        long = long.and(LongValueSizes::of(&part));
         writer.write(&with_addresses(&part)?)?;
         if writer.memory_size() > GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
-    Ok(Written { long, record_bytes, ..writer.into_inner()?.finish(path)? })
+    Ok(WrittenFile { long, record_bytes, ..writer.into_inner()?.finish(path)? })
 }
 
 /// The row groups of files with the same schema that are large enough to be copied without
 /// re-encoding.
-struct Groups(Vec<(File, ArrowReaderMetadata)>);
+struct CopyableRowGroups(Vec<(File, ArrowReaderMetadata)>);
 
-impl Groups {
+impl CopyableRowGroups {
     fn of(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
         let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
         for path in paths {
@@ -209,8 +209,8 @@ impl Groups {
     }
 
     /// Copies the row groups into one new file without decoding them.
-    fn copy(&self, path: &Path) -> Result<Written, StoreError> {
-        let writer = ArrowWriter::try_new(Hashing::create(path)?, columns::schema(), None)?;
+    fn copy(&self, path: &Path) -> Result<WrittenFile, StoreError> {
+        let writer = ArrowWriter::try_new(HashingWriter::create(path)?, columns::schema(), None)?;
         let (mut writer, _) = writer.into_serialized_writer()?;
         for (file, footer) in &self.0 {
             for group in footer.metadata().row_groups() {
@@ -287,12 +287,12 @@ pub(crate) fn parse_name(path: &str) -> Option<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::Row;
+    use crate::row::RecordRow;
 
     #[test]
     fn a_file_that_cannot_be_finished_is_gone() {
         let directory = tempfile::tempdir().expect("a directory");
-        let rows = [Row { record: vec![7; 100], ..Row::default() }];
+        let rows = [RecordRow { record: vec![7; 100], ..Row::default() }];
         let part = || Ok(columns::batch(&rows).expect("a batch"));
         let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
         let full = || Err(StoreError::State("the disk is full".to_owned()));
@@ -313,17 +313,17 @@ mod tests {
         for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
             let row = |lake_index| {
                 let record = (0..record_bytes).map(|_| rand::random()).collect();
-                Row { lake_index, kind: "intent", record, ..Row::default() }
+                RecordRow { lake_index, kind: "intent", record, ..Row::default() }
             };
-            let rows: Vec<Row> = (0..300).map(row).collect();
-            let file = |(number, rows): (u64, &[Row])| {
+            let rows: Vec<RecordRow> = (0..300).map(row).collect();
+            let file = |(number, rows): (u64, &[RecordRow])| {
                 let part = columns::batch(rows).map_err(StoreError::from);
                 write(directory.path(), (number * 100, 100), [part]).expect("written").file
             };
             let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
-            let Listed { file, sha256 } = merge(directory.path(), &run).expect("merged");
+            let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");
             let all = columns::batch(&rows).expect("a batch");
-            assert_eq!((file.long, file.record_bytes), (Long::of(&all), Some(300 * record_bytes)));
+            assert_eq!((file.long, file.record_bytes), (LongValueSizes::of(&all), Some(300 * record_bytes)));
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
             assert_eq!((crate::log::sha256(&bytes), bytes.len() as u64), (sha256, file.size_bytes));
             let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes));

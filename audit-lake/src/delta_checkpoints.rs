@@ -11,7 +11,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 
 use crate::error::StoreError;
-use crate::log::{self, Log};
+use crate::log::{self, DeltaLog};
 use crate::table::{file_error, sync};
 use crate::{actions, data_files};
 
@@ -71,7 +71,7 @@ fn schema() -> Schema {
 ///
 /// It has no tombstones. `deltalake` would keep one for each removed file for a week, about a
 /// million in all. Only vacuum needs them, and the lake removes files itself.
-pub(crate) fn create(table: &Path, log: &Log, millis: i64) -> Result<(), StoreError> {
+pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), StoreError> {
     let mut all =
         vec![json!({ "protocol": actions::protocol() }), json!({ "metaData": log.metadata })];
     let heads = log.position.heads.iter();
@@ -118,7 +118,7 @@ pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
 
 /// Checks that the checkpoint of `log`'s last commit, if there is one, agrees with the commits. The
 /// error is the checkpoint's file name.
-pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
+pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
     let path = path(table, log.version);
     if !path.exists() || says(&path, log).is_some_and(|says| says) {
         return Ok(());
@@ -127,7 +127,7 @@ pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
 }
 
 /// Returns true if the checkpoint at `path` agrees with `log`, or `None` if it is unreadable.
-fn says(path: &Path, log: &Log) -> Option<bool> {
+fn says(path: &Path, log: &DeltaLog) -> Option<bool> {
     let file = std::fs::File::open(path).ok()?;
     let rows = ParquetRecordBatchReaderBuilder::try_new(file).ok()?.build().ok()?;
     let mut json = arrow::json::LineDelimitedWriter::new(Vec::new());

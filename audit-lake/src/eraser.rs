@@ -10,22 +10,22 @@ use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use writ_audit::{RecordBody, Record, detachable};
 use writ_model::Timestamp;
 
-use crate::erasure::{Order, Selection};
+use crate::erasure::{ErasureOrder, ErasureFilter};
 use crate::error::StoreError;
 use crate::lake_error::LakeError;
-use crate::hold::until_lifted;
+use crate::legal_hold::until_lifted;
 use crate::ingest::blocking;
-use crate::lake::Shared;
-use crate::log::{Listed, sha256};
-use crate::row::Row;
-use crate::storage::{Held, StorageConfig};
-use crate::table::{self, Change, file_error};
-use crate::verify::Progress;
+use crate::lake_state::LakeState;
+use crate::log::{CommittedFile, sha256};
+use crate::row::RecordRow;
+use crate::storage::{LockedStorage, StorageConfig};
+use crate::table::{self, TableChange, file_error};
+use crate::verify::ProgressCallback;
 use crate::{columns, data_files, derived};
 
 /// Counts of the selected records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct ErasureCounts {
     /// Records whose text and values can be erased.
     pub erasable: u64,
     /// Records of earlier versions, whose hashes cover the text itself. Only retention can remove
@@ -39,18 +39,18 @@ pub struct Tally {
 /// A prepared erasure on a stopped lake.
 #[derive(Debug)]
 pub struct Eraser {
-    held: Held,
-    of: Selection,
+    held: LockedStorage,
+    of: ErasureFilter,
     now: Timestamp,
-    tally: Tally,
+    tally: ErasureCounts,
     /// The files that contain erasable records.
-    files: Vec<Listed>,
+    files: Vec<CommittedFile>,
     /// The first lake index at which the derived tables contain erasable text.
     first: Option<u64>,
 }
 
 /// One row of a file of records.
-struct Stored<'a> {
+struct StoredRecordRow<'a> {
     index: u64,
     bytes: &'a [u8],
     chain: &'a [u8; 32],
@@ -62,14 +62,14 @@ fn damaged(what: &str) -> StoreError {
     StoreError::State(format!("{what}: erasure stopped; run `writ audit verify`"))
 }
 
-fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<Stored<'_>, StoreError>> {
+fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<StoredRecordRow<'_>, StoreError>> {
     let binary = |name| part.column_by_name(name)?.as_binary_opt::<i32>();
     let received = part.column_by_name(columns::RECEIVED_COLUMN);
     let received = received.and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
     let stored = move |row| {
         let indexes = part.column_by_name("lake_index")?.as_primitive_opt::<Int64Type>()?;
         let bytes = binary(columns::RECORD_COLUMN)?.value(row);
-        Some(Stored {
+        Some(StoredRecordRow {
             index: indexes.value(row).try_into().ok()?,
             bytes,
             chain: binary("chain")?.value(row).try_into().ok()?,
@@ -84,8 +84,8 @@ impl Eraser {
     /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
     pub async fn find(
         config: &StorageConfig,
-        (of, now): (Selection, Timestamp),
-        progress: Progress<'_>,
+        (of, now): (ErasureFilter, Timestamp),
+        progress: ProgressCallback<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
         if let Some(hold) = config.retention.legal_hold.as_ref().filter(|it| !it.is_empty()) {
@@ -102,21 +102,21 @@ impl Eraser {
                 "the lake's files are owned by user {owner}; run the command as that user"
             ));
         }
-        let held = Held::open(config, now).await?;
+        let held = LockedStorage::open(config, now).await?;
         let mut eraser =
-            Self { held, of, now, tally: Tally::default(), files: Vec::new(), first: None };
+            Self { held, of, now, tally: ErasureCounts::default(), files: Vec::new(), first: None };
         blocking(|| eraser.look(progress))?;
         Ok(eraser)
     }
 
     /// Returns the counts of the records found.
     #[must_use]
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> ErasureCounts {
         self.tally
     }
 
-    fn look(&mut self, progress: Progress<'_>) -> Result<(), StoreError> {
-        let Held { opened, directory, key, .. } = &self.held;
+    fn look(&mut self, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
+        let LockedStorage { opened, directory, key, .. } = &self.held;
         // Regardless of this command's options, a legal hold must be recorded as lifted before
         // anything is erased.
         let mut hold = None;
@@ -125,7 +125,7 @@ impl Eraser {
             let file = std::slice::from_ref(&listed.file);
             for part in data_files::read(opened.table.directory(), file) {
                 for row in rows(&part?) {
-                    let Stored { index, bytes, record, .. } = row?;
+                    let StoredRecordRow { index, bytes, record, .. } = row?;
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
@@ -152,7 +152,7 @@ impl Eraser {
         // derived tables.
         for part in derived::open_at_begin(directory, key.public())? {
             for row in rows(&part) {
-                let Stored { bytes, record, .. } = row?;
+                let StoredRecordRow { bytes, record, .. } = row?;
                 if self.of.has(&record) && detachable::bare(bytes).is_some() {
                     self.tally.erasable += 1;
                     self.first = Some(0);
@@ -164,17 +164,17 @@ impl Eraser {
 
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
-    pub fn erase(self, reason: &str, progress: Progress<'_>) -> Result<(), StoreError> {
+    pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
         let Self { held, of, now, files, first, tally } = self;
-        let Held { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
+        let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first) = first else { return Ok(()) };
         let (lake, records) = (table.id().to_owned(), position.frontier.size());
         let erasure =
-            Order { lake, records, of, found: tally.erasable, reason: reason.to_owned(), at: now }
+            ErasureOrder { lake, records, of, found: tally.erasable, reason: reason.to_owned(), at: now }
                 .sign(&key);
         derived::cut(&directory, first, &key)?;
-        for Listed { file, sha256: committed } in files {
+        for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
             if sha256(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
@@ -184,27 +184,27 @@ impl Eraser {
             let parts = parts.map(|part| without(&part?, &erasure.order));
             let added = data_files::write(table.directory(), (file.first, file.count), parts)?;
             progress(file.end(), records);
-            let change = Change::Erase { erasure: erasure.clone(), added, replaced: file };
+            let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
             table.commit(change, checkpoint.as_ref().map_or(0, |last| last.number), now)?;
             table.remove_replaced();
         }
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.listed().map(|listed| listed.file.clone()).collect();
-        let left = Shared::new((directory, key.public()), files, (position, None), checkpoint);
+        let left = LakeState::new((directory, key.public()), files, (position, None), checkpoint);
         mirror.follow(&left)
     }
 }
 
 /// Returns the same records without the text that the order covers. All columns are rebuilt from
 /// the remaining bytes.
-fn without(part: &RecordBatch, order: &Order) -> Result<RecordBatch, StoreError> {
-    let again = |row: Result<Stored<'_>, StoreError>| {
-        let Stored { index, bytes, chain, received_at, record } = row?;
+fn without(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
+    let again = |row: Result<StoredRecordRow<'_>, StoreError>| {
+        let StoredRecordRow { index, bytes, chain, received_at, record } = row?;
         let row = match detachable::bare(bytes).filter(|_| order.covers(index, &record)) {
-            Some(bare) => Row::new(index, &record.without_quotes(), bare.to_vec(), chain),
-            None => Row::new(index, &record, bytes.to_vec(), chain),
+            Some(bare) => RecordRow::new(index, &record.without_quotes(), bare.to_vec(), chain),
+            None => RecordRow::new(index, &record, bytes.to_vec(), chain),
         };
-        Ok(Row { received_at, ..row })
+        Ok(RecordRow { received_at, ..row })
     };
     Ok(columns::batch(&rows(part).map(again).collect::<Result<Vec<_>, StoreError>>()?)?)
 }

@@ -16,7 +16,7 @@ const CONTEXT: &[u8] = b"writ erasure v1\n";
 /// Selects the statements and lake queries to erase. A record must match every field that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Selection {
+pub struct ErasureFilter {
     /// Matches this principal, and any principal that acted on its behalf.
     pub principal: Option<PrincipalId>,
     /// Matches statements sent to this environment.
@@ -27,7 +27,7 @@ pub struct Selection {
     pub before: Option<Timestamp>,
 }
 
-impl Selection {
+impl ErasureFilter {
     /// Returns true if the record is selected.
     pub(crate) fn has(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
@@ -48,19 +48,19 @@ impl Selection {
 /// An order to erase statement text and bind values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Order {
+pub(crate) struct ErasureOrder {
     /// The lake's id.
     pub(crate) lake: String,
     /// The lake's record count when the order was made. The order covers no later record.
     pub(crate) records: u64,
-    pub(crate) of: Selection,
+    pub(crate) of: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
     pub(crate) found: u64,
     pub(crate) reason: String,
     pub(crate) at: Timestamp,
 }
 
-impl Order {
+impl ErasureOrder {
     /// Returns true if the order covers this record, which is at lake index `index`.
     pub(crate) fn covers(&self, index: u64, record: &Record) -> bool {
         index < self.records && self.of.has(record)
@@ -71,14 +71,14 @@ impl Order {
         [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
-    fn sign(self, key: &SigningKey) -> Erasure {
-        Erasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
+    fn sign(self, key: &SigningKey) -> SignedErasure {
+        SignedErasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
     }
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for ErasureOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Selection { principal, environment, statement, before } = &self.of;
+        let ErasureFilter { principal, environment, statement, before } = &self.of;
         f.write_str("texts and values")?;
         statement.iter().try_for_each(|it| write!(f, " of statement {it}"))?;
         principal.iter().try_for_each(|it| write!(f, " of {it}"))?;
@@ -94,12 +94,12 @@ impl fmt::Display for Order {
 /// An order and its hexadecimal signature by the lake's checkpoint key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Erasure {
-    pub(crate) order: Order,
+pub(crate) struct SignedErasure {
+    pub(crate) order: ErasureOrder,
     signature: String,
 }
 
-impl Erasure {
+impl SignedErasure {
     /// Returns true if one of `keys` signed the order.
     pub(crate) fn is_by(&self, keys: &[PublicKey]) -> bool {
         let (bytes, signature) = (self.order.bytes(), hex::decode(&self.signature));

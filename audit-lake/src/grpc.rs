@@ -25,9 +25,9 @@ use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 
 use crate::error::IngestError;
-use crate::ingest::{Ingest, IngestPort, Pending};
+use crate::ingest::{IngestHandle, IngestPort, PendingCommit};
 use crate::listen;
-use crate::peer::{self, NotTaken};
+use crate::peer::{self, ShipRefusal};
 use crate::read_back;
 
 /// The maximum number of uncommitted batches per source, before backpressure applies.
@@ -38,8 +38,8 @@ const ACCEPTED_MAX: usize = 64;
 /// A frozen or partitioned client never does, and learns what was committed at its next `resume`.
 const GOODBYE_MAX: Duration = Duration::from_secs(5);
 
-struct Service {
-    ingest: Ingest,
+struct IngestHandler {
+    ingest: IngestHandle,
     config: watch::Receiver<Arc<EdgeConfig>>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -70,7 +70,7 @@ pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]
 }
 
 /// An authenticated client that ships records.
-pub(crate) struct Shipper {
+pub(crate) struct IngestPeer {
     pub(crate) peer: PeerIdentity,
     /// The SHA-256 of the key in its certificate.
     key: [u8; 32],
@@ -79,7 +79,7 @@ pub(crate) struct Shipper {
     config: watch::Receiver<Arc<EdgeConfig>>,
 }
 
-impl Shipper {
+impl IngestPeer {
     pub(crate) fn of<T>(
         request: &Request<T>,
         config: &watch::Receiver<Arc<EdgeConfig>>,
@@ -99,14 +99,14 @@ impl Shipper {
     fn check(&self) -> Result<(), Status> {
         peer::may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(
             |refusal| match refusal {
-                NotTaken::NoConfiguration => Status::unavailable(refusal.to_string()),
-                NotTaken::NotEnrolled(_) => Status::permission_denied(refusal.to_string()),
+                ShipRefusal::NoConfiguration => Status::unavailable(refusal.to_string()),
+                ShipRefusal::NotEnrolled(_) => Status::permission_denied(refusal.to_string()),
             },
         )
     }
 }
 
-impl Shipper {
+impl IngestPeer {
     /// Returns the environment for which the peer is enrolled, if the configuration has one.
     fn environment(&self) -> Option<EnvironmentName> {
         let name =
@@ -134,10 +134,10 @@ fn framed(record: v1::FramedRecord) -> Result<ChainedRecord, Status> {
 
 /// Hands one batch to the writer.
 async fn submit(
-    ingest: &Ingest,
-    shipper: &Shipper,
+    ingest: &IngestHandle,
+    shipper: &IngestPeer,
     batch: v1::ShipBatch,
-) -> Result<Pending, Status> {
+) -> Result<PendingCommit, Status> {
     let v1::ShipBatch { source: said, records } = batch;
     shipper.check()?;
     check_source(&shipper.source, &said)?;
@@ -148,10 +148,10 @@ async fn submit(
 /// Reads batches until the client or the lake stops, at most [`BATCHES_IN_FLIGHT_MAX`] ahead of the
 /// acknowledgements.
 async fn read_batches(
-    ingest: Ingest,
-    shipper: Shipper,
+    ingest: IngestHandle,
+    shipper: IngestPeer,
     mut batches: Streaming<v1::ShipBatch>,
-    pending: mpsc::Sender<Result<Pending, Status>>,
+    pending: mpsc::Sender<Result<PendingCommit, Status>>,
     stop: CancellationToken,
 ) {
     loop {
@@ -173,7 +173,7 @@ async fn read_batches(
 
 /// Acknowledges in the order of shipping, each batch after its commit; the first error ends the stream.
 async fn acknowledge(
-    mut pending: mpsc::Receiver<Result<Pending, Status>>,
+    mut pending: mpsc::Receiver<Result<PendingCommit, Status>>,
     acks: mpsc::Sender<Result<v1::ShipAck, Status>>,
 ) {
     while let Some(next) = pending.recv().await {
@@ -189,13 +189,13 @@ async fn acknowledge(
 }
 
 #[tonic::async_trait]
-impl IngestService for Service {
+impl IngestService for IngestHandler {
     async fn resume(
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let said = &request.get_ref().source;
-        check_source(&Shipper::of(&request, &self.config)?.source, said)?;
+        check_source(&IngestPeer::of(&request, &self.config)?.source, said)?;
         let state = self.ingest.resume(said).await.map_err(|error| status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
@@ -210,7 +210,7 @@ impl IngestService for Service {
         &self,
         request: Request<Streaming<v1::ShipBatch>>,
     ) -> Result<Response<Self::ShipStream>, Status> {
-        let shipper = Shipper::of(&request, &self.config)?;
+        let shipper = IngestPeer::of(&request, &self.config)?;
         let (pending, waiting) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (acks, replies) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (ingest, stop) = (self.ingest.clone(), self.stop.clone());
@@ -223,14 +223,14 @@ impl IngestService for Service {
 /// Serves ingest until `stop` is cancelled. Every batch already received is still acknowledged.
 pub(crate) async fn serve(
     listener: TcpListener,
-    ingest: Ingest,
+    ingest: IngestHandle,
     config: watch::Receiver<Arc<EdgeConfig>>,
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
     let read_back = read_back::service(Arc::clone(ingest.shared()), config.clone());
-    let service = Service { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
+    let service = IngestHandler { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let (accepting, incoming) = connections(listener, tls, stop.clone());
@@ -247,7 +247,7 @@ pub(crate) async fn serve(
 }
 
 /// A connection after its handshake.
-type Accepted = std::io::Result<PrefaceTimeout<TlsStream<TcpStream>>>;
+type AcceptedConnection = std::io::Result<PrefaceTimeout<TlsStream<TcpStream>>>;
 
 /// Returns a future that accepts connections until `stop` is cancelled, and the stream of those
 /// connections.
@@ -255,7 +255,7 @@ pub(crate) fn connections(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,
-) -> (impl Future<Output = ()>, ReceiverStream<Accepted>) {
+) -> (impl Future<Output = ()>, ReceiverStream<AcceptedConnection>) {
     let (accepted, incoming) = mpsc::channel(ACCEPTED_MAX);
     (accept(listener, tls, accepted, stop), ReceiverStream::new(incoming))
 }
@@ -263,7 +263,7 @@ pub(crate) fn connections(
 async fn accept(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
-    accepted: mpsc::Sender<Accepted>,
+    accepted: mpsc::Sender<AcceptedConnection>,
     stop: CancellationToken,
 ) {
     let mut handshakes = HandshakeLimiter::default();
@@ -308,7 +308,7 @@ mod tests {
         config.nodes.insert("lake-1".parse().expect("id"), node(2));
         let (followed, seen) = watch::channel(Arc::new(config.clone()));
         let peer = PeerIdentity::parse("writ://edge/edge-1").expect("an identity");
-        let shipper = Shipper { peer, key: [1; 32], source: "edge-1".into(), config: seen };
+        let shipper = IngestPeer { peer, key: [1; 32], source: "edge-1".into(), config: seen };
         shipper.check().expect("enrolled");
         config.nodes.remove(&"edge-1".parse().expect("id"));
         followed.send_replace(Arc::new(config));

@@ -16,17 +16,17 @@ use writ_audit::{ChainError, ChainState, ChainedRecord, Record, merkle};
 use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::node::Clock;
 
-use crate::accepted;
+use crate::record_validation;
 use crate::error::{IngestError, StoreError};
-use crate::known::Known;
-use crate::lake::Shared;
-use crate::merging::Merging;
+use crate::source_cache::SourceCache;
+use crate::lake_state::LakeState;
+use crate::rewrite_task::RewriteTask;
 use crate::peer::LAKE_PREFIX;
-use crate::retention::{Old, Retiring};
-use crate::row::Row;
-use crate::sealing::Sealing;
-use crate::table::{Change, Position, Table};
-use crate::upkeep;
+use crate::retention::{RetentionJob, RetentionScheduler};
+use crate::row::RecordRow;
+use crate::sealing::CheckpointWriter;
+use crate::table::{TableChange, LakePosition, RecordsTable};
+use crate::log_maintenance;
 
 /// The maximum number of batches queued for the writer, before backpressure applies.
 pub const QUEUE_BATCHES_MAX: usize = 256;
@@ -64,7 +64,7 @@ pub trait IngestPort: Send + Sync {
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
 }
 
-pub(crate) struct Append {
+pub(crate) struct QueuedAppend {
     source: String,
     /// The environment that the source serves, if known.
     serves: Option<EnvironmentName>,
@@ -78,32 +78,32 @@ pub(crate) struct Append {
 
 /// A handle to the writer that is cheap to clone. The writer stops when all handles are dropped.
 #[derive(Clone)]
-pub struct Ingest {
-    appends: mpsc::Sender<Append>,
+pub struct IngestHandle {
+    appends: mpsc::Sender<QueuedAppend>,
     room: Arc<Semaphore>,
-    shared: Arc<Shared>,
+    shared: Arc<LakeState>,
 }
 
-impl std::fmt::Debug for Ingest {
+impl std::fmt::Debug for IngestHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Ingest").finish_non_exhaustive()
+        f.debug_struct("IngestHandle").finish_non_exhaustive()
     }
 }
 
 /// A queued batch that is not yet committed.
 #[derive(Debug)]
-pub struct Pending(oneshot::Receiver<Result<AckedSeq, IngestError>>);
+pub struct PendingCommit(oneshot::Receiver<Result<AckedSeq, IngestError>>);
 
-impl Pending {
+impl PendingCommit {
     /// Waits for the commit.
     pub async fn committed(self) -> Result<AckedSeq, IngestError> {
         self.0.await.map_err(|_| IngestError::Stopping)?
     }
 }
 
-impl Ingest {
+impl IngestHandle {
     /// Returns the lake's shared state.
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<LakeState> {
         &self.shared
     }
 
@@ -114,7 +114,7 @@ impl Ingest {
         source: &str,
         serves: Option<EnvironmentName>,
         framed: Vec<ChainedRecord>,
-    ) -> Result<Pending, IngestError> {
+    ) -> Result<PendingCommit, IngestError> {
         self.queue(source, serves, framed, Duration::MAX).await
     }
 
@@ -123,7 +123,7 @@ impl Ingest {
         &self,
         source: &str,
         framed: Vec<ChainedRecord>,
-    ) -> Result<Pending, IngestError> {
+    ) -> Result<PendingCommit, IngestError> {
         self.queue(source, None, framed, SOON).await
     }
 
@@ -133,21 +133,21 @@ impl Ingest {
         serves: Option<EnvironmentName>,
         framed: Vec<ChainedRecord>,
         patience: Duration,
-    ) -> Result<Pending, IngestError> {
+    ) -> Result<PendingCommit, IngestError> {
         let (reply, answer) = oneshot::channel();
         let bytes: usize = framed.iter().map(|frame| frame.bytes.len()).sum();
         let kib = u32::try_from(bytes / 1024).unwrap_or(u32::MAX).min(QUEUE_KIB_MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(kib).await;
         let _room = room.map_err(|_| IngestError::Stopping)?;
         let source = source.to_owned();
-        let append = Append { source, serves, framed, patience, reply, _room };
+        let append = QueuedAppend { source, serves, framed, patience, reply, _room };
         self.appends.send(append).await.map_err(|_| IngestError::Stopping)?;
-        Ok(Pending(answer))
+        Ok(PendingCommit(answer))
     }
 }
 
 #[async_trait]
-impl IngestPort for Ingest {
+impl IngestPort for IngestHandle {
     async fn append(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<AckedSeq, IngestError> {
         self.submit(source, None, framed).await?.committed().await
     }
@@ -164,7 +164,7 @@ const SOON: Duration = Duration::from_millis(10);
 /// The default maximum delay from the first unsealed commit to its checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Default for Cadence {
+impl Default for CommitIntervals {
     fn default() -> Self {
         Self { commit: COMMIT_INTERVAL, checkpoint: CHECKPOINT_INTERVAL }
     }
@@ -172,7 +172,7 @@ impl Default for Cadence {
 
 /// The intervals at which the writer commits and seals.
 #[derive(Debug, Clone, Copy)]
-pub struct Cadence {
+pub struct CommitIntervals {
     /// The maximum delay from the first staged record to its commit.
     pub commit: Duration,
     /// The maximum delay from the first unsealed commit to its checkpoint.
@@ -180,7 +180,7 @@ pub struct Cadence {
 }
 
 /// Validated records that continue their source's chain.
-struct Checked {
+struct ValidatedBatch {
     /// The source's chain head after these records.
     head: ChainState,
     fresh: Vec<ChainedRecord>,
@@ -189,14 +189,14 @@ struct Checked {
 
 /// The size of the staged records' canonical bytes, in total and per source.
 #[derive(Default)]
-struct Bytes {
+struct StagedBytes {
     all: usize,
     of_sources: HashMap<String, usize>,
     /// The largest size of any one source.
     most: usize,
 }
 
-impl Bytes {
+impl StagedBytes {
     fn add(&mut self, source: &str, bytes: usize) {
         let its = self.of_sources.entry(source.to_owned()).or_default();
         *its += bytes;
@@ -210,22 +210,22 @@ impl Bytes {
 }
 
 /// The only task that writes to the table.
-pub(crate) struct Writer {
-    table: Table,
-    shared: Arc<Shared>,
-    sealing: Sealing,
+pub(crate) struct IngestWriter {
+    table: RecordsTable,
+    shared: Arc<LakeState>,
+    sealing: CheckpointWriter,
     clock: Clock,
-    cadence: Cadence,
-    known: Known,
-    merging: Merging,
-    retiring: Retiring,
+    cadence: CommitIntervals,
+    known: SourceCache,
+    merging: RewriteTask,
+    retiring: RetentionScheduler,
     upkeep: Option<JoinHandle<()>>,
-    committed: Position,
+    committed: LakePosition,
     /// The receive time of the last committed records.
     received: Timestamp,
-    staged: Position,
-    rows: Vec<Row>,
-    rows_bytes: Bytes,
+    staged: LakePosition,
+    rows: Vec<RecordRow>,
+    rows_bytes: StagedBytes,
     waiting: Vec<(oneshot::Sender<Result<AckedSeq, IngestError>>, AckedSeq)>,
     commit_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
@@ -233,40 +233,40 @@ pub(crate) struct Writer {
 
 /// The state and dependencies from which a writer is built.
 pub(crate) struct WriterParts {
-    pub(crate) table: Table,
-    pub(crate) position: Position,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) known: Known,
-    pub(crate) sealing: Sealing,
+    pub(crate) table: RecordsTable,
+    pub(crate) position: LakePosition,
+    pub(crate) shared: Arc<LakeState>,
+    pub(crate) known: SourceCache,
+    pub(crate) sealing: CheckpointWriter,
     pub(crate) clock: Clock,
-    pub(crate) cadence: Cadence,
+    pub(crate) cadence: CommitIntervals,
     /// The receive time of the last committed records.
     pub(crate) received: Timestamp,
-    pub(crate) retiring: Retiring,
+    pub(crate) retiring: RetentionScheduler,
 }
 
-/// Creates the ingest handle and the writer. The caller runs [`Writer::run`] in a separate task.
-pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Append>) {
+/// Creates the ingest handle and the writer. The caller runs [`IngestWriter::run`] in a separate task.
+pub(crate) fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
     let WriterParts { table, position, shared, known, sealing, clock, cadence, .. } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let room = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
-    let ingest = Ingest { appends, room, shared: Arc::clone(&shared) };
+    let ingest = IngestHandle { appends, room, shared: Arc::clone(&shared) };
     let unsealed = shared.status().unsealed_records > 0;
-    let writer = Writer {
+    let writer = IngestWriter {
         table,
         shared,
         sealing,
         clock,
         cadence,
         known,
-        merging: Merging::default(),
+        merging: RewriteTask::default(),
         retiring: parts.retiring,
         upkeep: None,
         staged: position.clone(),
         committed: position,
         received: parts.received,
         rows: Vec::new(),
-        rows_bytes: Bytes::default(),
+        rows_bytes: StagedBytes::default(),
         waiting: Vec::new(),
         commit_at: None,
         checkpoint_at: unsealed.then(Instant::now),
@@ -290,9 +290,9 @@ async fn until(at: Option<Instant>) {
     }
 }
 
-impl Writer {
-    /// Runs until every [`Ingest`] is dropped, then commits and seals the remaining records.
-    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Append>) -> Result<(), StoreError> {
+impl IngestWriter {
+    /// Runs until every [`IngestHandle`] is dropped, then commits and seals the remaining records.
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) -> Result<(), StoreError> {
         self.let_go();
         loop {
             tokio::select! {
@@ -319,8 +319,8 @@ impl Writer {
         })
     }
 
-    fn receive(&mut self, append: Append) {
-        let Append { source, serves, framed, patience, reply, _room } = append;
+    fn receive(&mut self, append: QueuedAppend) {
+        let QueuedAppend { source, serves, framed, patience, reply, _room } = append;
         match self.take(&source, serves, framed) {
             Err(error) => {
                 tracing::warn!(%source, %error, "batch refused");
@@ -352,7 +352,7 @@ impl Writer {
             let settled = blocking(|| self.settle());
             settled.inspect_err(|error| tracing::error!(%error, "commit failed again"))?;
         }
-        accepted::check_streams(&self.staged.heads, source)?;
+        record_validation::check_streams(&self.staged.heads, source)?;
         self.check_known(source, &framed)?;
         let batch = self.read(source, framed)?;
         if let Some(serves) = serves {
@@ -411,7 +411,7 @@ impl Writer {
     }
 
     /// Drops the records that the lake already has, and validates the rest.
-    fn read(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<Checked, IngestError> {
+    fn read(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<ValidatedBatch, IngestError> {
         let mut head = self.staged.heads.get(source).copied().unwrap_or_default();
         let known = head.seq;
         let before = framed.len();
@@ -421,13 +421,13 @@ impl Writer {
         for frame in &fresh {
             head.accept(frame.as_ref())
                 .map_err(|error| IngestError::Chain { source_name: source.to_owned(), error })?;
-            records.push(accepted::decode(source, frame)?);
+            records.push(record_validation::decode(source, frame)?);
         }
-        Ok(Checked { head, fresh, records })
+        Ok(ValidatedBatch { head, fresh, records })
     }
 
-    fn stage(&mut self, source: &str, batch: Checked) -> AckedSeq {
-        let Checked { head, fresh, records } = batch;
+    fn stage(&mut self, source: &str, batch: ValidatedBatch) -> AckedSeq {
+        let ValidatedBatch { head, fresh, records } = batch;
         if !fresh.is_empty() {
             self.staged.heads.insert(source.to_owned(), head);
         }
@@ -442,7 +442,7 @@ impl Writer {
             self.staged.frontier.push(merkle::leaf(&frame.bytes));
             let at = ChainState { seq: frame.seq, chain: frame.chain };
             self.known.note(source, at, record.body.environment());
-            self.rows.push(Row::new(index, record, frame.bytes, &frame.chain.0));
+            self.rows.push(RecordRow::new(index, record, frame.bytes, &frame.chain.0));
         }
         head.seq
     }
@@ -464,7 +464,7 @@ impl Writer {
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
-        self.rows_bytes = Bytes::default();
+        self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
         let now = self.retiring.calendar().received((self.clock)());
         if now.0.abs_diff(self.received.0) > CLOCK_SET_US {
@@ -480,14 +480,14 @@ impl Writer {
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
         let (position, served) = (self.staged.clone(), self.known.to_say().clone());
-        self.change(Change::Append { added, position, sources, served })?;
+        self.change(TableChange::Append { added, position, sources, served })?;
         self.known.said();
         Ok(())
     }
 
     /// Commits a change and publishes it. A failed commit may still have taken effect, so the table
     /// is checked.
-    fn change(&mut self, change: Change) -> Result<(), StoreError> {
+    fn change(&mut self, change: TableChange) -> Result<(), StoreError> {
         self.settle()?;
         match self.table.commit(change, self.shared.checkpoint_number(), (self.clock)()) {
             Ok(change) => {
@@ -507,7 +507,7 @@ impl Writer {
         let happened = self.table.settle()?;
         if let Some(change) = &happened {
             self.show(change);
-            if matches!(change, Change::Append { .. }) {
+            if matches!(change, TableChange::Append { .. }) {
                 // Nothing has been staged since.
                 self.staged = self.committed.clone();
             }
@@ -515,9 +515,9 @@ impl Writer {
         Ok(happened.is_some())
     }
 
-    fn show(&mut self, change: &Change) {
+    fn show(&mut self, change: &TableChange) {
         self.shared.show(change);
-        if let Change::Append { position, .. } = change {
+        if let TableChange::Append { position, .. } = change {
             self.committed.clone_from(position);
             let checkpoint_at = Instant::now() + self.cadence.checkpoint;
             self.checkpoint_at.get_or_insert(checkpoint_at);
@@ -532,7 +532,7 @@ impl Writer {
             && let Some(log) = self.table.next_snapshot()
         {
             let (table, now) = (self.table.directory().to_owned(), (self.clock)());
-            self.upkeep = Some(tokio::task::spawn_blocking(move || upkeep::run(&table, &log, now)));
+            self.upkeep = Some(tokio::task::spawn_blocking(move || log_maintenance::run(&table, &log, now)));
         }
     }
 
@@ -542,7 +542,7 @@ impl Writer {
         if self.merging.is_idle()
             && let Some((before, rule)) = self.retiring.due(at)
         {
-            self.merging.retire(Old {
+            self.merging.retire(RetentionJob {
                 table: self.table.directory().to_owned(),
                 files: self.shared.files(),
                 begin: self.table.begin(),
@@ -555,13 +555,13 @@ impl Writer {
         }
     }
 
-    fn merged(&mut self, change: Option<Change>) {
+    fn merged(&mut self, change: Option<TableChange>) {
         self.put_in_place(change);
         self.tidy_up();
     }
 
     /// Commits the result of a background merge or retention run.
-    fn put_in_place(&mut self, merged: Option<Change>) {
+    fn put_in_place(&mut self, merged: Option<TableChange>) {
         if let Some(change) = merged
             && let Err(error) = self.change(change)
         {

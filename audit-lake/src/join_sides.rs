@@ -15,15 +15,15 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::TryStreamExt;
 
 use crate::sql::QUERY_MEMORY_BYTES_MAX;
-use crate::thinned::Thinned;
-use crate::workers::Spread;
+use crate::semi_join_dedup::SemiJoinDedup;
+use crate::workers::DistributingPlanner;
 
 /// The per-row overhead of a join's hash table, in bytes.
 const INDEX_BYTES: usize = 32;
 
 /// The result of measuring a statement's joins.
 #[derive(Debug)]
-pub(crate) struct Weighed {
+pub(crate) struct JoinMeasurement {
     /// A plan that builds on the smaller side of each join, or `None` if neither side of some join
     /// fits in memory.
     pub(crate) plan: Option<Arc<dyn ExecutionPlan>>,
@@ -33,21 +33,21 @@ pub(crate) struct Weighed {
 
 /// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
 /// in a recursive query, is left as written.
-pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<Weighed> {
+pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
-    let mut scales = Scales { state: state.clone(), row_bytes: 1 };
+    let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
     scales.state.config_mut().options_mut().optimizer.join_reordering = false;
     for place in 0.. {
         let mut found = None;
         plan = with_join(plan, place, |join| Ok(LogicalPlan::Join(found.insert(join).clone())))?;
         let Some(join) = found else { break };
         match scales.smaller(&join).await {
-            Ok(None) => return Ok(Weighed { plan: None, row_bytes: scales.row_bytes }),
-            Ok(Some(Side::Right)) if !join.null_aware => plan = with_join(plan, place, swapped)?,
+            Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
+            Ok(Some(BuildSide::Right)) if !join.null_aware => plan = with_join(plan, place, swapped)?,
             Ok(Some(_)) | Err(_) => {}
         }
     }
-    Ok(Weighed { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
+    Ok(JoinMeasurement { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
 }
 
 /// Replaces the join at position `place` in a post-order traversal.
@@ -77,30 +77,30 @@ fn swapped(join: Join) -> Result<LogicalPlan> {
 
 /// A side of a join. DataFusion builds on the left one.
 #[derive(Clone, Copy)]
-enum Side {
+enum BuildSide {
     Left,
     Right,
 }
 
-struct Scales {
+struct JoinMeasurer {
     /// A session with join reordering disabled.
     state: SessionState,
     row_bytes: usize,
 }
 
-impl Scales {
+impl JoinMeasurer {
     /// Plans for local execution, because a plan for workers would be optimized again.
     async fn plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-        Spread(Arc::default()).create_physical_plan(plan, &self.state).await
+        DistributingPlanner(Arc::default()).create_physical_plan(plan, &self.state).await
     }
 
     /// Returns the smaller side, or `None` if neither fits in memory.
-    async fn smaller(&mut self, join: &Join) -> Result<Option<Side>> {
+    async fn smaller(&mut self, join: &Join) -> Result<Option<BuildSide>> {
         let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
-        let [left, right] = Thinned::sides(join.join_type, sides, whole)
+        let [left, right] = SemiJoinDedup::sides(join.join_type, sides, whole)
             .map(|side| execute_stream(side, self.state.task_ctx()));
-        let (mut left, mut right) = ((0, Side::Left, left?), (0, Side::Right, right?));
+        let (mut left, mut right) = ((0, BuildSide::Left, left?), (0, BuildSide::Right, right?));
         while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {
             let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
             let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };

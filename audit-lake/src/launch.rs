@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
-use crate::ledger::reach;
+use crate::resource_ledger::reach;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use writ_audit::PublicKey;
 
-use crate::workers::Roster;
+use crate::workers::WorkerRoster;
 
 /// The temporary name of a socket while it is being bound.
 const SOCKET: &str = "sql.sock";
@@ -48,9 +48,9 @@ pub struct SqlProgram {
 /// A handle to an unlinked Unix socket. No other process can connect to it, and it leaves no file
 /// behind.
 #[derive(Debug)]
-pub(crate) struct Socket(File);
+pub(crate) struct UnlinkedSocket(File);
 
-impl Socket {
+impl UnlinkedSocket {
     /// Binds a socket, and returns the handle and the listening end. No other bind may run in
     /// `directory` at the same time.
     pub(crate) fn bind(directory: &Path) -> io::Result<(Self, OwnedFd)> {
@@ -80,7 +80,7 @@ impl Socket {
 
 /// The settings shared by all SQL processes of a lake.
 #[derive(Debug, Clone)]
-pub(crate) struct Launch {
+pub(crate) struct ProcessLauncher {
     pub(crate) program: SqlProgram,
     pub(crate) tables: PathBuf,
     /// The lake's public checkpoint key.
@@ -89,21 +89,21 @@ pub(crate) struct Launch {
 
 /// A running SQL process.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct SqlChild {
     pub(crate) id: u32,
     child: tokio::process::Child,
     /// The child exits when this socket closes, including when this process is killed.
     alive: UnixStream,
 }
 
-impl Launch {
+impl ProcessLauncher {
     /// Starts a process that serves `listener` and writes its spill files to `spill`.
     pub(crate) fn start(
         &self,
         listener: OwnedFd,
         spill: &Path,
         account: (&str, String),
-    ) -> io::Result<Process> {
+    ) -> io::Result<SqlChild> {
         let (alive, watched) = std::os::unix::net::UnixStream::pair()?;
         alive.set_nonblocking(true)?;
         let mut command = Command::new(&self.program.program);
@@ -122,7 +122,7 @@ impl Launch {
             .process_group(0)
             .arg0("writ");
         let child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
-        Ok(Process {
+        Ok(SqlChild {
             id: child.id().unwrap_or_default(),
             child,
             alive: UnixStream::from_std(alive)?,
@@ -130,12 +130,12 @@ impl Launch {
     }
 }
 
-impl Process {
+impl SqlChild {
     /// Sends roster updates to the process, and kills it when `stop` is cancelled. Fails if the
     /// process exits on its own.
     pub(crate) async fn run(
         mut self,
-        roster: watch::Receiver<Roster>,
+        roster: watch::Receiver<WorkerRoster>,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         let ended: ExitStatus = tokio::select! {
@@ -148,7 +148,7 @@ impl Process {
 }
 
 /// Sends each roster to the process as one line of JSON.
-async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<Roster>) -> Infallible {
+async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<WorkerRoster>) -> Infallible {
     loop {
         let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
         line.push(b'\n');

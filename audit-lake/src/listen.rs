@@ -48,9 +48,9 @@ pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 /// A duplicate of a socket's descriptor. It detects a disconnect while the connection's reader is
 /// idle or busy.
 #[derive(Debug)]
-pub(crate) struct Twin(UnixStream);
+pub(crate) struct DisconnectDetector(UnixStream);
 
-impl Twin {
+impl DisconnectDetector {
     /// Duplicates any stream socket. Only operations common to all of them are used.
     pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
         UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into()).map(Self)

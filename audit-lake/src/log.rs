@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 use writ_audit::SignedRetirement;
 
 use crate::actions::{self, as_written, moment};
-use crate::erasure::Erasure;
-use crate::table::{DataFile, Position};
+use crate::erasure::SignedErasure;
+use crate::table::{DataFile, LakePosition};
 use crate::verify::Finding;
 use crate::{columns, delta_checkpoints, snapshots};
 
@@ -39,17 +39,17 @@ pub(crate) const MISSING_NAMED_MAX: usize = 100;
 
 /// A data file in the log, with its committed SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct CommittedFile {
     pub(crate) file: DataFile,
     pub(crate) sha256: String,
 }
 
 /// The environments for which each source has written records.
-pub(crate) type Served = BTreeMap<String, BTreeSet<String>>;
+pub(crate) type SourceEnvironments = BTreeMap<String, BTreeSet<String>>;
 
 /// The table state that results from replaying the commits.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Log {
+pub(crate) struct DeltaLog {
     /// The table's id, which is also the lake's id.
     pub(crate) lake: String,
     /// The table's `metaData` action. `schema` is its column version.
@@ -60,20 +60,20 @@ pub(crate) struct Log {
     /// The SHA-256 of the last commit's file; `None`: there are no commits.
     pub(crate) last: Option<String>,
     /// The visible files, by their first record.
-    pub(crate) files: BTreeMap<u64, Listed>,
+    pub(crate) files: BTreeMap<u64, CommittedFile>,
     /// Files that were replaced, and are no longer visible.
     pub(crate) merged: Vec<String>,
     /// The lake's position after the last commit.
-    pub(crate) position: Position,
+    pub(crate) position: LakePosition,
     /// The change in position at the end of each visible file, keyed by record count.
-    pub(crate) steps: BTreeMap<u64, Position>,
+    pub(crate) steps: BTreeMap<u64, LakePosition>,
     /// The proof for the records that retention has deleted, if any.
     pub(crate) retired: Option<SignedRetirement>,
     /// The erasure orders. The verifier checks their signatures.
-    pub(crate) erased: Vec<Erasure>,
+    pub(crate) erased: Vec<SignedErasure>,
     /// The environments of each source. `None` if only earlier versions, which did not record them,
     /// have written commits.
-    pub(crate) served: Option<Served>,
+    pub(crate) served: Option<SourceEnvironments>,
     /// The highest checkpoint number in any commit.
     pub(crate) checkpoint: u64,
     /// The problems found in the log.
@@ -116,7 +116,7 @@ pub(crate) fn is_leftover(name: &str) -> bool {
 type FileError = (PathBuf, std::io::Error);
 
 /// Loads the current state of the table in `table` from its newest snapshot and the later commits.
-pub(crate) fn open(table: &Path) -> Result<Log, FileError> {
+pub(crate) fn open(table: &Path) -> Result<DeltaLog, FileError> {
     let newest = snapshots::newest(table).map_err(|error| (table.to_owned(), error))?;
     let mut log = read_after(table, newest.unwrap_or_default(), |_| ())?;
     log.steps.clear();
@@ -124,16 +124,16 @@ pub(crate) fn open(table: &Path) -> Result<Log, FileError> {
 }
 
 /// Replays the whole retained log of the table in `table`, and calls `check` after each commit.
-pub(crate) fn read(table: &Path, check: impl FnMut(&mut Log)) -> Result<Log, FileError> {
+pub(crate) fn read(table: &Path, check: impl FnMut(&mut DeltaLog)) -> Result<DeltaLog, FileError> {
     let first = table.join(DIRECTORY).join(commit_name(0));
-    let mut begin = Log::default();
+    let mut begin = DeltaLog::default();
     if !first.exists() {
         // The lake removes old commits, and a snapshot replaces them.
         let versions = snapshots::versions(table).map_err(|error| (table.to_owned(), error))?;
         for version in versions {
             match snapshots::read(table, version) {
                 Ok(snapshot) => {
-                    begin = Log { findings: begin.findings, ..snapshot };
+                    begin = DeltaLog { findings: begin.findings, ..snapshot };
                     break;
                 }
                 Err(reason) => {
@@ -147,9 +147,9 @@ pub(crate) fn read(table: &Path, check: impl FnMut(&mut Log)) -> Result<Log, Fil
 
 fn read_after(
     table: &Path,
-    mut log: Log,
-    mut check: impl FnMut(&mut Log),
-) -> Result<Log, FileError> {
+    mut log: DeltaLog,
+    mut check: impl FnMut(&mut DeltaLog),
+) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
     let (mut next, mut ahead) = (0, Vec::new());
     if log.last.is_some() {
@@ -186,7 +186,7 @@ fn read_after(
     Ok(log)
 }
 
-impl Log {
+impl DeltaLog {
     /// Applies the next commit, and discards the earlier positions, which only the verifier needs.
     pub(crate) fn follow(&mut self, version: u64, bytes: &[u8]) {
         self.take(version, bytes);
@@ -260,19 +260,19 @@ impl Log {
         let listed = actions::data_file(add, self.schema)?;
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
-        let erasure = info.get(ERASED_FIELD).map(Erasure::deserialize).transpose();
+        let erasure = info.get(ERASED_FIELD).map(SignedErasure::deserialize).transpose();
         let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
         let data_change = removes.is_empty() || erasure.is_some();
         let written = actions::add(&listed, moment(add, "modificationTime"), data_change);
         // Report this last, so that the rest of the commit is still checked.
         let as_written = as_written(add, &written["add"]);
         if !removes.is_empty() {
-            let is_new = |erasure: &Erasure| self.erased.last() != Some(erasure);
+            let is_new = |erasure: &SignedErasure| self.erased.last() != Some(erasure);
             let new = erasure.filter(is_new);
             self.erased.extend(new);
             return self.apply_merge(listed, &removes, data_change).and(as_written);
         }
-        let position = info.get(POSITION_FIELD).and_then(Position::from_json);
+        let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
         let position = position.ok_or("it lacks the lake's position")?;
         actions::check_sequences(&position, actions)?;
         self.take_served(info)?;
@@ -282,7 +282,7 @@ impl Log {
     /// Applies the environments that a commit records for the first time for a source.
     fn take_served(&mut self, info: &Value) -> Result<(), String> {
         let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
-        let new: Served = serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
+        let new: SourceEnvironments = serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
         let served = self.served.get_or_insert_default();
         for (source, environments) in new {
             served.entry(source).or_default().extend(environments);
@@ -292,7 +292,7 @@ impl Log {
 
     /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
     /// Earlier versions list all sources.
-    fn apply_append(&mut self, listed: Listed, step: Position) -> Result<(), String> {
+    fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
         let (first, after) = (listed.file.first, listed.file.end());
         let begin = self.begin().frontier.size();
         let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end());
@@ -310,15 +310,15 @@ impl Log {
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn begin(&self) -> Position {
+    pub(crate) fn begin(&self) -> LakePosition {
         let retired = self.retired.as_ref();
-        retired.and_then(|signed| Position::after(&signed.content)).unwrap_or_default()
+        retired.and_then(|signed| LakePosition::after(&signed.content)).unwrap_or_default()
     }
 
     /// Applies a retention commit. It must remove all records up to the end of the proof, and none
     /// after it. The verifier checks the signature.
     fn apply_retired(&mut self, signed: SignedRetirement, actions: &[Value]) -> Result<(), String> {
-        let position = Position::after(&signed.content).ok_or("its retention proof is invalid")?;
+        let position = LakePosition::after(&signed.content).ok_or("its retention proof is invalid")?;
         let end = position.frontier.size();
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
@@ -355,7 +355,7 @@ impl Log {
     /// files. An erasure is a `data_change` for other readers.
     fn apply_merge(
         &mut self,
-        listed: Listed,
+        listed: CommittedFile,
         removes: &[&Value],
         data_change: bool,
     ) -> Result<(), String> {
@@ -389,7 +389,7 @@ impl Log {
     fn join_steps(&mut self, first: u64, end: u64) {
         let inside = self.steps.range(first..end).map(|(at, _)| *at);
         let inside: Vec<u64> = inside.filter(|at| *at > first).collect();
-        let mut joined = Position::default();
+        let mut joined = LakePosition::default();
         for step in inside.into_iter().filter_map(|at| self.steps.remove(&at)) {
             joined.advance(&step);
         }

@@ -7,8 +7,8 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
 
-use crate::lake::{LakeStatus, Shared};
-use crate::pg::Usage;
+use crate::lake_state::{LakeStatus, LakeState};
+use crate::pg::PortUsage;
 
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -16,8 +16,8 @@ const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Returns the routes. `not_ready` returns the reason why the lake cannot serve readers yet, if
 /// any.
 pub(crate) fn router(
-    lake: Arc<Shared>,
-    sql: Arc<Usage>,
+    lake: Arc<LakeState>,
+    sql: Arc<PortUsage>,
     not_ready: impl Fn() -> Option<&'static str> + Clone + Send + Sync + 'static,
 ) -> Router {
     let counted = Arc::clone(&lake);
@@ -41,7 +41,7 @@ pub(crate) fn router(
 
 const FAILING: &str = "records cannot be committed; see the lake's log for the cause";
 
-fn render(status: &LakeStatus, sql: &Usage) -> String {
+fn render(status: &LakeStatus, sql: &PortUsage) -> String {
     let LakeStatus {
         records,
         files,
@@ -103,7 +103,7 @@ mod tests {
             written_records: 7,
             sources: vec![("edge-1".to_owned(), 7)],
         };
-        let text = render(&status, &Usage::default());
+        let text = render(&status, &PortUsage::default());
         for line in [
             "# TYPE writ_lake_records gauge",
             "writ_lake_records 7",

@@ -35,7 +35,7 @@ pub(crate) fn may_ship_as(certified: &str, said: &str) -> bool {
 
 /// The reason why a peer with a valid certificate may not ship records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotTaken {
+pub(crate) enum ShipRefusal {
     /// The lake has no configuration yet.
     #[error("the lake has no configuration yet and cannot check enrolments; try again")]
     NoConfiguration,
@@ -49,12 +49,12 @@ pub(crate) enum NotTaken {
 
 /// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
 /// enrolled: only the holder of the CA key can issue their certificates.
-pub(crate) fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), NotTaken> {
+pub(crate) fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), ShipRefusal> {
     if peer.role == PeerRole::ControlPlane {
         return Ok(());
     }
     if config.epoch.0 == 0 {
-        return Err(NotTaken::NoConfiguration);
+        return Err(ShipRefusal::NoConfiguration);
     }
     // The lake itself is enrolled, so an empty list comes from an earlier control plane that does
     // not send one.
@@ -64,7 +64,7 @@ pub(crate) fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32])
     let enrolled = peer.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     match enrolled {
         Some(own) if own.key.is_none_or(|own| own == *key) => Ok(()),
-        _ => Err(NotTaken::NotEnrolled(peer.name.clone())),
+        _ => Err(ShipRefusal::NotEnrolled(peer.name.clone())),
     }
 }
 
@@ -81,16 +81,16 @@ mod tests {
         let mut config = EdgeConfig::default();
         let may =
             |config: &EdgeConfig, name: &str, key: u8| may_ship(config, &edge(name), &[key; 32]);
-        assert_eq!(may(&config, "a", 1), Err(NotTaken::NoConfiguration));
+        assert_eq!(may(&config, "a", 1), Err(ShipRefusal::NoConfiguration));
         config.epoch = Epoch(1);
         assert_eq!(may(&config, "a", 1), Ok(()), "an earlier control plane");
         let node = |key| EnrolledNode { key, environment: None };
         config.nodes.insert("a".parse().expect("id"), node(Some([1; 32])));
         config.nodes.insert("b".parse().expect("id"), node(None));
         assert_eq!(may(&config, "a", 1), Ok(()));
-        assert_eq!(may(&config, "a", 2), Err(NotTaken::NotEnrolled("a".into())), "another key");
+        assert_eq!(may(&config, "a", 2), Err(ShipRefusal::NotEnrolled("a".into())), "another key");
         assert_eq!(may(&config, "b", 2), Ok(()), "from before names had keys");
-        assert_eq!(may(&config, "c", 1), Err(NotTaken::NotEnrolled("c".into())), "removed");
+        assert_eq!(may(&config, "c", 1), Err(ShipRefusal::NotEnrolled("c".into())), "removed");
         let control_plane = PeerIdentity { role: PeerRole::ControlPlane, name: "1".into() };
         assert_eq!(may_ship(&config, &control_plane, &[9; 32]), Ok(()));
     }

@@ -23,16 +23,16 @@ use datafusion::prelude::{ident, lit};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 
-use crate::around::Way;
-use crate::asking::Asking;
-use crate::at_once::AtOnce;
+use crate::passthrough_exec::ExecutionStrategy;
+use crate::read_detection::LakeReadFlag;
+use crate::batch_size::BatchSizeOverride;
 use crate::columns;
-use crate::derived::{self, Derived, Stored, Table};
-use crate::long::Long;
+use crate::derived::{self, DerivedManifest, DerivedFile, DerivedTable};
+use crate::value_sizes::LongValueSizes;
 use crate::row::bigint;
-use crate::scan::{Scan, Scanned, may_be_long};
+use crate::scan::{ScanRequest, ScanFile, may_be_long};
 use crate::table::{self, DataFile};
-use crate::visible::{Snapshot, Visible};
+use crate::lake_view::{LakeSnapshot, LakeView};
 
 /// The object store URLs of the records directory and the derived tables directory.
 pub(crate) const RECORDS_URL: &str = "writ-lake://records";
@@ -59,7 +59,7 @@ fn register(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Res
 
 /// The subset of the lake's rows that a table contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Selection {
+pub(crate) enum RowSubset {
     /// All records.
     Records,
     /// The records that are newer than the derived tables.
@@ -67,26 +67,26 @@ pub(crate) enum Selection {
     /// The records at these lake indexes.
     Range(Range<u64>),
     /// A derived table.
-    Derived(Table),
+    Derived(DerivedTable),
 }
 
 /// The files of a scan.
-struct Selected {
+struct SelectedFiles {
     url: &'static str,
-    files: Vec<Scanned>,
+    files: Vec<ScanFile>,
     /// The wanted lake indexes, if the files also contain other records.
     within: Option<Range<u64>>,
 }
 
-impl Selection {
+impl RowSubset {
     /// Returns the files to scan, skipping those whose rows are all before lake index `least`.
-    fn of(&self, snapshot: &Snapshot, least: u64) -> Selected {
-        let records = |range| Selected::records(&snapshot.files, range, least);
+    fn of(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
+        let records = |range| SelectedFiles::records(&snapshot.files, range, least);
         match self {
             Self::Records => records(0..u64::MAX),
             Self::Recent => records(snapshot.derived.end()..u64::MAX),
             Self::Range(range) => records(range.clone()),
-            Self::Derived(table) => Selected::derived(&snapshot.derived, *table, least),
+            Self::Derived(table) => SelectedFiles::derived(&snapshot.derived, *table, least),
         }
     }
 }
@@ -110,12 +110,12 @@ fn least_index(filters: &[Expr]) -> u64 {
     filters.iter().filter_map(least).max().unwrap_or(0)
 }
 
-impl Selected {
+impl SelectedFiles {
     fn records(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
         let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
         let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
         let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
-        let scanned = |file: &DataFile| Scanned {
+        let scanned = |file: &DataFile| ScanFile {
             path: file.path.clone(),
             size_bytes: file.size_bytes,
             rows: file.count,
@@ -126,9 +126,9 @@ impl Selected {
         Self { url: RECORDS_URL, files, within: (!is_whole).then_some(range) }
     }
 
-    fn derived(derived: &Derived, table: Table, least: u64) -> Self {
+    fn derived(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
         let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
-        let scanned = |&Stored { ref path, size_bytes, rows, long, sha256: _ }| Scanned {
+        let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
             path: path.clone(),
             size_bytes,
             rows,
@@ -141,41 +141,41 @@ impl Selected {
 
 /// The point in time at which a table shows the lake.
 #[derive(Debug, Clone)]
-enum Seen {
+enum ReadPoint {
     /// The lake's state at the time of the scan.
-    Now(Arc<dyn Visible>),
+    Now(Arc<dyn LakeView>),
     /// A fixed snapshot.
-    At(Arc<Snapshot>),
+    At(Arc<LakeSnapshot>),
 }
 
 /// A table provider over a subset of the lake's rows.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
-    seen: Seen,
-    selection: Selection,
+pub(crate) struct LakeTableProvider {
+    seen: ReadPoint,
+    selection: RowSubset,
     schema: SchemaRef,
 }
 
-impl Files {
-    pub(crate) fn new(lake: Arc<dyn Visible>, selection: Selection, schema: SchemaRef) -> Self {
-        Self { seen: Seen::Now(lake), selection, schema }
+impl LakeTableProvider {
+    pub(crate) fn new(lake: Arc<dyn LakeView>, selection: RowSubset, schema: SchemaRef) -> Self {
+        Self { seen: ReadPoint::Now(lake), selection, schema }
     }
 
     /// Creates a table over a fixed snapshot.
-    pub(crate) fn of(snapshot: Arc<Snapshot>, selection: Selection, schema: SchemaRef) -> Self {
-        Self { seen: Seen::At(snapshot), selection, schema }
+    pub(crate) fn of(snapshot: Arc<LakeSnapshot>, selection: RowSubset, schema: SchemaRef) -> Self {
+        Self { seen: ReadPoint::At(snapshot), selection, schema }
     }
 
     /// Returns the same table, pinned to `snapshot`.
-    pub(crate) fn at(&self, snapshot: Arc<Snapshot>) -> Self {
-        Self { seen: Seen::At(snapshot), ..self.clone() }
+    pub(crate) fn at(&self, snapshot: Arc<LakeSnapshot>) -> Self {
+        Self { seen: ReadPoint::At(snapshot), ..self.clone() }
     }
 
-    fn selected(&self, filters: &[Expr]) -> Result<Selected> {
+    fn selected(&self, filters: &[Expr]) -> Result<SelectedFiles> {
         let least = least_index(filters);
         Ok(match &self.seen {
-            Seen::Now(lake) => self.selection.of(&lake.snapshot()?, least),
-            Seen::At(snapshot) => self.selection.of(snapshot, least),
+            ReadPoint::Now(lake) => self.selection.of(&lake.snapshot()?, least),
+            ReadPoint::At(snapshot) => self.selection.of(snapshot, least),
         })
     }
 
@@ -185,34 +185,34 @@ impl Files {
         &self,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
-    ) -> Result<Long> {
+    ) -> Result<LongValueSizes> {
         let is_read = |at: usize, name: &String| {
             let is_asked = |filter: &Expr| filter.column_refs().iter().any(|it| it.name == *name);
             projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(is_asked)
         };
         let mut columns = self.schema.fields().iter().enumerate();
         if !columns.any(|(at, column)| may_be_long(column) && is_read(at, column.name())) {
-            return Ok(Long::default());
+            return Ok(LongValueSizes::default());
         }
         Ok(self
             .selected(filters)?
             .files
             .iter()
             .map(|file| file.long)
-            .fold(Long::default(), Long::and))
+            .fold(LongValueSizes::default(), LongValueSizes::and))
     }
 
     /// Returns the lake, unless the table is pinned to a snapshot.
-    pub(crate) fn lake(&self) -> Option<&Arc<dyn Visible>> {
+    pub(crate) fn lake(&self) -> Option<&Arc<dyn LakeView>> {
         match &self.seen {
-            Seen::Now(lake) => Some(lake),
-            Seen::At(_) => None,
+            ReadPoint::Now(lake) => Some(lake),
+            ReadPoint::At(_) => None,
         }
     }
 }
 
 #[async_trait]
-impl TableProvider for Files {
+impl TableProvider for LakeTableProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
@@ -235,8 +235,8 @@ impl TableProvider for Files {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Asking::note(state.config());
-        let Selected { url, files, within } = self.selected(filters)?;
+        LakeReadFlag::note(state.config());
+        let SelectedFiles { url, files, within } = self.selected(filters)?;
         let wanted =
             projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         if files.is_empty() {
@@ -249,9 +249,9 @@ impl TableProvider for Files {
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
         let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
         let scan =
-            Scan { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
+            ScanRequest { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
         // If some files force a small batch size, the others can still be read in large batches.
-        let Some(more) = state.config().get_extension::<AtOnce>() else {
+        let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.of(state, &files);
         };
         let is_narrow = self.long_values(projection, filters)?.is_none();
@@ -260,7 +260,7 @@ impl TableProvider for Files {
             .partition(|file| is_narrow || file.long.rows_at_once() >= more.rows());
         let mut scans = Vec::new();
         if !short.is_empty() {
-            scans.push(AtOnce::clone(&more).around(scan.of(state, &short)?));
+            scans.push(BatchSizeOverride::clone(&more).around(scan.of(state, &short)?));
         }
         if !long.is_empty() {
             scans.push(scan.of(state, &long)?);
@@ -271,10 +271,10 @@ impl TableProvider for Files {
 
 /// A view that clients see as a table. Auditors start with psql's `\dt`, which does not list views.
 #[derive(Debug)]
-pub(crate) struct Listed(pub(crate) Arc<dyn TableProvider>);
+pub(crate) struct ViewAsTable(pub(crate) Arc<dyn TableProvider>);
 
 #[async_trait]
-impl TableProvider for Listed {
+impl TableProvider for ViewAsTable {
     fn schema(&self) -> SchemaRef {
         self.0.schema()
     }
@@ -301,7 +301,7 @@ impl TableProvider for Listed {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Asking::note(state.config());
+        LakeReadFlag::note(state.config());
         self.0.scan(state, projection, filters, limit).await
     }
 }

@@ -24,9 +24,9 @@ use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogSe
 use crate::columns::RECORD_COLUMN;
 use crate::data_files::part_records;
 use crate::error::StoreError;
-use crate::grpc::{Shipper, check_source};
-use crate::kept_file;
-use crate::lake::Shared;
+use crate::grpc::{IngestPeer, check_source};
+use crate::atomic_file;
+use crate::lake_state::LakeState;
 use crate::layout::HEADS;
 use crate::table::{self, DataFile, file_error};
 
@@ -35,29 +35,29 @@ const HEAD_BYTES_MAX: usize = 1_024;
 /// The size at which a reply is full, in bytes of records.
 const REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-type Reply = Result<v1::ReadBackReply, Status>;
+type ReadBackResult = Result<v1::ReadBackReply, Status>;
 
-pub(crate) struct ReadBack {
-    shared: Arc<Shared>,
+pub(crate) struct ControlLogHandler {
+    shared: Arc<LakeState>,
     config: watch::Receiver<Arc<EdgeConfig>>,
 }
 
 /// Returns the gRPC service for control planes.
 pub(crate) fn service(
-    shared: Arc<Shared>,
+    shared: Arc<LakeState>,
     config: watch::Receiver<Arc<EdgeConfig>>,
-) -> ControlLogServiceServer<ReadBack> {
-    ControlLogServiceServer::new(ReadBack { shared, config })
+) -> ControlLogServiceServer<ControlLogHandler> {
+    ControlLogServiceServer::new(ControlLogHandler { shared, config })
 }
 
 fn internal(error: &dyn std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-impl ReadBack {
+impl ControlLogHandler {
     /// C6: checks that the caller is a control-plane node and that `source` is its own.
     fn check<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
-        let shipper = Shipper::of(request, &self.config)?;
+        let shipper = IngestPeer::of(request, &self.config)?;
         if shipper.peer.role != PeerRole::ControlPlane {
             return Err(Status::permission_denied("only control-plane nodes may use this service"));
         }
@@ -73,11 +73,11 @@ impl ReadBack {
 fn keep(path: &Path, head: &[u8]) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     fs::create_dir_all(directory).map_err(file_error(directory))?;
-    kept_file::replace(path, head).map_err(file_error(path))
+    atomic_file::replace(path, head).map_err(file_error(path))
 }
 
 #[tonic::async_trait]
-impl ControlLogService for ReadBack {
+impl ControlLogService for ControlLogHandler {
     async fn keep_head(
         &self,
         request: Request<v1::LogHead>,
@@ -93,7 +93,7 @@ impl ControlLogService for ReadBack {
         Ok(Response::new(v1::KeepHeadReply {}))
     }
 
-    type ReadBackStream = ReceiverStream<Reply>;
+    type ReadBackStream = ReceiverStream<ReadBackResult>;
 
     async fn read_back(
         &self,
@@ -107,7 +107,7 @@ impl ControlLogService for ReadBack {
         let shared = Arc::clone(&self.shared);
         tokio::task::spawn_blocking(move || {
             // Stop once the client has disconnected.
-            let tell = |reply: Reply| replies.blocking_send(reply).is_ok();
+            let tell = |reply: ReadBackResult| replies.blocking_send(reply).is_ok();
             if !tell(Ok(v1::ReadBackReply { head, records: Vec::new() })) {
                 return;
             }
@@ -197,7 +197,7 @@ fn framed(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
 
 /// Passes the records of `source` later than `after` to `give`, in order, until it returns false.
 fn read(
-    shared: &Shared,
+    shared: &LakeState,
     source: &str,
     after: u64,
     give: &mut dyn FnMut(Vec<v1::FramedRecord>) -> bool,

@@ -9,13 +9,13 @@ use arrow::array::{Array, BinaryArray, Int64Array, RecordBatch, StringArray};
 use writ_audit::{ChainHash, ChainState, RetentionRule, Retirement, SigningKey, merkle};
 use writ_model::Timestamp;
 
-use crate::bundles;
-use crate::calendar::{Calendar, Uptime};
+use crate::checkpoint_bundles;
+use crate::retention_clock::{RetentionClock, Uptime};
 use crate::columns::{self, RECORD_COLUMN};
 use crate::data_files;
 use crate::derived;
 use crate::error::StoreError;
-use crate::table::{Change, DataFile, Position};
+use crate::table::{TableChange, DataFile, LakePosition};
 
 /// The interval between checks for expired records.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
@@ -25,7 +25,7 @@ const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
 /// The retention rule for records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Retention {
+pub struct RetentionConfig {
     /// The number of days after receipt at which records are deleted. `None` keeps them forever.
     pub days: Option<u32>,
     /// The reason for a legal hold. Nothing is deleted while it is set.
@@ -34,7 +34,7 @@ pub struct Retention {
     pub legal_hold_lifted: Option<String>,
 }
 
-impl Retention {
+impl RetentionConfig {
     /// Returns the rule as it is written to the audit record.
     pub(crate) fn as_recorded(&self) -> RetentionRule {
         RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
@@ -51,21 +51,21 @@ impl Retention {
 
 /// Schedules the checks for expired records.
 #[derive(Debug)]
-pub(crate) struct Retiring {
-    rule: Retention,
-    calendar: Calendar,
+pub(crate) struct RetentionScheduler {
+    rule: RetentionConfig,
+    calendar: RetentionClock,
     uptime: Uptime,
     /// The process uptime at the last check.
     looked: Option<Duration>,
 }
 
-impl Retiring {
-    pub(crate) fn new(rule: Retention, calendar: Calendar, uptime: Uptime) -> Self {
+impl RetentionScheduler {
+    pub(crate) fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
         Self { rule, calendar, uptime, looked: None }
     }
 
     /// Returns the retention clock.
-    pub(crate) fn calendar(&mut self) -> &mut Calendar {
+    pub(crate) fn calendar(&mut self) -> &mut RetentionClock {
         &mut self.calendar
     }
 
@@ -81,12 +81,12 @@ impl Retiring {
 }
 
 /// The inputs of one retention run.
-pub(crate) struct Old {
+pub(crate) struct RetentionJob {
     /// The table's directory, and its files.
     pub(crate) table: PathBuf,
     pub(crate) files: Arc<Vec<DataFile>>,
     /// The lake's position at its first retained record.
-    pub(crate) begin: Position,
+    pub(crate) begin: LakePosition,
     /// The cutoff time: earlier records are deleted under `rule`.
     pub(crate) before: Timestamp,
     pub(crate) rule: String,
@@ -95,10 +95,10 @@ pub(crate) struct Old {
     pub(crate) key: Arc<SigningKey>,
 }
 
-impl Old {
+impl RetentionJob {
     /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
     /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
-    pub(crate) fn retire(self) -> Result<Option<Change>, StoreError> {
+    pub(crate) fn retire(self) -> Result<Option<TableChange>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::read(lake, self.key.public()).parts;
         let ends =
@@ -140,7 +140,7 @@ impl Old {
             rule: self.rule,
         };
         let retirement = retirement.sign(&self.key);
-        Ok(Some(Change::Retire { retirement, left, replaced }))
+        Ok(Some(TableChange::Retire { retirement, left, replaced }))
     }
 
     /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
@@ -148,7 +148,7 @@ impl Old {
     fn is_known_to_be_old(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
         let keys = [self.key.public()];
         // The first checkpoints may come from a clock that was ahead.
-        for signed in bundles::sealing(lake, end)?.take(SEALS_MAX) {
+        for signed in checkpoint_bundles::sealing(lake, end)?.take(SEALS_MAX) {
             if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.before) {
                 return Ok(true);
             }
@@ -169,9 +169,9 @@ fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
 fn position(
     table: &Path,
     files: &[DataFile],
-    mut position: Position,
+    mut position: LakePosition,
     end: u64,
-) -> Result<Position, StoreError> {
+) -> Result<LakePosition, StoreError> {
     let gone = files.partition_point(|file| file.first < end);
     for part in data_files::read(table, files.get(..gone).unwrap_or_default()) {
         let part = part?;

@@ -13,7 +13,7 @@ use writ_model::{PrincipalId, Timestamp};
 
 /// One column of one relation that a statement used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Access {
+pub struct ColumnAccessRow {
     /// The schema's exact name.
     pub schema_name: String,
     /// The relation's exact name.
@@ -31,7 +31,7 @@ pub struct Access {
 /// The extracted columns of one record. A field is `None` if it does not apply to the record's
 /// kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Row {
+pub struct RecordRow {
     pub(crate) lake_index: i64,
     pub(crate) source: String,
     pub(crate) seq: i64,
@@ -65,7 +65,7 @@ pub struct Row {
     pub(crate) opaque: Option<String>,
     pub(crate) rewritten: Option<bool>,
     pub(crate) bind_values: Option<String>,
-    pub(crate) access: Option<Vec<Access>>,
+    pub(crate) access: Option<Vec<ColumnAccessRow>>,
     pub(crate) sqlstate: Option<String>,
     pub(crate) rows: Option<i64>,
     pub(crate) bytes: Option<i64>,
@@ -122,7 +122,7 @@ fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
     Some(texts.join(","))
 }
 
-impl Row {
+impl RecordRow {
     /// Extracts the columns of `record`, which has the canonical bytes `bytes` and is at
     /// `lake_index`.
     #[must_use]
@@ -368,8 +368,8 @@ fn relation_list(relations: &[RelationUse]) -> Option<String> {
     list(relations.iter().map(|relation| format!("{}.{}", relation.schema, relation.relation)))
 }
 
-fn accesses(relation: &RelationUse, operation: &'static str, out: &mut Vec<Access>) {
-    let access = |column_name: &str, tag: Option<String>, masked: bool| Access {
+fn accesses(relation: &RelationUse, operation: &'static str, out: &mut Vec<ColumnAccessRow>) {
+    let access = |column_name: &str, tag: Option<String>, masked: bool| ColumnAccessRow {
         schema_name: relation.schema.clone(),
         relation_name: relation.relation.clone(),
         column_name: column_name.to_owned(),

@@ -18,13 +18,14 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use writ_proto::node::private_directory;
 
-use crate::disk::{SHORT_BYTES, has_free};
-use crate::ledger::RUNNERS_MAX;
-use crate::launch::{Launch, Process, Socket};
-use crate::ledger::{Account, LEDGER_VARIABLE, Ledger, OF_AUDITORS, Shared};
-use crate::resident::{self, GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, Sizes};
-use crate::work::{GRACE, WORKED_MIN};
-use crate::workers::Roster;
+use crate::disk_space::{SHORT_BYTES, has_free};
+use crate::resource_ledger::RUNNERS_MAX;
+use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
+use crate::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, ResourceLedger, OF_AUDITORS, SharedResource};
+use crate::resident_memory;
+use crate::resident_memory::{GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, ResidentSizes};
+use crate::task_tracker::{GRACE, WORKED_MIN};
+use crate::workers::WorkerRoster;
 
 /// The total resident size at which the largest runner is killed at once, in bytes. Its statements
 /// are cancelled at a lower limit.
@@ -49,19 +50,19 @@ const FREE_MAX: Duration = Duration::from_secs(60);
 
 /// The pool of runners.
 #[derive(Debug)]
-pub(crate) struct Runners {
-    launch: Launch,
+pub(crate) struct RunnerPool {
+    launch: ProcessLauncher,
     /// The parent of each runner's spill directory.
     spill: PathBuf,
-    roster: watch::Receiver<Roster>,
-    ledger: Ledger,
-    places: Mutex<[Option<Place>; RUNNERS_MAX]>,
+    roster: watch::Receiver<WorkerRoster>,
+    ledger: ResourceLedger,
+    places: Mutex<[Option<RunnerSlot>; RUNNERS_MAX]>,
     taken: Notify,
 }
 
 #[derive(Debug)]
-struct Place {
-    runner: Arc<Runner>,
+struct RunnerSlot {
+    runner: Arc<RunnerProcess>,
     /// The number of leases that each person holds.
     people: HashMap<String, usize>,
     /// The time at which it last became leased or free.
@@ -69,21 +70,21 @@ struct Place {
 }
 
 #[derive(Debug)]
-struct Runner {
+struct RunnerProcess {
     id: u32,
-    socket: Socket,
+    socket: UnlinkedSocket,
     /// Cancelled once the runner is serving, or has failed to start.
     started: CancellationToken,
     kill: CancellationToken,
     ended: CancellationToken,
     /// The most recent memory measurement.
-    sizes: Mutex<Sizes>,
-    cause: OnceLock<Cause>,
+    sizes: Mutex<ResidentSizes>,
+    cause: OnceLock<KillReason>,
 }
 
 /// The reason why a runner was killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Cause {
+pub(crate) enum KillReason {
     /// A statement kept running after it had ended.
     Stubborn,
     TooLarge,
@@ -93,13 +94,13 @@ pub(crate) enum Cause {
 
 /// A lease on a runner for the duration of one statement.
 #[derive(Debug)]
-pub(crate) struct Lease {
-    all: Arc<Runners>,
-    runner: Arc<Runner>,
+pub(crate) struct RunnerLease {
+    all: Arc<RunnerPool>,
+    runner: Arc<RunnerProcess>,
     person: String,
 }
 
-impl Place {
+impl RunnerSlot {
     fn is_alive(&self) -> bool {
         !self.runner.kill.is_cancelled()
     }
@@ -108,12 +109,12 @@ impl Place {
         self.is_alive() && self.people.is_empty()
     }
 
-    fn kill(&self, cause: Cause) {
+    fn kill(&self, cause: KillReason) {
         if self.is_alive() && self.runner.cause.set(cause).is_ok() {
             let why = match cause {
-                Cause::Stubborn => "a statement kept running after it had ended",
-                Cause::TooLarge => "statements exceeded the memory limit",
-                Cause::DiskFull => "records need the disk space of its spill files",
+                KillReason::Stubborn => "a statement kept running after it had ended",
+                KillReason::TooLarge => "statements exceeded the memory limit",
+                KillReason::DiskFull => "records need the disk space of its spill files",
             };
             tracing::warn!(process = self.runner.id, statements = ?self.people, "{why}; killing the runner");
         }
@@ -121,14 +122,14 @@ impl Place {
     }
 }
 
-impl Runners {
+impl RunnerPool {
     /// Creates the pool, with one runner ready for the first statement.
     pub(crate) fn start(
-        launch: Launch,
+        launch: ProcessLauncher,
         spill: PathBuf,
-        roster: watch::Receiver<Roster>,
+        roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
-        let (ledger, (places, taken)) = (Ledger::new()?, Default::default());
+        let (ledger, (places, taken)) = (ResourceLedger::new()?, Default::default());
         let all = Arc::new(Self { launch, spill, roster, ledger, places, taken });
         all.add(&mut *all.places.lock()).transpose()?;
         Ok(all)
@@ -136,14 +137,14 @@ impl Runners {
 
     /// Leases a runner. In order of preference: the one that this person already uses, a free one,
     /// a new one, or the one with the fewest people.
-    pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<Lease> {
+    pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
         let mut places = self.places.lock();
-        let first = |holds: &dyn Fn(&Place) -> bool| {
+        let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
             places.iter().position(|place| place.as_ref().is_some_and(holds))
         };
         let known = first(&|place| place.is_alive() && place.people.contains_key(person))
             .or_else(|| first(&|place| place.is_free() && place.runner.started.is_cancelled()))
-            .or_else(|| first(&Place::is_free));
+            .or_else(|| first(&RunnerSlot::is_free));
         let at = known.map(Ok).or_else(|| self.add(&mut *places)).transpose()?;
         let place = match at {
             Some(at) => places[at].as_mut(),
@@ -155,7 +156,7 @@ impl Runners {
         }
         *place.people.entry(person.to_owned()).or_default() += 1;
         self.taken.notify_one();
-        Ok(Lease {
+        Ok(RunnerLease {
             all: Arc::clone(self),
             runner: Arc::clone(&place.runner),
             person: person.into(),
@@ -163,20 +164,20 @@ impl Runners {
     }
 
     /// Starts a runner and returns its slot, or `None` if all slots are taken.
-    fn add(self: &Arc<Self>, places: &mut [Option<Place>]) -> Option<io::Result<usize>> {
+    fn add(self: &Arc<Self>, places: &mut [Option<RunnerSlot>]) -> Option<io::Result<usize>> {
         let at = places.iter().position(Option::is_none)?;
         let mut start = || {
-            let (socket, listener) = Socket::bind(&self.spill)?;
+            let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
             let spill = self.spill.join(at.to_string());
             // On a full disk, the runner can still answer queries that fit in memory.
             let _none = private_directory(&spill);
             let account = (LEDGER_VARIABLE, self.ledger.name(at));
             let process = self.launch.start(listener, &spill, account)?;
             let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
-            let runner = Runner { id, socket, started, kill, ended, sizes, cause };
+            let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
             let runner = Arc::new(runner);
             tokio::spawn(Arc::clone(self).keep(at, Arc::clone(&runner), process, spill));
-            places[at] = Some(Place { runner, people: HashMap::new(), since: Instant::now() });
+            places[at] = Some(RunnerSlot { runner, people: HashMap::new(), since: Instant::now() });
             Ok(at)
         };
         Some(start())
@@ -186,8 +187,8 @@ impl Runners {
     async fn keep(
         self: Arc<Self>,
         at: usize,
-        runner: Arc<Runner>,
-        process: Process,
+        runner: Arc<RunnerProcess>,
+        process: SqlChild,
         spill: PathBuf,
     ) {
         let started = async {
@@ -211,7 +212,7 @@ impl Runners {
 
     /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
     /// slot in the lake's ledger.
-    pub(crate) async fn look_after(self: &Arc<Self>, account: &Account) {
+    pub(crate) async fn look_after(self: &Arc<Self>, account: &LedgerSlot) {
         let mut had_room = Instant::now();
         loop {
             self.keep_disk_free();
@@ -232,27 +233,27 @@ impl Runners {
         }
         for (at, place) in self.places.lock().iter().enumerate() {
             if let Some(place) = place
-                && self.ledger.of(at, Shared::Disk) > 0
+                && self.ledger.of(at, SharedResource::Disk) > 0
             {
-                place.kill(Cause::DiskFull);
+                place.kill(KillReason::DiskFull);
             }
         }
     }
 
     /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
     /// the number of bytes that count against the limit.
-    fn keep_small(&self, account: &Account, had_room: &mut Instant) -> u64 {
+    fn keep_small(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
         let places = self.places.lock();
         let alive = places.iter().flatten().filter(|place| place.is_alive());
         let mut sizes: Vec<_> =
-            alive.map(|it| (resident::of(it.runner.id).unwrap_or_default(), it)).collect();
+            alive.map(|it| (resident_memory::of(it.runner.id).unwrap_or_default(), it)).collect();
         sizes.sort_by_key(|(bytes, _)| *bytes);
-        let here = resident::of(std::process::id()).unwrap_or_default()
+        let here = resident_memory::of(std::process::id()).unwrap_or_default()
             + sizes.iter().map(|it| it.0).sum::<u64>();
-        account.set(Shared::Resident, here);
+        account.set(SharedResource::Resident, here);
         let mut all = match account.place() {
             OF_AUDITORS => here,
-            _ => here + account.of_others(Shared::Resident).saturating_sub(BESIDE_AUDITORS_BYTES),
+            _ => here + account.of_others(SharedResource::Resident).saturating_sub(BESIDE_AUDITORS_BYTES),
         };
         while all > RESIDENT_BYTES_MAX
             && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_free())
@@ -263,12 +264,12 @@ impl Runners {
         }
         for (at, (own, place)) in sizes.iter().enumerate() {
             let is_largest = at + 1 == sizes.len();
-            *place.runner.sizes.lock() = Sizes { own: *own, all: if is_largest { all } else { 0 } };
+            *place.runner.sizes.lock() = ResidentSizes { own: *own, all: if is_largest { all } else { 0 } };
         }
         match sizes.last().filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > GROWN_BYTES_MIN)
         {
             Some(_) if all <= CEILING_BYTES && had_room.elapsed() <= TOO_LARGE_MAX => return all,
-            Some((_, largest)) => largest.kill(Cause::TooLarge),
+            Some((_, largest)) => largest.kill(KillReason::TooLarge),
             None => {}
         }
         *had_room = Instant::now();
@@ -287,7 +288,7 @@ impl Runners {
         let longest = alive().filter(|it| !it.is_free()).map(|it| it.since.elapsed()).max();
         let is_wanted = longest.is_some_and(|taken| taken > SPARE_AFTER)
             && all < RESIDENT_BYTES_MAX / 2
-            && !alive().any(Place::is_free);
+            && !alive().any(RunnerSlot::is_free);
         if is_wanted && let Some(Err(error)) = self.add(&mut *places) {
             // A statement that needs a runner reports the error itself.
             tracing::debug!(%error, "no spare runner");
@@ -296,7 +297,7 @@ impl Runners {
     }
 }
 
-impl Lease {
+impl RunnerLease {
     /// Connects once the runner is serving, so that its startup does not count as the statement's
     /// work.
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
@@ -304,13 +305,13 @@ impl Lease {
         self.runner.socket.connect().await
     }
 
-    pub(crate) fn sizes(&self) -> Sizes {
+    pub(crate) fn sizes(&self) -> ResidentSizes {
         *self.runner.sizes.lock()
     }
 
     /// Kills a runner whose connection broke, and waits until it is gone. Returns the reason if the
     /// pool had already killed it.
-    pub(crate) async fn lost(&self) -> Option<Cause> {
+    pub(crate) async fn lost(&self) -> Option<KillReason> {
         self.runner.kill.cancel();
         self.runner.ended.cancelled().await;
         self.runner.cause.get().copied()
@@ -319,10 +320,10 @@ impl Lease {
     /// Kills the runner after the grace period for the leftover work of a statement that has just
     /// ended. `is_urgent` returns true once the statement was cancelled.
     pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
-        let (ended, before) = (Instant::now(), resident::busy(self.runner.id));
+        let (ended, before) = (Instant::now(), resident_memory::busy(self.runner.id));
         tokio::time::sleep(GRACE).await;
         while ended.elapsed() < GRACE_WITHOUT_WORK {
-            let worked = resident::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
+            let worked = resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
             let is_alone = self.in_place(|place| place.people.values().sum::<usize>() == 1);
             if worked.is_none_or(|worked| worked >= WORKED_MIN)
                 && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)
@@ -331,18 +332,18 @@ impl Lease {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        self.in_place(|place| place.kill(Cause::Stubborn));
+        self.in_place(|place| place.kill(KillReason::Stubborn));
         self.runner.ended.cancelled().await;
     }
 
     /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
-    fn in_place<T>(&self, look: impl FnOnce(&mut Place) -> T) -> Option<T> {
+    fn in_place<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
         let mut places = self.all.places.lock();
         places.iter_mut().flatten().find(|it| Arc::ptr_eq(&it.runner, &self.runner)).map(look)
     }
 }
 
-impl Drop for Lease {
+impl Drop for RunnerLease {
     fn drop(&mut self) {
         self.in_place(|place| {
             place.people.retain(|person, leases| {

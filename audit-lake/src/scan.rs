@@ -23,8 +23,8 @@ use datafusion::physical_plan::filter::FilterExecBuilder;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::ident;
 
-use crate::long::Long;
-use crate::reading::ReadExec;
+use crate::value_sizes::LongValueSizes;
+use crate::parquet_reader::ReadExec;
 
 /// Low-cardinality columns with short values. They are dictionary-encoded, so a filter is evaluated
 /// once per distinct value.
@@ -74,18 +74,18 @@ pub(crate) fn may_be_long(column: &Field) -> bool {
 
 /// A file to scan.
 #[derive(Debug, Clone)]
-pub(crate) struct Scanned {
+pub(crate) struct ScanFile {
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
     pub(crate) rows: u64,
-    pub(crate) long: Long,
+    pub(crate) long: LongValueSizes,
     /// The number of the table's columns that the file has. Later versions added more.
     pub(crate) columns: usize,
 }
 
 /// A request to scan a table.
 #[derive(Debug)]
-pub(crate) struct Scan<'s> {
+pub(crate) struct ScanRequest<'s> {
     pub(crate) url: &'static str,
     /// True if the files are listed newest first. Their row groups are then read in reverse too.
     pub(crate) is_newest_first: bool,
@@ -108,10 +108,10 @@ pub(crate) struct ForWorkers;
 pub(crate) fn statistics(
     schema: &Schema,
     read: &Schema,
-    files: &[Scanned],
+    files: &[ScanFile],
     one_of: usize,
 ) -> Statistics {
-    let sum = |of: fn(&Scanned) -> u64| {
+    let sum = |of: fn(&ScanFile) -> u64| {
         usize::try_from(files.iter().map(of).sum::<u64>()).unwrap_or(usize::MAX).div_ceil(one_of)
     };
     let (rows, columns) = (sum(|file| file.rows), read.fields());
@@ -153,7 +153,7 @@ fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
     Ok(columns)
 }
 
-impl Scan<'_> {
+impl ScanRequest<'_> {
     /// Returns the columns to read: the projected ones, followed by those that only the filter
     /// needs.
     fn read_columns(&self) -> Vec<usize> {
@@ -168,7 +168,7 @@ impl Scan<'_> {
     pub(crate) fn of(
         &self,
         state: &dyn Session,
-        files: &[Scanned],
+        files: &[ScanFile],
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if state.config().get_extension::<ForWorkers>().is_none() {
             return Ok(Arc::new(ReadExec::new(self, state, files)?));
@@ -209,7 +209,7 @@ impl Scan<'_> {
         &self,
         state: &dyn Session,
         schema: &SchemaRef,
-        files: &[Scanned],
+        files: &[ScanFile],
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let (runtime, url) = (state.runtime_env(), ObjectStoreUrl::parse(self.url)?);
         // Files are immutable, so their footers are cached across queries.
@@ -217,7 +217,7 @@ impl Scan<'_> {
         let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
         let source = ParquetSource::new(Arc::clone(schema))
             .with_parquet_file_reader_factory(Arc::new(reader));
-        let file = |file: &Scanned| {
+        let file = |file: &ScanFile| {
             let its = match file.columns < schema.fields().len() {
                 true => Arc::new(schema.project(&(0..file.columns).collect::<Vec<_>>())?),
                 false => Arc::clone(schema),

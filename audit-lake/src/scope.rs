@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::EdgeConfig;
 use writ_model::{GroupName, Principal, PrincipalKind};
 
-use crate::barrier::Barrier;
-use crate::provider::Listed;
+use crate::security_barrier::SecurityBarrier;
+use crate::provider::ViewAsTable;
 
 /// Members of any of these may read the whole lake.
 pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
@@ -34,11 +34,11 @@ const APPROVERS: &str = "approved_by";
 /// one for itself, and one for each principal in its chain. A principal that may read everything
 /// adds none.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Scope(Vec<Reach>);
+pub struct ReadScope(Vec<PrincipalReach>);
 
 /// The records that a restricted principal may read: the union of these sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Reach {
+pub(crate) struct PrincipalReach {
     /// The environments that it audits.
     environments: BTreeSet<String>,
     /// The databases that one of its groups owns.
@@ -47,7 +47,7 @@ pub(crate) struct Reach {
     person: Option<String>,
 }
 
-impl Reach {
+impl PrincipalReach {
     /// Returns a principal's reach, or `None` if it may read everything.
     pub(crate) fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
         let groups = || principal.groups.iter().map(GroupName::as_str);
@@ -119,19 +119,19 @@ fn is_among(column: &str, names: &BTreeSet<String>, table: &DFSchema) -> Expr {
     ident(column).in_list(names.iter().map(lit).collect(), false)
 }
 
-impl FromIterator<Reach> for Scope {
-    fn from_iter<I: IntoIterator<Item = Reach>>(all: I) -> Self {
+impl FromIterator<PrincipalReach> for ReadScope {
+    fn from_iter<I: IntoIterator<Item = PrincipalReach>>(all: I) -> Self {
         Self(all.into_iter().collect())
     }
 }
 
-impl Scope {
+impl ReadScope {
     /// All records.
     pub const ALL: Self = Self(Vec::new());
 
     /// No record.
     pub(crate) fn none() -> Self {
-        Self(vec![Reach::default()])
+        Self(vec![PrincipalReach::default()])
     }
 
     /// Returns true if this scope includes everything in `other`.
@@ -147,30 +147,30 @@ impl Scope {
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
     pub(crate) fn words(&self) -> Option<String> {
-        self.0.iter().map(Reach::words).reduce(|one, other| format!("{one}, and also {other}"))
+        self.0.iter().map(PrincipalReach::words).reduce(|one, other| format!("{one}, and also {other}"))
     }
 
     /// Restricts a table to the rows and values in this scope.
     pub(crate) fn table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
         if *self == Self::ALL {
-            return Ok(Arc::new(Listed(table.into_view())));
+            return Ok(Arc::new(ViewAsTable(table.into_view())));
         }
         let schema = table.schema().clone();
-        let of_all = |is: fn(&Reach, &DFSchema) -> Expr| {
+        let of_all = |is: fn(&PrincipalReach, &DFSchema) -> Expr| {
             self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
         };
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
         let shown = |name: &str| {
             let is_shown = match name {
-                OF_AUDITORS => of_all(Reach::audits),
-                REASON if is_of_requests => of_all(Reach::knows),
-                _ if QUOTES.contains(&name) => of_all(Reach::knows),
+                OF_AUDITORS => of_all(PrincipalReach::audits),
+                REASON if is_of_requests => of_all(PrincipalReach::knows),
+                _ if QUOTES.contains(&name) => of_all(PrincipalReach::knows),
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))
         };
         let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
-        let theirs = table.filter(of_all(Reach::has))?.select(columns?)?;
-        Ok(Arc::new(Barrier::new(theirs.into_unoptimized_plan())))
+        let theirs = table.filter(of_all(PrincipalReach::has))?.select(columns?)?;
+        Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))
     }
 }

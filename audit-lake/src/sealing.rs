@@ -5,23 +5,23 @@ use std::sync::Arc;
 use writ_audit::{Checkpoint, SignedCheckpoint, SigningKey};
 use writ_model::Timestamp;
 
-use crate::bucket::Mirror;
+use crate::bucket::BucketMirror;
 use crate::checkpoints;
 use crate::error::StoreError;
-use crate::lake::Shared;
-use crate::table::Position;
+use crate::lake_state::LakeState;
+use crate::table::LakePosition;
 
 /// Signs and writes the checkpoints of one lake.
-pub(crate) struct Sealing {
+pub(crate) struct CheckpointWriter {
     pub(crate) lake: String,
     pub(crate) key: Arc<SigningKey>,
-    mirror: Option<Arc<Mirror>>,
+    mirror: Option<Arc<BucketMirror>>,
     /// A checkpoint whose write failed. It may exist anyway, so its number is never reused.
     doubt: Option<SignedCheckpoint>,
 }
 
-impl Sealing {
-    pub(crate) fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<Mirror>>) -> Self {
+impl CheckpointWriter {
+    pub(crate) fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
         Self { lake, key, mirror, doubt: None }
     }
 
@@ -29,8 +29,8 @@ impl Sealing {
     /// already be committed, so that a checkpoint never covers missing records.
     pub(crate) fn seal(
         &mut self,
-        shared: &Shared,
-        committed: &Position,
+        shared: &LakeState,
+        committed: &LakePosition,
         at: Timestamp,
     ) -> Result<(), StoreError> {
         self.write(shared)?;
@@ -52,7 +52,7 @@ impl Sealing {
         self.write(shared)
     }
 
-    fn write(&mut self, shared: &Shared) -> Result<(), StoreError> {
+    fn write(&mut self, shared: &LakeState) -> Result<(), StoreError> {
         let Some(signed) = &self.doubt else { return Ok(()) };
         self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.seal(signed))?;
         checkpoints::write(&shared.directory, signed)?;

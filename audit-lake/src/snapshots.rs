@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::data_files::parse_name;
 use crate::error::StoreError;
-use crate::log::{self, Listed, Log};
-use crate::table::{DataFile, Position, file_error, sync};
+use crate::log::{self, CommittedFile, DeltaLog};
+use crate::table::{DataFile, LakePosition, file_error, sync};
 
 /// The directory of snapshots, next to the table's.
 pub(crate) const DIRECTORY: &str = "snapshots";
@@ -35,8 +35,8 @@ pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
 }
 
 /// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
-pub(crate) fn render(log: &Log) -> String {
-    let file = |listed: &Listed| {
+pub(crate) fn render(log: &DeltaLog) -> String {
+    let file = |listed: &CommittedFile| {
         let DataFile { first, count, path, size_bytes, record_bytes, long, schema } = &listed.file;
         let all = [
             json!(first),
@@ -73,7 +73,7 @@ pub(crate) fn render(log: &Log) -> String {
 }
 
 /// Reads and validates a snapshot. The error describes the damage.
-pub(crate) fn read(table: &Path, version: u64) -> Result<Log, String> {
+pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
     let text = std::fs::read_to_string(path(table, version)).map_err(|error| error.to_string())?;
     let mut lines = text.lines();
     let said = lines.next().unwrap_or_default();
@@ -94,13 +94,13 @@ fn name(said: &Value) -> Option<String> {
     said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
 }
 
-fn parse(said: &Value) -> Option<Log> {
-    let mut log = Log::default();
+fn parse(said: &Value) -> Option<DeltaLog> {
+    let mut log = DeltaLog::default();
     log.is_table(said.get("table")?).ok()?;
     log.version = said.get("version")?.as_u64()?;
     log.last = Some(said.get("commit")?.as_str()?.to_owned());
     log.checkpoint = said.get("checkpoint")?.as_u64()?;
-    log.position = Position::from_json(said.get("position")?)?;
+    log.position = LakePosition::from_json(said.get("position")?)?;
     if let Some(retired) = said.get("retired") {
         log.retired = Some(log::parse_retired(retired).ok()?);
     }
@@ -120,7 +120,7 @@ fn parse(said: &Value) -> Option<Log> {
             long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
             schema: u32::try_from(number(5)?).ok()?,
         };
-        log.files.insert(file.first, Listed { file, sha256: text(6)? });
+        log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
     for merged in said.get("merged")?.as_array()? {
         log.merged.push(name(merged)?);
@@ -131,12 +131,12 @@ fn parse(said: &Value) -> Option<Log> {
 }
 
 /// Checks that the snapshot of `log`'s last commit, if there is one, agrees with the commits.
-pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
+pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
     if !path(table, log.version).exists() {
         return Ok(());
     }
     // Ignore the replaced files: a snapshot lists only those that still existed.
-    let snapshot = Log { merged: log.merged.clone(), ..read(table, log.version)? };
+    let snapshot = DeltaLog { merged: log.merged.clone(), ..read(table, log.version)? };
     if render(&snapshot) == render(log) {
         Ok(())
     } else {
@@ -145,7 +145,7 @@ pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
 }
 
 /// Returns the newest readable snapshot. An older one gives the same state after more commits.
-pub(crate) fn newest(table: &Path) -> io::Result<Option<Log>> {
+pub(crate) fn newest(table: &Path) -> io::Result<Option<DeltaLog>> {
     for version in versions(table)?.into_iter().rev() {
         match read(table, version) {
             Ok(log) => return Ok(Some(log)),
@@ -156,7 +156,7 @@ pub(crate) fn newest(table: &Path) -> io::Result<Option<Log>> {
 }
 
 /// Writes a snapshot, durable before this returns.
-pub(crate) fn write(table: &Path, log: &Log) -> Result<(), StoreError> {
+pub(crate) fn write(table: &Path, log: &DeltaLog) -> Result<(), StoreError> {
     let directory = directory(table);
     std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
     let path = path(table, log.version);

@@ -19,11 +19,11 @@ use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory}
 use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::dirty::DIRTY_BYTES_MAX;
-use crate::dialect::fault::NEARLY_FULL;
-use crate::disk::{RESERVE_BYTES, has_free};
+use crate::write_throttle::DIRTY_BYTES_MAX;
+use crate::dialect::error::NEARLY_FULL;
+use crate::disk_space::{RESERVE_BYTES, has_free};
 use crate::ingest::blocking;
-use crate::remover::Remover;
+use crate::file_remover::FileRemover;
 
 /// The limit on the spill files of all queries together, in bytes. Ingest may need the same disk.
 pub(crate) const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
@@ -32,23 +32,23 @@ const QUICK: Duration = Duration::from_millis(1);
 
 /// The spill file factory of one process.
 #[derive(Debug, Clone)]
-pub(crate) struct Spill {
+pub(crate) struct SpillManager {
     /// Creates the files, and accounts for them until they are deleted.
     disk: Arc<DiskManager>,
     /// Locked during disk I/O, so that a process has only one write in flight, however many threads
     /// spill.
-    dirty: Arc<Mutex<Dirty>>,
-    remover: Arc<Remover>,
+    dirty: Arc<Mutex<UnsyncedFiles>>,
+    remover: Arc<FileRemover>,
 }
 
 /// The number of unsynced bytes in each file, oldest first.
 #[derive(Debug, Default)]
-struct Dirty {
+struct UnsyncedFiles {
     files: VecDeque<(Arc<Path>, usize)>,
     bytes: usize,
 }
 
-impl Dirty {
+impl UnsyncedFiles {
     fn place(&self, path: &Arc<Path>) -> Option<usize> {
         self.files.iter().rposition(|(it, _)| Arc::ptr_eq(it, path))
     }
@@ -79,7 +79,7 @@ impl Dirty {
     }
 }
 
-impl Spill {
+impl SpillManager {
     /// Spills under `directory`, or under the temporary directory if it is `None`.
     pub(crate) fn new(directory: Option<PathBuf>) -> Result<Self> {
         let mode = directory.map(|it| DiskManagerMode::Directories(vec![it])).unwrap_or_default();
@@ -88,7 +88,7 @@ impl Spill {
         Ok(Self {
             disk: Arc::new(disk),
             dirty: Arc::default(),
-            remover: Arc::new(Remover::start()?),
+            remover: Arc::new(FileRemover::start()?),
         })
     }
 
@@ -106,7 +106,7 @@ impl Spill {
         &self,
         path: &Path,
         bytes: usize,
-        write: impl FnOnce(&mut Dirty) -> io::Result<T>,
+        write: impl FnOnce(&mut UnsyncedFiles) -> io::Result<T>,
     ) -> io::Result<T> {
         let is_reserved = || !has_free(path, RESERVE_BYTES + bytes as u64);
         let is_full = || {
@@ -128,25 +128,25 @@ impl Spill {
     }
 }
 
-impl TempFileFactory for Spill {
+impl TempFileFactory for SpillManager {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
         let file = self.disk.create_tmp_file(description)?;
         let path = file.path().ok_or_else(|| io::Error::other("a spill file without a path"))?;
-        let kept = Kept { path: path.into(), last: Some(Arc::clone(&file)), spill: self.clone() };
-        Ok(Arc::new(Open { file, kept: Arc::new(kept) }))
+        let kept = SpillFileGuard { path: path.into(), last: Some(Arc::clone(&file)), spill: self.clone() };
+        Ok(Arc::new(GuardedSpillFile { file, kept: Arc::new(kept) }))
     }
 }
 
 /// Hands the last reference to a spill file to the remover. The final close of a deleted file
 /// blocks on the disk, so a query must never perform it.
-struct Kept {
+struct SpillFileGuard {
     path: Arc<Path>,
     /// `None` once the remover owns it.
     last: Option<Arc<dyn SpillFile>>,
-    spill: Spill,
+    spill: SpillManager,
 }
 
-impl Drop for Kept {
+impl Drop for SpillFileGuard {
     fn drop(&mut self) {
         let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
         let last = self.last.take();
@@ -159,26 +159,26 @@ impl Drop for Kept {
 }
 
 /// A spill file, or a writer or reader of one. `file` must be dropped before `kept`.
-struct Open<T> {
+struct GuardedSpillFile<T> {
     file: T,
-    kept: Arc<Kept>,
+    kept: Arc<SpillFileGuard>,
 }
 
-impl SpillFile for Open<Arc<dyn SpillFile>> {
+impl SpillFile for GuardedSpillFile<Arc<dyn SpillFile>> {
     fn size(&self) -> Option<u64> {
         self.file.size()
     }
 
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
-        Ok(Box::pin(Open { file: self.file.read_stream()?, kept: Arc::clone(&self.kept) }))
+        Ok(Box::pin(GuardedSpillFile { file: self.file.read_stream()?, kept: Arc::clone(&self.kept) }))
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        Ok(Box::new(Open { file: self.file.open_writer()?, kept: Arc::clone(&self.kept) }))
+        Ok(Box::new(GuardedSpillFile { file: self.file.open_writer()?, kept: Arc::clone(&self.kept) }))
     }
 }
 
-impl<T: Stream + Unpin> Stream for Open<T> {
+impl<T: Stream + Unpin> Stream for GuardedSpillFile<T> {
     type Item = T::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T::Item>> {
@@ -186,9 +186,9 @@ impl<T: Stream + Unpin> Stream for Open<T> {
     }
 }
 
-impl Write for Open<Box<dyn SpillWriter>> {
+impl Write for GuardedSpillFile<Box<dyn SpillWriter>> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Kept { path, spill, .. } = &*self.kept;
+        let SpillFileGuard { path, spill, .. } = &*self.kept;
         let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
         spill.in_turn(path, bytes.len(), |dirty| {
             dirty.make_room(path, bytes.len())?;
@@ -201,7 +201,7 @@ impl Write for Open<Box<dyn SpillWriter>> {
     }
 }
 
-impl SpillWriter for Open<Box<dyn SpillWriter>> {
+impl SpillWriter for GuardedSpillFile<Box<dyn SpillWriter>> {
     fn finish(&mut self) -> Result<()> {
         self.file.finish()
     }
@@ -212,8 +212,8 @@ mod tests {
     use futures::TryStreamExt;
 
     use super::*;
-    use crate::dirty::tests::{MUCH_BYTES, is_bounded, piles_up};
-    use crate::shares::Shares;
+    use crate::write_throttle::tests::{MUCH_BYTES, is_bounded, piles_up};
+    use crate::memory_pool::QueryMemoryPool;
 
     fn written(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
         let file = disk.create_tmp_file("a test").expect("a file");
@@ -221,8 +221,8 @@ mod tests {
         file
     }
 
-    fn of_queries(directory: &Path, spill: &Spill) -> Arc<DiskManager> {
-        let runtime = crate::sql::runtime(directory, &Shares::new(1), spill.clone());
+    fn of_queries(directory: &Path, spill: &SpillManager) -> Arc<DiskManager> {
+        let runtime = crate::sql::runtime(directory, &QueryMemoryPool::new(1), spill.clone());
         Arc::clone(&runtime.expect("a runtime").disk_manager)
     }
 
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_query_ends_while_the_disk_is_busy_and_its_files_count_until_they_are_gone() {
         let directory = tempfile::tempdir().expect("a directory");
-        let spill = Spill::new(Some(directory.path().into())).expect("a directory");
+        let spill = SpillManager::new(Some(directory.path().into())).expect("a directory");
         let file = written(&of_queries(Path::new(""), &spill), b"rows");
         let left = || (spill.beside(0), files_below(directory.path()).len());
         let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
@@ -264,7 +264,7 @@ mod tests {
     fn the_next_query_has_the_room_of_one_that_has_ended() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
-            (runtime.expect("a runtime"), Spill::new(None).expect("a directory"));
+            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
         spill.beside(SPILL_BYTES_MAX - 8);
         let disk = of_queries(Path::new(""), &spill);
         let (first, next) = (written(&disk, b"rows"), written(&disk, b""));
@@ -286,7 +286,7 @@ mod tests {
         for files in [1, 7, 100] {
             let bytes = vec![7; MUCH_BYTES / files];
             let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
-            let spill = |at: &Path| Spill::new(Some(at.into())).expect("a directory");
+            let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
             let ours = |at: &Path| of_queries(at, &spill(at));
             assert!(is_bounded(|at| close_last(at, all(ours(at)))), "{files} files");
             assert!(
@@ -300,7 +300,7 @@ mod tests {
     fn other_tasks_go_on_while_one_waits_for_the_disk() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
-            (runtime.expect("a runtime"), Spill::new(None).expect("a directory"));
+            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
         let (disk, (ran, has_run)) =
             (of_queries(Path::new(""), &spill), std::sync::mpsc::channel());
         let _at_the_disk = spill.dirty.lock();
@@ -313,7 +313,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_spilled_is_read_back_and_leaves_nothing() {
-        let spill = Spill::new(None).expect("a directory");
+        let spill = SpillManager::new(None).expect("a directory");
         let bytes: Vec<u8> = (0..251).cycle().take(DIRTY_BYTES_MAX + 5).collect();
         let file = written(&of_queries(Path::new(""), &spill), &bytes);
         let read: Vec<_> = file.read_stream().expect("a stream").try_collect().await.expect("read");

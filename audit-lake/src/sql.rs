@@ -25,25 +25,25 @@ use writ_audit::{Checkpoint, PublicKey, SignedCheckpoint};
 use writ_model::Timestamp;
 use writ_proto::redaction::DATABASE_SET;
 
-use crate::bounded::{BoundResults, ROWS_AT_ONCE};
-use crate::derived::{self, Table};
-use crate::dialect::values::Zone;
-use crate::dialect::{self, Scene, Who, catalog, tokens};
-use crate::functions;
-use crate::log::Served;
-use crate::one_snapshot::OneSnapshot;
-use crate::paced::PaceJoins;
-use crate::provider::{Files, Listed, Selection, register_stores};
+use crate::result_limits::{LimitResultSizes, ROWS_AT_ONCE};
+use crate::derived::{self, DerivedTable};
+use crate::dialect::values::PgTimeZone;
+use crate::dialect::{self, StatementContext, SessionIdentity, catalog, tokens};
+use crate::internal_udfs;
+use crate::log::SourceEnvironments;
+use crate::pin_snapshot::PinSnapshot;
+use crate::cooperative_join::CooperativeJoins;
+use crate::provider::{LakeTableProvider, ViewAsTable, RowSubset, register_stores};
 use crate::dialect::DATABASE;
 use crate::row::bigint;
-use crate::scope::Scope;
-use crate::shares::{Share, Shares};
-use crate::spill::Spill;
+use crate::scope::ReadScope;
+use crate::memory_pool::{MemoryShare, QueryMemoryPool};
+use crate::spill::SpillManager;
 use crate::views::{EVENTS, VIEWS};
-use crate::visible::Visible;
-use crate::windows::CountWindows;
-use crate::workers::{Spread, Workers};
-use crate::{bundles, columns, proofs, reading};
+use crate::lake_view::LakeView;
+use crate::window_memory::ReserveWindowMemory;
+use crate::workers::{DistributingPlanner, WorkerPool};
+use crate::{checkpoint_bundles, columns, proof_tables, parquet_reader};
 
 /// The memory that all queries together may reserve, in bytes. Beyond it they spill or fail. Real
 /// use is twice this, because sorts, joins and windows concatenate their buffers without reserving
@@ -61,28 +61,28 @@ const PG_CATALOG: &str = "pg_catalog";
 /// Creates sessions that share one bounded runtime and one catalog.
 #[derive(Debug, Clone)]
 pub struct SqlEngine {
-    lake: Arc<dyn Visible>,
+    lake: Arc<dyn LakeView>,
     runtime: Arc<RuntimeEnv>,
-    shares: Arc<Shares>,
-    spill: Spill,
+    shares: Arc<QueryMemoryPool>,
+    spill: SpillManager,
     /// The session template of each scope in use. Each person has their own scope, so only the
     /// unrestricted template is kept permanently.
-    templates: Arc<Mutex<BTreeMap<Scope, Arc<OnceCell<Template>>>>>,
-    workers: Arc<Workers>,
+    templates: Arc<Mutex<BTreeMap<ReadScope, Arc<OnceCell<SessionTemplate>>>>>,
+    workers: Arc<WorkerPool>,
 }
 
 /// The initial state of every session. A separate catalog would cost each session several
 /// megabytes.
-struct Template(SessionState);
+struct SessionTemplate(SessionState);
 
-impl std::fmt::Debug for Template {
+impl std::fmt::Debug for SessionTemplate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Template").finish_non_exhaustive()
+        f.debug_struct("SessionTemplate").finish_non_exhaustive()
     }
 }
 
 /// Creates the DataFusion runtime for queries over the lake in `lake`.
-pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>, spill: Spill) -> Result<Arc<RuntimeEnv>> {
+pub(crate) fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillManager) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(shares.of(OURSELVES))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
@@ -93,29 +93,29 @@ pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>, spill: Spill) -> Result
 
 impl SqlEngine {
     /// Creates an engine over `lake` with its own memory pool.
-    pub(crate) fn new(lake: Arc<dyn Visible>) -> Result<Self> {
-        Self::sharing(lake, Shares::new(QUERY_MEMORY_BYTES_MAX))
+    pub(crate) fn new(lake: Arc<dyn LakeView>) -> Result<Self> {
+        Self::sharing(lake, QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX))
     }
 
     /// Creates an engine whose queries take their memory from `shares`.
-    pub(crate) fn sharing(lake: Arc<dyn Visible>, shares: Arc<Shares>) -> Result<Self> {
-        let (spill, (templates, workers)) = (Spill::new(None)?, Default::default());
+    pub(crate) fn sharing(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
+        let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
         let runtime = runtime(lake.directory(), &shares, spill.clone())?;
         Ok(Self { lake, runtime, shares, spill, templates, workers })
     }
 
     /// Sets the workers. Must be called before any session is created.
-    pub(crate) fn with_workers(self, workers: Arc<Workers>) -> Self {
+    pub(crate) fn with_workers(self, workers: Arc<WorkerPool>) -> Self {
         Self { workers, ..self }
     }
 
     /// Returns the workers across which large queries are distributed.
-    pub(crate) fn workers(&self) -> &Arc<Workers> {
+    pub(crate) fn workers(&self) -> &Arc<WorkerPool> {
         &self.workers
     }
 
     /// Returns the spill file factory.
-    pub(crate) fn spill(&self) -> &Spill {
+    pub(crate) fn spill(&self) -> &SpillManager {
         &self.spill
     }
 
@@ -125,24 +125,24 @@ impl SqlEngine {
     }
 
     /// Returns the memory share of this person, which all of their sessions use together.
-    pub(crate) fn share(&self, person: &str) -> Arc<Share> {
+    pub(crate) fn share(&self, person: &str) -> Arc<MemoryShare> {
         self.shares.of(person)
     }
 
     /// Creates an isolated session with unrestricted access to all tables.
     pub async fn session(&self) -> Result<SessionContext> {
-        self.session_of(self.share(OURSELVES), &Scope::ALL).await
+        self.session_of(self.share(OURSELVES), &ReadScope::ALL).await
     }
 
     /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
     pub(crate) async fn session_of(
         &self,
-        share: Arc<Share>,
-        scope: &Scope,
+        share: Arc<MemoryShare>,
+        scope: &ReadScope,
     ) -> Result<SessionContext> {
         let held = {
             let mut templates = self.templates.lock();
-            templates.retain(|of, held| *of == Scope::ALL || Arc::strong_count(held) > 1);
+            templates.retain(|of, held| *of == ReadScope::ALL || Arc::strong_count(held) > 1);
             Arc::clone(templates.entry(scope.clone()).or_default())
         };
         let template = held.get_or_try_init(|| self.template(scope)).await?;
@@ -153,8 +153,8 @@ impl SqlEngine {
         Ok(SessionContext::new_with_state(state))
     }
 
-    async fn template(&self, scope: &Scope) -> Result<Template> {
-        let config = reading::config()
+    async fn template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
+        let config = parquet_reader::config()
             // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
             // tools rely on it.
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
@@ -168,83 +168,83 @@ impl SqlEngine {
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let records = context.read_table(self.files(Selection::Records, columns::schema()))?;
+        let records = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
         // Include the leaves of redacted records too: a reader with all leaves can verify that none
         // is missing.
-        let leaf = functions::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
+        let leaf = internal_udfs::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
         context.register_table("records", scope.table(shown(records)?)?)?;
         let checkpoints = context.read_table(checkpoints(Arc::clone(&self.lake))?)?;
         context.register_table("checkpoints", scope.table(checkpoints)?)?;
-        for (name, proofs) in proofs::tables(&self.lake)? {
+        for (name, proofs) in proof_tables::tables(&self.lake)? {
             context.register_table(name, scope.table(context.read_table(proofs)?)?)?;
         }
         context.register_table(EVENTS_TABLE, self.events().await?)?;
         for (name, definition) in VIEWS {
             let view = match *name {
-                "statements" => self.with_derived(Table::Statements, definition).await?,
-                "access" => self.with_derived(Table::Access, definition).await?,
-                "sessions" => self.with_derived(Table::Sessions, definition).await?,
+                "statements" => self.with_derived(DerivedTable::Statements, definition).await?,
+                "access" => self.with_derived(DerivedTable::Access, definition).await?,
+                "sessions" => self.with_derived(DerivedTable::Sessions, definition).await?,
                 "ocsf_datastore_activity" => {
-                    context.sql(definition).await?.with_column("event", functions::ocsf_event())?
+                    context.sql(definition).await?.with_column("event", internal_udfs::ocsf_event())?
                 }
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");
-            let table = if is_of_others { Scope::ALL.table(view) } else { scope.table(view) };
+            let table = if is_of_others { ReadScope::ALL.table(view) } else { scope.table(view) };
             context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
-        functions::register(&context);
+        internal_udfs::register(&context);
         describe(&context).await?;
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         if let Some(analyzer) = builder.analyzer() {
-            analyzer.rules.insert(0, Arc::new(OneSnapshot));
-            analyzer.rules.push(Arc::new(BoundResults));
+            analyzer.rules.insert(0, Arc::new(PinSnapshot));
+            analyzer.rules.push(Arc::new(LimitResultSizes));
         }
         let builder = builder
             .with_optimizer_rules(dialect::optimizer::rules())
             .with_physical_optimizer_rules(dialect::optimizer::physical::rules())
-            .with_physical_optimizer_rule(Arc::new(CountWindows))
-            .with_physical_optimizer_rule(Arc::new(PaceJoins))
-            .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));
-        Ok(Template(builder.build()))
+            .with_physical_optimizer_rule(Arc::new(ReserveWindowMemory))
+            .with_physical_optimizer_rule(Arc::new(CooperativeJoins))
+            .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))));
+        Ok(SessionTemplate(builder.build()))
     }
 
     /// Returns the union of a derived table and the same view over the newer records.
-    async fn with_derived(&self, table: Table, definition: &str) -> Result<DataFrame> {
-        let mut newer = vec![self.files(Selection::Recent, columns::schema())];
-        if matches!(table, Table::Statements | Table::Sessions) {
+    async fn with_derived(&self, table: DerivedTable, definition: &str) -> Result<DataFrame> {
+        let mut newer = vec![self.files(RowSubset::Recent, columns::schema())];
+        if matches!(table, DerivedTable::Statements | DerivedTable::Sessions) {
             // Open statements and sessions may have ended since.
-            newer.push(self.files(Selection::Derived(Table::Open), columns::schema()));
+            newer.push(self.files(RowSubset::Derived(DerivedTable::Open), columns::schema()));
         }
         // This session is used only for planning.
         let context = crate::derive::over(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
         let schema = derived::plain(newer.schema().as_arrow());
-        let derived = context.read_table(self.files(Selection::Derived(table), schema))?;
+        let derived = context.read_table(self.files(RowSubset::Derived(table), schema))?;
         derived.union(newer)
     }
 
     /// Returns the table behind the views of control events, approvals, gaps and refused
     /// connections.
     async fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let events = self.with_derived(Table::Events, EVENTS).await?;
-        Ok(Arc::new(Listed(shown(events)?.into_view())))
+        let events = self.with_derived(DerivedTable::Events, EVENTS).await?;
+        Ok(Arc::new(ViewAsTable(shown(events)?.into_view())))
     }
 
-    fn files(&self, selection: Selection, schema: SchemaRef) -> Arc<dyn TableProvider> {
-        Arc::new(Files::new(Arc::clone(&self.lake), selection, schema))
+    fn files(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
+        Arc::new(LakeTableProvider::new(Arc::clone(&self.lake), selection, schema))
     }
 
     /// Scans the records for the environments of each source.
-    pub(crate) async fn served(&self) -> Result<Served> {
-        let config = reading::config();
+    pub(crate) async fn served(&self) -> Result<SourceEnvironments> {
+        let config = parquet_reader::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
-        let all = context.read_table(self.files(Selection::Records, columns::schema()))?;
+        let all = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
         let names = all.select_columns(&["source", "environment"])?;
         let found = names.filter(col("environment").is_not_null())?.distinct()?.collect().await?;
-        let mut served = Served::new();
+        let mut served = SourceEnvironments::new();
         for batch in &found {
             let (sources, environments) = (as_string_array(batch.column(0))?, batch.column(1));
             let environments = as_string_array(environments)?;
@@ -258,8 +258,8 @@ impl SqlEngine {
     /// Returns the receive time of the last of the first `records` records, or `None` if it has
     /// none.
     pub(crate) async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
-        let last = Selection::Range(records.saturating_sub(1)..records);
-        let config = reading::config();
+        let last = RowSubset::Range(records.saturating_sub(1)..records);
+        let config = parquet_reader::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let last = context.read_table(self.files(last, columns::schema()))?;
         let found = last.select_columns(&[columns::RECEIVED_COLUMN])?.collect().await?;
@@ -272,7 +272,7 @@ impl SqlEngine {
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         let (session, now) = (self.session().await?, dialect::now());
         let scene =
-            Scene { zone: Zone::UTC, began: (now, now), settings: Vec::new(), who: Who::default() };
+            StatementContext { zone: PgTimeZone::UTC, began: (now, now), settings: Vec::new(), who: SessionIdentity::default() };
         let planned =
             dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new()).await?;
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
@@ -295,7 +295,7 @@ async fn describe(context: &SessionContext) -> Result<()> {
     for name in database.schema("public").map(|public| public.table_names()).unwrap_or_default() {
         tables.insert(name.clone(), context.table_provider(name).await?.schema());
     }
-    database.register_schema(PG_CATALOG, catalog::Schema::of(tables)).map(drop)
+    database.register_schema(PG_CATALOG, catalog::CatalogSchemaProvider::of(tables)).map(drop)
 }
 
 /// Redacts database addresses and credentials from the records. Only administrators may see them,
@@ -307,7 +307,7 @@ fn shown(records: DataFrame) -> Result<DataFrame> {
         when(says_where, value).otherwise(ident(name)).map(|shown| shown.alias(name))
     };
     let shown = names.map(|name| match name.as_str() {
-        "payload" => instead(&name, functions::without_place().call(vec![ident("payload")])),
+        "payload" => instead(&name, internal_udfs::without_place().call(vec![ident("payload")])),
         "record" => instead(&name, lit(ScalarValue::Binary(None))),
         _ => Ok(ident(name)),
     });
@@ -317,12 +317,12 @@ fn shown(records: DataFrame) -> Result<DataFrame> {
 
 /// The `checkpoints` table. Each scan reads the current checkpoints.
 #[derive(Debug)]
-struct Checkpoints {
-    lake: Arc<dyn Visible>,
+struct CheckpointsPartition {
+    lake: Arc<dyn LakeView>,
     schema: SchemaRef,
 }
 
-fn checkpoints(lake: Arc<dyn Visible>) -> Result<Arc<dyn TableProvider>> {
+fn checkpoints(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> {
     let text = |name| Field::new(name, DataType::Utf8, true);
     let integer = |name| Field::new(name, DataType::Int64, true);
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
@@ -339,17 +339,17 @@ fn checkpoints(lake: Arc<dyn Visible>) -> Result<Arc<dyn TableProvider>> {
         text("lake"),
         text("public_key"),
     ]));
-    let stream = Checkpoints { lake, schema: Arc::clone(&schema) };
+    let stream = CheckpointsPartition { lake, schema: Arc::clone(&schema) };
     let table = StreamingTable::try_new(schema, vec![Arc::new(stream)])?;
-    Ok(Arc::new(Listed(Arc::new(table))))
+    Ok(Arc::new(ViewAsTable(Arc::new(table))))
 }
 
-impl Checkpoints {
-    fn batch(&self, all: &[Shown]) -> Result<RecordBatch> {
-        let text = |get: fn(&Shown) -> Option<&str>| {
+impl CheckpointsPartition {
+    fn batch(&self, all: &[CheckpointsTableRow]) -> Result<RecordBatch> {
+        let text = |get: fn(&CheckpointsTableRow) -> Option<&str>| {
             Arc::new(all.iter().map(get).collect::<StringArray>())
         };
-        let integer = |get: fn(&Shown) -> u64| {
+        let integer = |get: fn(&CheckpointsTableRow) -> u64| {
             Arc::new(all.iter().map(|shown| Some(bigint(get(shown)))).collect::<Int64Array>())
         };
         let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
@@ -378,7 +378,7 @@ impl Checkpoints {
 }
 
 /// A row of the `checkpoints` table. It omits the source heads, which would take too much memory.
-struct Shown {
+struct CheckpointsTableRow {
     at: i64,
     number: u64,
     tree_size: u64,
@@ -391,7 +391,7 @@ struct Shown {
     lake: String,
 }
 
-impl From<SignedCheckpoint> for Shown {
+impl From<SignedCheckpoint> for CheckpointsTableRow {
     fn from(signed: SignedCheckpoint) -> Self {
         let hash = signed.content.hash().to_string();
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = signed.content;
@@ -410,7 +410,7 @@ impl From<SignedCheckpoint> for Shown {
     }
 }
 
-impl PartitionStream for Checkpoints {
+impl PartitionStream for CheckpointsPartition {
     fn schema(&self) -> &SchemaRef {
         &self.schema
     }
@@ -418,12 +418,12 @@ impl PartitionStream for Checkpoints {
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
         let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
         let read = move || -> Result<_> {
-            let mut all = bundles::all(this.lake.directory())?.peekable();
+            let mut all = checkpoint_bundles::all(this.lake.directory())?.peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
                 let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
                 let shown =
-                    next.map(|signed| signed.map(Shown::from)).collect::<Result<Vec<_>, _>>();
+                    next.map(|signed| signed.map(CheckpointsTableRow::from)).collect::<Result<Vec<_>, _>>();
                 Some(shown.map_err(DataFusionError::from).and_then(|shown| this.batch(&shown)))
             }))
         };
@@ -446,7 +446,7 @@ pub(crate) mod tests {
     #[derive(Debug)]
     struct Empty;
 
-    impl Visible for Empty {
+    impl LakeView for Empty {
         fn files(&self) -> std::result::Result<Arc<Vec<DataFile>>, StoreError> {
             Ok(Arc::default())
         }
@@ -459,7 +459,7 @@ pub(crate) mod tests {
         fn retired(&self) -> std::result::Result<Option<writ_audit::SignedRetirement>, StoreError> {
             Ok(None)
         }
-        fn erased(&self) -> std::result::Result<Vec<crate::erasure::Erasure>, StoreError> {
+        fn erased(&self) -> std::result::Result<Vec<crate::erasure::SignedErasure>, StoreError> {
             Ok(Vec::new())
         }
     }
@@ -497,12 +497,12 @@ pub(crate) mod tests {
         let sorted =
             "SELECT md5(CAST(value AS TEXT)) AS t FROM generate_series(1, 400000) ORDER BY t";
         for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
-            let memory = Shares::new(16 * 1024 * 1024);
+            let memory = QueryMemoryPool::new(16 * 1024 * 1024);
             let engine = SqlEngine::sharing(Arc::new(Empty), memory).expect("an engine");
             engine.spill.beside(SPILL_BYTES_MAX - left);
             let session = engine.session().await.expect("a session");
             let answer = session.sql(sorted).await.expect("planned").collect().await;
-            let fault = answer.err().map(|error| dialect::fault::Fault::of(&error));
+            let fault = answer.err().map(|error| dialect::error::PgError::of(&error));
             assert_eq!(fault.as_ref().map(|it| it.state.0), state, "{fault:?}");
         }
     }
@@ -510,7 +510,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn the_catalog_of_a_person_goes_with_their_sessions() {
         let engine = empty();
-        let session = engine.session_of(engine.share("dana"), &Scope::none()).await.expect("hers");
+        let session = engine.session_of(engine.share("dana"), &ReadScope::none()).await.expect("hers");
         let left = Arc::downgrade(session.state().catalog_list());
         drop(engine.session().await.expect("another"));
         session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");

@@ -18,12 +18,12 @@ use tokio_util::sync::CancellationToken;
 use writ_proto::node::private_directory;
 
 use crate::lake_error::LakeError;
-use crate::launch::{Launch, Socket, SqlProgram};
-use crate::ledger::{Ledger, OF_AUDITORS, SESSIONS_VARIABLE};
-use crate::pg::session::{Runner, SqlSessions, Venue};
-use crate::scope::Scope;
+use crate::launch::{ProcessLauncher, UnlinkedSocket, SqlProgram};
+use crate::resource_ledger::{ResourceLedger, OF_AUDITORS, SESSIONS_VARIABLE};
+use crate::pg::session::{QueryExecutor, SqlSessions, RunnerLocation};
+use crate::scope::ReadScope;
 use crate::sql::SqlEngine;
-use crate::workers::Roster;
+use crate::workers::WorkerRoster;
 
 /// The minimum time between two starts, so that a crashing process does not spin.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -44,16 +44,16 @@ pub enum SqlHost {
 
 /// Connects readers with their sessions.
 #[derive(Debug)]
-pub(crate) struct Connector {
-    auditors: Way,
-    others: Way,
+pub(crate) struct SessionConnector {
+    auditors: SessionEndpoint,
+    others: SessionEndpoint,
     /// Cancelled once a non-auditor has connected.
     others_came: CancellationToken,
 }
 
-impl Connector {
+impl SessionConnector {
     /// Opens a connection for a new session with this scope.
-    pub(crate) async fn connect(&self, scope: &Scope) -> io::Result<UnixStream> {
+    pub(crate) async fn connect(&self, scope: &ReadScope) -> io::Result<UnixStream> {
         if scope.is_of_an_auditor() {
             return self.auditors.connect().await;
         }
@@ -62,7 +62,7 @@ impl Connector {
     }
 
     /// Returns the endpoints that may have sessions.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = &Way> {
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = &SessionEndpoint> {
         std::iter::once(&self.auditors)
             .chain(self.others_came.is_cancelled().then_some(&self.others))
     }
@@ -70,14 +70,14 @@ impl Connector {
 
 /// An endpoint that serves SQL sessions.
 #[derive(Debug)]
-pub(crate) enum Way {
+pub(crate) enum SessionEndpoint {
     /// Tasks in this process.
     Here(SqlSessions),
     /// The process that listens on this socket.
-    There(Socket),
+    There(UnlinkedSocket),
 }
 
-impl Way {
+impl SessionEndpoint {
     /// Opens a connection for a new session.
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
         match self {
@@ -99,11 +99,11 @@ impl Way {
 
 /// Keeps one session process running.
 #[derive(Debug)]
-struct Supervisor {
-    launch: Launch,
+struct ProcessSupervisor {
+    launch: ProcessLauncher,
     spill: PathBuf,
     /// The ledger, and the process's slot in it.
-    ledger: (Arc<Ledger>, usize),
+    ledger: (Arc<ResourceLedger>, usize),
     /// Owned by the supervisor, so that connections queue while the process is down.
     listener: OwnedFd,
 }
@@ -116,53 +116,53 @@ impl SqlHost {
         engine: &SqlEngine,
         data_dir: &Path,
         tables: &Path,
-    ) -> Result<(Connector, Option<Supervisors>), LakeError> {
+    ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
         let others_came = CancellationToken::new();
         let Self::Process(program) = self else {
-            let here = || Way::Here(SqlSessions::new(Venue::Here(Runner::new(engine.clone()))));
-            return Ok((Connector { auditors: here(), others: here(), others_came }, None));
+            let here = || SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(engine.clone()))));
+            return Ok((SessionConnector { auditors: here(), others: here(), others_came }, None));
         };
-        let ledger = Arc::new(Ledger::new().map_err(LakeError::SqlProcess)?);
+        let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
         let [auditors, others] = [OF_AUDITORS, OF_AUDITORS + 1].map(|place| {
-            let (socket, listener) = Socket::bind(data_dir).map_err(LakeError::SqlProcess)?;
+            let (socket, listener) = UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
-            let launch = Launch { program, tables, key: engine.key() };
+            let launch = ProcessLauncher { program, tables, key: engine.key() };
             let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
-            let supervisor = Supervisor { launch, spill, ledger, listener };
-            Ok::<_, LakeError>((Way::There(socket), supervisor))
+            let supervisor = ProcessSupervisor { launch, spill, ledger, listener };
+            Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
         let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
-        let supervisors = Supervisors { of_auditors, of_others, others_came: others_came.clone() };
-        Ok((Connector { auditors, others, others_came }, Some(supervisors)))
+        let supervisors = SessionSupervisors { of_auditors, of_others, others_came: others_came.clone() };
+        Ok((SessionConnector { auditors, others, others_came }, Some(supervisors)))
     }
 }
 
 /// Keeps both session processes running.
 #[derive(Debug)]
-pub(crate) struct Supervisors {
-    of_auditors: Supervisor,
-    of_others: Supervisor,
+pub(crate) struct SessionSupervisors {
+    of_auditors: ProcessSupervisor,
+    of_others: ProcessSupervisor,
     others_came: CancellationToken,
 }
 
-impl Supervisors {
+impl SessionSupervisors {
     /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
-    pub(crate) async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
+    pub(crate) async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
         let Self { of_auditors, of_others, others_came } = self;
         let others = async {
             // Remove the spill files of a killed process now, because the next one may not start
             // soon.
             let _none = std::fs::remove_dir_all(&of_others.spill);
             stop.run_until_cancelled(others_came.cancelled()).await;
-            of_others.run(watch::channel(Roster::default()).1, stop.clone()).await;
+            of_others.run(watch::channel(WorkerRoster::default()).1, stop.clone()).await;
         };
         tokio::join!(of_auditors.run(roster, stop.clone()), others);
     }
 }
 
-impl Supervisor {
+impl ProcessSupervisor {
     /// Starts the process and restarts it whenever it exits. Kills it when `stop` is cancelled.
-    async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
+    async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let next = Instant::now() + RESTART_AFTER;
             match self.run_once(roster.clone(), &stop).await {
@@ -186,7 +186,7 @@ impl Supervisor {
     /// Runs the process once. Returns `Ok` only when the lake stops.
     async fn run_once(
         &self,
-        roster: watch::Receiver<Roster>,
+        roster: watch::Receiver<WorkerRoster>,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         // A killed process leaves its spill files behind.

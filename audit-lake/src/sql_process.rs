@@ -16,16 +16,16 @@ use tokio::sync::watch;
 use writ_audit::PublicKey;
 
 use crate::lake_error::LakeError;
-use crate::follower::Follower;
-use crate::launch::{KEY_VARIABLE, Launch, SqlProgram};
-use crate::ledger::{Account, LEDGER_VARIABLE, SESSIONS_VARIABLE, Shared};
+use crate::log_follower::LogFollower;
+use crate::launch::{KEY_VARIABLE, ProcessLauncher, SqlProgram};
+use crate::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, SESSIONS_VARIABLE, SharedResource};
 use crate::listen::ACCEPT_PAUSE;
-use crate::pg::session::{Runner, SqlSessions, Venue};
-use crate::resident;
-use crate::runners::Runners;
-use crate::shares::Shares;
+use crate::pg::session::{QueryExecutor, SqlSessions, RunnerLocation};
+use crate::resident_memory;
+use crate::runners::RunnerPool;
+use crate::memory_pool::QueryMemoryPool;
 use crate::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
-use crate::workers::{Roster, Workers};
+use crate::workers::{WorkerRoster, WorkerPool};
 
 /// The stack size of each thread, in bytes. Planning is recursive. Only the used part takes memory.
 const STACK_BYTES: usize = 256 * 1024 * 1024;
@@ -79,8 +79,8 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     match std::env::var(LEDGER_VARIABLE) {
         Ok(account) => {
             call_this_process("writ-runner");
-            let account = Account::open(&account).map_err(LakeError::SqlProcess)?;
-            run_queries(listener, Follower::open(tables, key)?, Arc::new(account)).await
+            let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
+            run_queries(listener, LogFollower::open(tables, key)?, Arc::new(account)).await
         }
         Err(_) => serve_sessions(listener, tables, key).await.map_err(LakeError::SqlProcess),
     }
@@ -88,7 +88,7 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     call_this_process("writ-sessions");
-    let (pulse, (tell, roster)) = (Pulse::default(), watch::channel(Roster::default()));
+    let (pulse, (tell, roster)) = (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
     let looked_at = pulse.clone();
     watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;
     // Run this same executable, even if it was upgraded on disk. The last argument is the tables
@@ -97,10 +97,10 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         std::env::args_os().skip(1).map(|it| it.to_string_lossy().into()).collect();
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments };
-    let launch = Launch { program, tables: tables.to_owned(), key };
-    let account = Account::open(&std::env::var(SESSIONS_VARIABLE).map_err(io::Error::other)?)?;
-    let runners = Runners::start(launch, std::env::temp_dir(), roster)?;
-    let sessions = SqlSessions::new(Venue::Apart(Arc::clone(&runners)));
+    let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
+    let account = LedgerSlot::open(&std::env::var(SESSIONS_VARIABLE).map_err(io::Error::other)?)?;
+    let runners = RunnerPool::start(launch, std::env::temp_dir(), roster)?;
+    let sessions = SqlSessions::new(RunnerLocation::Apart(Arc::clone(&runners)));
     let serve = |stream| {
         let sessions = sessions.clone();
         async move { sessions.serve(stream).await }
@@ -114,19 +114,19 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
 
 async fn run_queries(
     listener: UnixListener,
-    follower: Follower,
-    account: Arc<Account>,
+    follower: LogFollower,
+    account: Arc<LedgerSlot>,
 ) -> Result<(), LakeError> {
-    let (follower, workers) = (Arc::new(follower), Arc::new(Workers::default()));
-    let shares = Shares::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
-    let engine = SqlEngine::sharing(Arc::<Follower>::clone(&follower), shares)?;
+    let (follower, workers) = (Arc::new(follower), Arc::new(WorkerPool::default()));
+    let shares = QueryMemoryPool::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
+    let engine = SqlEngine::sharing(Arc::<LogFollower>::clone(&follower), shares)?;
     let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
     let share_the_disk =
-        move || account.set(Shared::Disk, spill.beside(account.of_others(Shared::Disk)));
+        move || account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)));
     watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
     // Warm up: the first session is slow to create.
     drop(engine.session().await?);
-    let runner = Runner::new(engine);
+    let runner = QueryExecutor::new(engine);
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -166,9 +166,9 @@ pub fn limit_memory() -> io::Result<()> {
 
 /// The last time that the runtime had a free thread, or `None` before it starts serving.
 #[derive(Debug, Clone, Default)]
-struct Pulse(Arc<Mutex<Option<Instant>>>);
+struct RuntimeHeartbeat(Arc<Mutex<Option<Instant>>>);
 
-impl Pulse {
+impl RuntimeHeartbeat {
     async fn beat(&self) {
         loop {
             *self.0.lock() = Some(Instant::now());
@@ -178,7 +178,7 @@ impl Pulse {
 
     /// Exits if this process is too large, or has no thread left for other sessions.
     fn end_if_unwell(&self) {
-        if resident::of(std::process::id()).is_some_and(|bytes| bytes > resident::PROCESS_BYTES_MAX)
+        if resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
         {
             tracing::error!("SQL sessions exceeded the memory limit; exiting");
             std::process::exit(1)
@@ -195,7 +195,7 @@ impl Pulse {
 /// It exits the process when the parent ends, passes each roster to `tell`, and calls `look`
 /// periodically. The first roster is delivered before this returns.
 fn watch(
-    tell: impl Fn(Roster) + Send + 'static,
+    tell: impl Fn(WorkerRoster) + Send + 'static,
     look: impl Fn() + Send + 'static,
 ) -> io::Result<()> {
     let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
@@ -230,7 +230,7 @@ fn inherited() -> io::Result<UnixListener> {
     listener.set_nonblocking(true).map(|()| listener)
 }
 
-async fn catch_up(follower: Arc<Follower>) {
+async fn catch_up(follower: Arc<LogFollower>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let follower = Arc::clone(&follower);

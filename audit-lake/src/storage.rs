@@ -10,21 +10,21 @@ use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_model::Timestamp;
 use writ_proto::node::Clock;
 
-use crate::bucket::{Bucket, Mirror, claim};
-use crate::bundles;
-use crate::calendar::{Calendar, Uptime};
+use crate::bucket::{Bucket, BucketMirror, claim};
+use crate::checkpoint_bundles;
+use crate::retention_clock::{RetentionClock, Uptime};
 use crate::checkpoints;
 use crate::derived;
 use crate::error::StoreError;
 use crate::lake_error::LakeError;
-use crate::hold;
-use crate::ingest::{Cadence, Ingest, WriterParts, blocking, writer};
-use crate::known::Known;
-use crate::lake::{LakeStatus, Shared};
-use crate::retention::{Retention, Retiring};
-use crate::sealing::Sealing;
+use crate::legal_hold;
+use crate::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
+use crate::source_cache::SourceCache;
+use crate::lake_state::{LakeStatus, LakeState};
+use crate::retention::{RetentionConfig, RetentionScheduler};
+use crate::sealing::CheckpointWriter;
 use crate::sql::SqlEngine;
-use crate::table::{MERGED_KEPT, Opened, Position, Table};
+use crate::table::{MERGED_KEPT, OpenedTable, LakePosition, RecordsTable};
 
 /// The lake's storage configuration.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ pub struct StorageConfig {
     /// The checkpoint key file. It is created if it is missing.
     pub key_file: PathBuf,
     /// The commit and checkpoint intervals.
-    pub cadence: Cadence,
+    pub cadence: CommitIntervals,
     /// The time for which files replaced by a merge are kept. It must exceed the longest statement,
     /// unless the lake serves no queries.
     pub merged_kept: Duration,
@@ -45,7 +45,7 @@ pub struct StorageConfig {
     /// slower.
     pub derives: bool,
     /// The retention rule for records.
-    pub retention: Retention,
+    pub retention: RetentionConfig,
     /// The monotonic clock that keeps retention from trusting the system clock alone.
     pub uptime: Uptime,
 }
@@ -54,7 +54,7 @@ impl StorageConfig {
     /// Creates the default configuration for a lake in `directory` with its key in `key_file`.
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
-        let (cadence, retention) = (Cadence::default(), Retention::default());
+        let (cadence, retention) = (CommitIntervals::default(), RetentionConfig::default());
         let uptime = Uptime::of_the_machine();
         let merged_kept = Duration::from_millis(MERGED_KEPT.0);
         Self {
@@ -72,18 +72,18 @@ impl StorageConfig {
 
 /// The background tasks that derive tables and sync the bucket. Dropping this stops them.
 #[derive(Debug)]
-struct Beside {
+struct BackgroundTasks {
     tasks: Vec<JoinHandle<()>>,
     stop: DropGuard,
 }
 
-impl Beside {
+impl BackgroundTasks {
     /// Starts the tasks. Tables are derived only if there is a `clock`.
     fn begin(
-        shared: &Arc<Shared>,
+        shared: &Arc<LakeState>,
         key: Arc<SigningKey>,
         clock: Option<Clock>,
-        mirror: Option<Arc<Mirror>>,
+        mirror: Option<Arc<BucketMirror>>,
     ) -> Self {
         let stop = CancellationToken::new();
         let derive =
@@ -102,24 +102,24 @@ impl Beside {
 
 /// A lake's files, locked against other writers.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct LockedStorage {
     pub(crate) directory: PathBuf,
     pub(crate) lock: std::fs::File,
     pub(crate) key: Arc<SigningKey>,
-    pub(crate) mirror: Option<Arc<Mirror>>,
-    pub(crate) opened: Opened,
+    pub(crate) mirror: Option<Arc<BucketMirror>>,
+    pub(crate) opened: OpenedTable,
     /// The latest checkpoint.
     pub(crate) checkpoint: Option<Checkpoint>,
 }
 
-impl Held {
+impl LockedStorage {
     /// Locks and opens the lake's files, creating them if needed.
     pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
         let directory = prepare(&config.directory)?;
         let lock = lock(&directory)?;
         let key =
             Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
-        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), Arc::clone(&key)));
+        let join = |bucket| blocking(|| BucketMirror::join(bucket, directory.clone(), Arc::clone(&key)));
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
         opened.table.merged_kept = config.merged_kept;
@@ -130,14 +130,14 @@ impl Held {
 /// An open lake with a running writer, but no network listeners.
 #[derive(Debug)]
 pub struct Lake {
-    ingest: Ingest,
-    shared: Arc<Shared>,
+    ingest: IngestHandle,
+    shared: Arc<LakeState>,
     engine: SqlEngine,
     public_key: PublicKey,
-    retention: Retention,
+    retention: RetentionConfig,
     writer: JoinHandle<Result<(), StoreError>>,
-    beside: Beside,
-    mirror: Option<Arc<Mirror>>,
+    beside: BackgroundTasks,
+    mirror: Option<Arc<BucketMirror>>,
     /// Held until the writer has stopped, so that only one process writes the lake.
     _lock: std::fs::File,
 }
@@ -145,23 +145,23 @@ pub struct Lake {
 impl Lake {
     /// Opens or creates the lake, and starts its writer.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
-        let Held { directory, lock, key, mirror, opened, checkpoint } =
-            Held::open(config, clock()).await?;
+        let LockedStorage { directory, lock, key, mirror, opened, checkpoint } =
+            LockedStorage::open(config, clock()).await?;
         let position = opened.position;
         let (public_key, retired) = (key.public(), opened.table.retired().cloned());
-        let shared = Shared::new(
+        let shared = LakeState::new(
             (directory, public_key),
             opened.files,
             (position.clone(), retired),
             checkpoint,
         );
         let shared = Arc::new(shared.with_erased(opened.table.erased().to_vec()));
-        let engine = SqlEngine::new(Arc::<Shared>::clone(&shared))?;
+        let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
         let known = match opened.table.served() {
-            Some(served) => Known::new(served.clone()),
+            Some(served) => SourceCache::new(served.clone()),
             // Earlier versions did not record the environments in the log, so scan the records
             // once.
-            None => Known::unsaid(engine.served().await?),
+            None => SourceCache::unsaid(engine.served().await?),
         };
         let status = shared.status();
         let received = match status.unsealed_records {
@@ -171,13 +171,13 @@ impl Lake {
         let (now, uptime) = (clock(), config.uptime.clone());
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
-        let calendar = Calendar::open(private, uptime.now(), now, sealed);
+        let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
         let retention =
-            hold::in_force(&config.retention, private, (status.records > 0).then_some(&engine))
+            legal_hold::in_force(&config.retention, private, (status.records > 0).then_some(&engine))
                 .await?;
         let derive_clock = config.derives.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
-            sealing: Sealing::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
+            sealing: CheckpointWriter::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
             table: opened.table,
             position,
             shared: Arc::clone(&shared),
@@ -185,10 +185,10 @@ impl Lake {
             clock,
             cadence: config.cadence,
             received: received.unwrap_or(now),
-            retiring: Retiring::new(retention.clone(), calendar, uptime),
+            retiring: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let beside = Beside::begin(&shared, key, derive_clock, mirror.clone());
+        let beside = BackgroundTasks::begin(&shared, key, derive_clock, mirror.clone());
         Ok(Self {
             ingest,
             shared,
@@ -204,7 +204,7 @@ impl Lake {
 
     /// Returns a handle for ingesting records.
     #[must_use]
-    pub fn ingest(&self) -> Ingest {
+    pub fn ingest(&self) -> IngestHandle {
         self.ingest.clone()
     }
 
@@ -222,12 +222,12 @@ impl Lake {
 
     /// Returns the effective retention rule, including earlier legal holds that were never lifted.
     #[must_use]
-    pub fn retention(&self) -> &Retention {
+    pub fn retention(&self) -> &RetentionConfig {
         &self.retention
     }
 
     /// Returns the lake's shared state.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
+    pub(crate) fn shared(&self) -> Arc<LakeState> {
         Arc::clone(&self.shared)
     }
 
@@ -246,7 +246,7 @@ impl Lake {
         }
     }
 
-    /// Stops gracefully: commits and seals all received records. All other [`Ingest`] handles must
+    /// Stops gracefully: commits and seals all received records. All other [`IngestHandle`] handles must
     /// be dropped.
     pub async fn close(self) -> Result<(), LakeError> {
         let Self { ingest, shared, writer, beside, mirror, _lock, .. } = self;
@@ -267,10 +267,10 @@ impl Lake {
 /// Opens the table, prepares it for the next commit, and returns it with the latest checkpoint.
 async fn open_table(
     directory: &Path,
-    mirror: Option<Arc<Mirror>>,
+    mirror: Option<Arc<BucketMirror>>,
     now: Timestamp,
-) -> Result<(Opened, Option<Checkpoint>), StoreError> {
-    let mut opened = Table::open(directory).await?;
+) -> Result<(OpenedTable, Option<Checkpoint>), StoreError> {
+    let mut opened = RecordsTable::open(directory).await?;
     let checkpoint = load_checkpoint(directory, &opened.position)?;
     blocking(|| {
         mirror.map_or(Ok(()), |mirror| opened.table.mirror(mirror))?;
@@ -301,9 +301,9 @@ fn lock(directory: &Path) -> Result<std::fs::File, StoreError> {
 /// Reads the latest checkpoint. Fails if the table is behind it or has diverged from it (L2).
 fn load_checkpoint(
     directory: &Path,
-    position: &Position,
+    position: &LakePosition,
 ) -> Result<Option<Checkpoint>, StoreError> {
-    let Some(last) = bundles::last(directory)?.map(|signed| signed.content) else {
+    let Some(last) = checkpoint_bundles::last(directory)?.map(|signed| signed.content) else {
         return Ok(None);
     };
     let size = position.frontier.size();

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use writ_audit::{ChainHash, ChainState, MerkleFrontier, Retirement, SignedRetirement, SourceHead};
 use writ_model::{DurationMs, Timestamp};
 
-use crate::bucket::Mirror;
+use crate::bucket::BucketMirror;
 use crate::compaction::MERGE_FILES;
-use crate::erasure::Erasure;
+use crate::erasure::SignedErasure;
 use crate::error::StoreError;
-use crate::log::{self, Listed, Log, Served};
-use crate::row::Row;
+use crate::log::{self, CommittedFile, DeltaLog, SourceEnvironments};
+use crate::row::RecordRow;
 use crate::verify::Finding;
 use crate::{actions, columns, data_files, snapshots};
 
@@ -43,7 +43,7 @@ pub struct DataFile {
     /// The total length of its records' canonical bytes. `None` for files of earlier versions.
     pub record_bytes: Option<u64>,
     /// The sizes of its long values.
-    pub long: crate::long::Long,
+    pub long: crate::value_sizes::LongValueSizes,
     /// The version of its columns.
     pub schema: u32,
 }
@@ -63,14 +63,14 @@ impl DataFile {
 
 /// A position in the lake: the Merkle frontier and the chain head of every source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Position {
+pub struct LakePosition {
     /// The Merkle tree over all records.
     pub frontier: MerkleFrontier,
     /// Every source's chain, by source.
     pub heads: BTreeMap<String, ChainState>,
 }
 
-impl Position {
+impl LakePosition {
     /// Returns the heads in the form that a checkpoint uses.
     #[must_use]
     pub fn source_heads(&self) -> Vec<SourceHead> {
@@ -123,24 +123,24 @@ impl Position {
 
 /// The change that a commit makes.
 #[derive(Debug, Clone)]
-pub(crate) enum Change {
+pub(crate) enum TableChange {
     /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
     /// environments that are new for a source.
-    Append { added: Listed, position: Position, sources: BTreeSet<String>, served: Served },
+    Append { added: CommittedFile, position: LakePosition, sources: BTreeSet<String>, served: SourceEnvironments },
     /// Replaces adjacent files with one that has the same records.
-    Merge { added: Listed, replaced: Vec<DataFile> },
+    Merge { added: CommittedFile, replaced: Vec<DataFile> },
     /// Deletes the oldest records. If the last replaced file also has newer records, they move to
     /// the file `left`.
-    Retire { retirement: SignedRetirement, left: Option<Listed>, replaced: Vec<DataFile> },
+    Retire { retirement: SignedRetirement, left: Option<CommittedFile>, replaced: Vec<DataFile> },
     /// Replaces a file with one that has the same records without the erased text. Only used while
     /// the lake is stopped.
-    Erase { erasure: Erasure, added: Listed, replaced: DataFile },
+    Erase { erasure: SignedErasure, added: CommittedFile, replaced: DataFile },
     /// Adds columns to the table. `metadata` is its new Delta metadata.
     Columns { metadata: Value },
 }
 
-impl Change {
-    pub(crate) fn added(&self) -> Option<&Listed> {
+impl TableChange {
+    pub(crate) fn added(&self) -> Option<&CommittedFile> {
         match self {
             Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
                 Some(added)
@@ -153,44 +153,44 @@ impl Change {
 
 /// The open table.
 #[derive(Debug)]
-pub struct Table {
+pub struct RecordsTable {
     directory: PathBuf,
     /// The replayed log, which the next commit extends.
-    log: Log,
+    log: DeltaLog,
     /// The version of the latest snapshot.
     snapshot: u64,
     /// A failed commit and its file's contents. It may have taken effect anyway.
-    doubt: Option<(Change, String)>,
+    doubt: Option<(TableChange, String)>,
     /// The files that a merge replaced, with the time. They are deleted once no query can be
     /// reading them.
     merged: Vec<(Instant, String)>,
     /// The time for which replaced files are kept.
     pub(crate) merged_kept: Duration,
     /// The bucket mirror, to which commits are written first.
-    mirror: Option<Arc<Mirror>>,
+    mirror: Option<Arc<BucketMirror>>,
 }
 
 /// A newly opened table and its contents.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedTable {
     /// The table.
-    pub table: Table,
+    pub table: RecordsTable,
     /// Its files, in lake order.
     pub files: Vec<DataFile>,
     /// Its committed position.
-    pub position: Position,
+    pub position: LakePosition,
     /// The schema upgrade to commit first, if an earlier version created the table with fewer
     /// columns.
-    pub(crate) upgrade: Option<Change>,
+    pub(crate) upgrade: Option<TableChange>,
 }
 
 pub(crate) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_ {
     |source| StoreError::File { path: path.to_owned(), source }
 }
 
-impl Table {
+impl RecordsTable {
     /// Opens or creates the table of the lake in `lake`.
-    pub async fn open(lake: &Path) -> Result<Opened, StoreError> {
+    pub async fn open(lake: &Path) -> Result<OpenedTable, StoreError> {
         let directory = lake.join(DIRECTORY);
         std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
         let directory = directory.canonicalize().map_err(file_error(&directory))?;
@@ -207,7 +207,7 @@ impl Table {
             tracing::warn!(%finding, "the table's log has a file of another program");
         }
         let upgrade = if log.schema < columns::VERSION {
-            Some(Change::Columns { metadata: actions::with_new_columns(&log.metadata)? })
+            Some(TableChange::Columns { metadata: actions::with_new_columns(&log.metadata)? })
         } else {
             None
         };
@@ -228,12 +228,12 @@ impl Table {
         table.remove_replaced();
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
-        Ok(Opened { table, files, position, upgrade })
+        Ok(OpenedTable { table, files, position, upgrade })
     }
 
     /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
     /// have all files.
-    pub(crate) fn mirror(&mut self, mirror: Arc<Mirror>) -> Result<(), StoreError> {
+    pub(crate) fn mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
         mirror.complete(&self.log)?;
         self.mirror = Some(mirror);
         Ok(())
@@ -251,12 +251,12 @@ impl Table {
     }
 
     /// Returns the erasure orders.
-    pub(crate) fn erased(&self) -> &[Erasure] {
+    pub(crate) fn erased(&self) -> &[SignedErasure] {
         &self.log.erased
     }
 
     /// The visible files, in lake order.
-    pub(crate) fn listed(&self) -> impl Iterator<Item = &Listed> {
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &CommittedFile> {
         self.log.files.values()
     }
 
@@ -266,23 +266,23 @@ impl Table {
     }
 
     /// Returns the environments of each source, or `None` if the commits predate that field.
-    pub(crate) fn served(&self) -> Option<&Served> {
+    pub(crate) fn served(&self) -> Option<&SourceEnvironments> {
         self.log.served.as_ref()
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn begin(&self) -> Position {
+    pub(crate) fn begin(&self) -> LakePosition {
         self.log.begin()
     }
 
     /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
-    pub(crate) fn next_snapshot(&mut self) -> Option<Log> {
+    pub(crate) fn next_snapshot(&mut self) -> Option<DeltaLog> {
         if self.log.version < self.snapshot + snapshots::COMMITS {
             return None;
         }
         self.snapshot = self.log.version;
         let merged = self.merged.iter().map(|(_, path)| path.clone()).collect();
-        Some(Log { merged, ..self.log.clone() })
+        Some(DeltaLog { merged, ..self.log.clone() })
     }
 
     /// Returns the table's directory.
@@ -307,19 +307,19 @@ impl Table {
     }
 
     /// Writes rows to a new, uncommitted Parquet file.
-    pub(crate) fn put(&self, first: u64, rows: &[Row]) -> Result<Listed, StoreError> {
+    pub(crate) fn put(&self, first: u64, rows: &[RecordRow]) -> Result<CommittedFile, StoreError> {
         let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::batch(rows)?));
         data_files::write(&self.directory, (first, rows.len() as u64), parts)
     }
 
     /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
-    /// number. After an error, call [`Table::settle`] to learn whether it took effect.
+    /// number. After an error, call [`RecordsTable::settle`] to learn whether it took effect.
     pub(crate) fn commit(
         &mut self,
-        change: Change,
+        change: TableChange,
         checkpoint: u64,
         at: Timestamp,
-    ) -> Result<Change, StoreError> {
+    ) -> Result<TableChange, StoreError> {
         let actions = self.actions(&change, checkpoint, at.0.div_euclid(1_000));
         let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
         if let Err(error) = self.write_commit(&change, &text) {
@@ -330,9 +330,9 @@ impl Table {
         Ok(change)
     }
 
-    fn actions(&self, change: &Change, checkpoint: u64, millis: i64) -> Vec<Value> {
+    fn actions(&self, change: &TableChange, checkpoint: u64, millis: i64) -> Vec<Value> {
         match change {
-            Change::Append { added, position, sources, served } => {
+            TableChange::Append { added, position, sources, served } => {
                 let mut info = self.commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
                 if !served.is_empty() || self.log.served.is_none() {
@@ -349,14 +349,14 @@ impl Table {
                 actions.push(actions::add(added, millis, true));
                 actions
             }
-            Change::Merge { added, replaced } => {
+            TableChange::Merge { added, replaced } => {
                 let info = self.commit_info("OPTIMIZE", checkpoint, millis);
                 let mut actions = vec![json!({ "commitInfo": info })];
                 actions.extend(replaced.iter().map(|file| actions::remove(file, millis, false)));
                 actions.push(actions::add(added, millis, false));
                 actions
             }
-            Change::Retire { retirement, left, replaced } => {
+            TableChange::Retire { retirement, left, replaced } => {
                 let mut info = self.commit_info("DELETE", checkpoint, millis);
                 info[log::RETIRED_FIELD] = hex::encode(retirement.to_bytes()).into();
                 let mut actions = vec![json!({ "commitInfo": info })];
@@ -364,13 +364,13 @@ impl Table {
                 actions.extend(left.iter().map(|left| actions::add(left, millis, true)));
                 actions
             }
-            Change::Erase { erasure, added, replaced } => {
+            TableChange::Erase { erasure, added, replaced } => {
                 let mut info = self.commit_info("UPDATE", checkpoint, millis);
                 info[log::ERASED_FIELD] = erasure.to_json();
                 let removed = actions::remove(replaced, millis, true);
                 vec![json!({ "commitInfo": info }), removed, actions::add(added, millis, true)]
             }
-            Change::Columns { metadata } => vec![
+            TableChange::Columns { metadata } => vec![
                 json!({ "commitInfo": self.commit_info("ADD COLUMN", checkpoint, millis) }),
                 json!({ "metaData": metadata }),
             ],
@@ -400,7 +400,7 @@ impl Table {
 
     /// Determines whether the last failed commit took effect anyway, and returns its change if so.
     /// Nothing else may be committed until this succeeds.
-    pub(crate) fn settle(&mut self) -> Result<Option<Change>, StoreError> {
+    pub(crate) fn settle(&mut self) -> Result<Option<TableChange>, StoreError> {
         let Some((change, text)) = self.doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
@@ -449,7 +449,7 @@ impl Table {
 
     /// Writes the next commit file atomically and durably, without overwriting an existing one
     /// (L3).
-    fn write_commit(&self, change: &Change, text: &str) -> Result<(), StoreError> {
+    fn write_commit(&self, change: &TableChange, text: &str) -> Result<(), StoreError> {
         if let Some(mirror) = &self.mirror {
             mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
         }

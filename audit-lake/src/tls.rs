@@ -19,7 +19,7 @@ const ALPN_H2: &[u8] = b"h2";
 
 /// One configuration for each port.
 #[derive(Clone)]
-pub(crate) struct Configs {
+pub(crate) struct PortTlsConfigs {
     /// For record sources, which must present a certificate from our CA.
     pub(crate) ingest: Arc<ServerConfig>,
     /// For auditors, who authenticate with a token instead of a client certificate.
@@ -35,7 +35,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, LakeError> {
 }
 
 /// Builds both configurations from `identity`.
-pub(crate) fn configs(identity: &NodeIdentity) -> Result<Configs, LakeError> {
+pub(crate) fn configs(identity: &NodeIdentity) -> Result<PortTlsConfigs, LakeError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&identity.ca_pem)? {
@@ -49,7 +49,7 @@ pub(crate) fn configs(identity: &NodeIdentity) -> Result<Configs, LakeError> {
         with_identity(builder(&provider)?.with_client_cert_verifier(verifier), identity)?;
     ingest.alpn_protocols = vec![ALPN_H2.to_vec()];
     let sql = with_identity(builder(&provider)?.with_no_client_auth(), identity)?;
-    Ok(Configs { ingest: Arc::new(ingest), sql: Arc::new(sql) })
+    Ok(PortTlsConfigs { ingest: Arc::new(ingest), sql: Arc::new(sql) })
 }
 
 fn builder(

@@ -17,7 +17,7 @@ const LONG_FUNCTIONS: &[&str] =
 
 /// The most fields of one type: what has more is several things that should own their parts.
 const FIELDS_MAX: usize = 20;
-/// Types over the bound: rows of a table, options of a file, a table of counters, a server to play against. `Walk` is none of
+/// Types over the bound: rows of a table, options of a file, a table of counters, a server to play against. `RecordVerifier` is none of
 /// these, and is to be split.
 /// This list only gets shorter.
 const WIDE_TYPES: &[&str] = &[

@@ -7,7 +7,7 @@ use object_store::PutMode;
 use writ_audit::SigningKey;
 
 use super::layout::{self, KEY};
-use super::{Bucket, Object};
+use super::{Bucket, SignedObject};
 use crate::error::StoreError;
 use crate::keys;
 
@@ -49,7 +49,7 @@ pub(crate) fn claim(
         )));
     }
     let key = keys::load_or_create(key_file)?;
-    let own = Object::signed(KEY, format!("{}\n", key.public()).into(), &key);
+    let own = SignedObject::signed(KEY, format!("{}\n", key.public()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
     if there.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
         return Err(anothers());

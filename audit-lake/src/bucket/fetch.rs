@@ -11,7 +11,7 @@ use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
 use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::error::StoreError;
 use crate::table::file_error;
-use crate::verify::{Finding, Progress};
+use crate::verify::{Finding, ProgressCallback};
 use crate::{checkpoints, keys, log};
 
 /// The maximum number of attempts to download the log while a running lake removes parts of it.
@@ -25,7 +25,7 @@ const READS_MAX: usize = 3;
 pub fn fetch(
     bucket: &Bucket,
     directory: &Path,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<Vec<Finding>, StoreError> {
     let key = bucket.get(KEY)?.ok_or_else(|| bucket.refused("there is no lake in it"))?;
     let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));

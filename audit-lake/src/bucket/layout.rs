@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::error::StoreError;
 use crate::table::{file_error, sync};
-use crate::{bundles, data_files, delta_checkpoints, kept_file, log};
+use crate::{checkpoint_bundles, data_files, delta_checkpoints, atomic_file, log};
 pub(super) use crate::{
     checkpoints::DIRECTORY as CHECKPOINTS, layout::HEADS, snapshots::DIRECTORY as SNAPSHOTS,
     table::DIRECTORY as RECORDS,
@@ -57,7 +57,7 @@ pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
             names => names.map_err(file_error(&path))?,
         };
         names.retain(|name| match directory {
-            HEADS => !name.ends_with(kept_file::UNFINISHED),
+            HEADS => !name.ends_with(atomic_file::UNFINISHED),
             LOG => log::version_of(name).is_some() || delta_checkpoints::is_one(name),
             _ => !log::is_leftover(name),
         });
@@ -67,26 +67,26 @@ pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
 }
 
 /// The snapshots and checkpoint bundles that supersede older files.
-pub(super) struct Newer {
+pub(super) struct SupersedingFiles {
     /// The version of the oldest snapshot.
     snapshot: u64,
     /// The range of checkpoint numbers in each checkpoint file.
     bundles: Vec<std::ops::RangeInclusive<u64>>,
 }
 
-impl Newer {
+impl SupersedingFiles {
     /// Collects the snapshots and bundles among `names`.
     pub(super) fn of(names: &BTreeSet<String>) -> Self {
         let within = |directory| names.iter().filter_map(move |name| inside(directory, name));
         Self {
             snapshot: within(SNAPSHOTS).filter_map(log::version_of).min().unwrap_or(0),
-            bundles: within(CHECKPOINTS).filter_map(bundles::numbers).collect(),
+            bundles: within(CHECKPOINTS).filter_map(checkpoint_bundles::numbers).collect(),
         }
     }
 
     /// Returns true if a snapshot or bundle makes the file `name` redundant.
     pub(super) fn stands_for(&self, name: &str) -> bool {
-        if let Some(old) = inside(CHECKPOINTS, name).and_then(bundles::numbers) {
+        if let Some(old) = inside(CHECKPOINTS, name).and_then(checkpoint_bundles::numbers) {
             let mut bundles = self.bundles.iter();
             return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
         }
@@ -122,8 +122,8 @@ mod tests {
         let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
         let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
         let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
-        let newer = Newer::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
-        let none = Newer::of(&BTreeSet::new());
+        let newer = SupersedingFiles::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
+        let none = SupersedingFiles::of(&BTreeSet::new());
         for old in [commit(0), commit(499), snapshot(250), checkpoint(1), checkpoint(200)] {
             assert!(newer.stands_for(&old), "{old}");
             assert!(!none.stands_for(&old), "{old}: a lost disk takes nothing out of the bucket");

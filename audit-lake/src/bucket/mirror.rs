@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use writ_audit::{SignedCheckpoint, SigningKey};
 
-use super::layout::{self, CHECKPOINTS, LOG, Newer, RECORDS, SNAPSHOTS};
-use super::{Bucket, Object};
+use super::layout::{self, CHECKPOINTS, LOG, SupersedingFiles, RECORDS, SNAPSHOTS};
+use super::{Bucket, SignedObject};
 use crate::checkpoints;
 use crate::error::StoreError;
-use crate::lake::Shared;
-use crate::log::{self, Listed, Log};
+use crate::lake_state::LakeState;
+use crate::log::{self, CommittedFile, DeltaLog};
 use crate::table::{DataFile, file_error};
 
 /// The interval between background syncs of the files that are not uploaded immediately.
@@ -32,7 +32,7 @@ const SAID_EVERY_FILES: usize = 100;
 
 /// Synchronizes a lake's directory with its bucket.
 #[derive(Debug)]
-pub(crate) struct Mirror {
+pub(crate) struct BucketMirror {
     bucket: Arc<Bucket>,
     lake: PathBuf,
     key: Arc<SigningKey>,
@@ -51,7 +51,7 @@ pub(crate) struct Mirror {
     superseded: CancellationToken,
 }
 
-impl Mirror {
+impl BucketMirror {
     /// Downloads every file that `lake` lacks, except data files. The bucket must have been
     /// [claimed](super::claim) with `key`.
     pub(crate) fn join(
@@ -108,9 +108,9 @@ impl Mirror {
 
     /// Copies missing data files in both directions, and uploads all other files that the bucket
     /// lacks.
-    pub(crate) fn complete(&self, log: &Log) -> Result<(), StoreError> {
+    pub(crate) fn complete(&self, log: &DeltaLog) -> Result<(), StoreError> {
         self.version.store(log.version, Ordering::SeqCst);
-        let files: Vec<&Listed> = log.files.values().collect();
+        let files: Vec<&CommittedFile> = log.files.values().collect();
         let there = self.there.lock().clone();
         let names: Vec<String> = files.iter().map(|listed| name_of(&listed.file)).collect();
         let mut lacks = Vec::new();
@@ -145,7 +145,7 @@ impl Mirror {
             // Only what the bucket has listed: a commit could name any path.
             let is_listed = self.there.lock().contains(name);
             let object = if is_listed { self.bucket.get(name)? } else { None };
-            let is_own = |object: &Object| match sha256 {
+            let is_own = |object: &SignedObject| match sha256 {
                 Some(committed) => log::sha256(&object.bytes) == committed,
                 None => object.is_by(name, self.key.public()),
             };
@@ -190,7 +190,7 @@ impl Mirror {
     }
 
     fn create(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
-        let object = Object::signed(&name, bytes, &self.key);
+        let object = SignedObject::signed(&name, bytes, &self.key);
         self.end_if(self.superseded.is_cancelled() || !self.bucket.create(&name, &object)?)?;
         self.there.lock().insert(name);
         Ok(())
@@ -247,7 +247,7 @@ impl Mirror {
             };
             self.bucket.put(
                 &name,
-                &Object::signed(&name, bytes.clone(), &self.key),
+                &SignedObject::signed(&name, bytes.clone(), &self.key),
                 PutMode::Overwrite,
             )?;
             changing.insert(name, bytes);
@@ -290,10 +290,10 @@ impl Mirror {
 
     /// Brings the bucket up to date. An object that is missing locally is deleted only if another
     /// file supersedes it, so losing the disk deletes nothing.
-    pub(crate) fn follow(&self, shared: &Shared) -> Result<(), StoreError> {
+    pub(crate) fn follow(&self, shared: &LakeState) -> Result<(), StoreError> {
         let mut changing = self.changing.lock();
         self.check_is_newest()?;
-        let newer = Newer::of(&self.upload(&mut changing)?);
+        let newer = SupersedingFiles::of(&self.upload(&mut changing)?);
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -316,7 +316,7 @@ impl Mirror {
     }
 
     /// Syncs the bucket periodically until `stop` is cancelled.
-    pub(crate) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, stop: CancellationToken) {
+    pub(crate) async fn keep_up(self: Arc<Self>, shared: Arc<LakeState>, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
             let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
             if let Ok(Err(error)) =

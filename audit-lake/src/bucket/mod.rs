@@ -9,7 +9,7 @@ mod fetch;
 mod layout;
 mod mirror;
 mod object;
-mod settings;
+mod diagnostics;
 
 use std::borrow::Cow;
 use std::sync::{Arc, mpsc};
@@ -26,9 +26,9 @@ use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use claim::claim;
 pub use fetch::fetch;
-pub(crate) use mirror::Mirror;
-use object::Object;
-use settings::{NO_BUCKET, check_endpoint, explain};
+pub(crate) use mirror::BucketMirror;
+use object::SignedObject;
+use diagnostics::{NO_BUCKET, check_endpoint, explain};
 
 use crate::error::StoreError;
 
@@ -151,7 +151,7 @@ impl Bucket {
     }
 
     /// Downloads an object. Returns `None` if it does not exist.
-    fn get(&self, name: &str) -> Result<Option<Object>, StoreError> {
+    fn get(&self, name: &str) -> Result<Option<SignedObject>, StoreError> {
         self.ask(name, async |store, path| match store.get(&path).await {
             Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
                 let source = "it is larger than anything that a lake writes".into();
@@ -160,7 +160,7 @@ impl Bucket {
             Ok(object) => {
                 let signature = object.attributes.get(&SIGNATURE).map(|said| said.to_string());
                 let signature = signature.unwrap_or_default();
-                object.bytes().await.map(|bytes| Some(Object { bytes, signature }))
+                object.bytes().await.map(|bytes| Some(SignedObject { bytes, signature }))
             }
             Err(error @ Error::NotFound { .. }) if !error.to_string().contains(NO_BUCKET) => {
                 Ok(None)
@@ -170,8 +170,8 @@ impl Bucket {
     }
 
     /// Uploads an object. Returns false if `mode` is [`PutMode::Create`] and the object exists.
-    fn put(&self, name: &str, object: &Object, mode: PutMode) -> Result<bool, StoreError> {
-        let Object { bytes, signature } = object.clone();
+    fn put(&self, name: &str, object: &SignedObject, mode: PutMode) -> Result<bool, StoreError> {
+        let SignedObject { bytes, signature } = object.clone();
         let attributes = [(SIGNATURE, signature)].into_iter().collect();
         let options = PutOptions { mode, attributes, ..PutOptions::default() };
         self.ask(name, async |store, path| {
@@ -185,7 +185,7 @@ impl Bucket {
 
     /// Creates an immutable object, and returns true if the bucket now holds exactly this object.
     /// An existing one may come from our own earlier request whose response was lost.
-    fn create(&self, name: &str, object: &Object) -> Result<bool, StoreError> {
+    fn create(&self, name: &str, object: &SignedObject) -> Result<bool, StoreError> {
         if self.put(name, object, PutMode::Create)? {
             return Ok(true);
         }

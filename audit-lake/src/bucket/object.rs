@@ -12,7 +12,7 @@ const CONTEXT: &[u8] = b"writ bucket object v1\n";
 
 /// The bytes and signature of an object in the bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Object {
+pub(super) struct SignedObject {
     pub(super) bytes: Bytes,
     /// The signature in hexadecimal, or empty if there is none.
     pub(super) signature: String,
@@ -22,7 +22,7 @@ fn message(name: &str, bytes: &[u8]) -> Vec<u8> {
     [CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
 }
 
-impl Object {
+impl SignedObject {
     /// Signs an object. The result is deterministic.
     pub(super) fn signed(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
         Self { signature: hex::encode(key.sign(&message(name, &bytes))), bytes }

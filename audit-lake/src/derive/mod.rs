@@ -21,13 +21,13 @@ use datafusion::prelude::{DataFrame, SessionContext};
 
 use crate::columns;
 use crate::data_files::{bytes_of_records, part_records};
-use crate::derived::tables::{ACCESS_ORDER, ENDED, NEWEST, Open, Rows, open_records_sql, plain};
-use crate::derived::{OPEN_BYTES_MAX, Table};
+use crate::derived::tables::{ACCESS_ORDER, ENDED, NEWEST, OpenRecords, DerivedRows, open_records_sql, plain};
+use crate::derived::{OPEN_BYTES_MAX, DerivedTable};
 use crate::error::StoreError;
-use crate::provider::{Files, Selection, register_stores};
+use crate::provider::{LakeTableProvider, RowSubset, register_stores};
 use crate::table::DataFile;
 use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
-use crate::visible::Snapshot;
+use crate::lake_view::LakeSnapshot;
 
 /// The memory limit for the sorts and joins of one part, in bytes.
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -37,8 +37,8 @@ pub(crate) fn derive(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     range: Range<u64>,
-    open: Open,
-) -> std::result::Result<Rows, StoreError> {
+    open: OpenRecords,
+) -> std::result::Result<DerivedRows, StoreError> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(rows(lake, files, range, open))
@@ -53,8 +53,8 @@ async fn rows(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     range: Range<u64>,
-    open: Open,
-) -> Result<Rows> {
+    open: OpenRecords,
+) -> Result<DerivedRows> {
     // Disable spilling: record contents must not be written anywhere else in cleartext.
     let nowhere = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
     let runtime = RuntimeEnvBuilder::new()
@@ -62,10 +62,10 @@ async fn rows(
         .with_disk_manager_builder(nowhere)
         .build_arc()?;
     register_stores(&runtime, lake)?;
-    let snapshot = Arc::new(Snapshot { files: Arc::clone(files), ..Snapshot::default() });
+    let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..Snapshot::default() });
     let new = || -> Arc<dyn TableProvider> {
-        let selection = Selection::Range(range.clone());
-        Arc::new(Files::of(Arc::clone(&snapshot), selection, columns::schema()))
+        let selection = RowSubset::Range(range.clone());
+        Arc::new(LakeTableProvider::of(Arc::clone(&snapshot), selection, columns::schema()))
     };
     let mut left = open_records_sql(open.are_aside);
     left.push_str(" ORDER BY lake_index");
@@ -78,10 +78,10 @@ async fn rows(
     let ended = |of| ENDED.replace("{all}", of);
     let mut parts = BTreeMap::new();
     for (table, records, sql) in [
-        (Table::Access, &new, format!("{ACCESS}{ACCESS_ORDER}")),
-        (Table::Events, &new, format!("{EVENTS} ORDER BY lake_index")),
-        (Table::Sessions, &all, ended(SESSIONS)),
-        (Table::Statements, &all, ended(STATEMENTS)),
+        (DerivedTable::Access, &new, format!("{ACCESS}{ACCESS_ORDER}")),
+        (DerivedTable::Events, &new, format!("{EVENTS} ORDER BY lake_index")),
+        (DerivedTable::Sessions, &all, ended(SESSIONS)),
+        (DerivedTable::Statements, &all, ended(STATEMENTS)),
     ] {
         parts.insert(table, collect(records.sql(&sql).await?).await?);
     }
@@ -90,7 +90,7 @@ async fn rows(
     let newest = collect(new.sql(NEWEST).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
-    Ok(Rows { parts, open, is_aside, newest })
+    Ok(DerivedRows { parts, open, is_aside, newest })
 }
 
 
@@ -100,7 +100,7 @@ pub(crate) fn over(
     at_once: usize,
     tables: Vec<Arc<dyn TableProvider>>,
 ) -> Result<SessionContext> {
-    let config = crate::reading::config().with_target_partitions(1).with_batch_size(at_once);
+    let config = crate::parquet_reader::config().with_target_partitions(1).with_batch_size(at_once);
     let context = SessionContext::new_with_config_rt(config, Arc::clone(runtime));
     let mut all: Option<DataFrame> = None;
     for table in tables {

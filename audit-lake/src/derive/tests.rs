@@ -10,13 +10,13 @@ use tempfile::TempDir;
 
 use super::{derive, over};
 use crate::derived::*;
-use crate::log::{Listed, Log};
-use crate::provider::{Files, Selection, register_stores};
-use crate::row::{Access, Row, bigint};
+use crate::log::{CommittedFile, DeltaLog};
+use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use crate::row::{ColumnAccessRow, RecordRow, bigint};
 use crate::sql::SqlEngine;
 use crate::verify::{Finding, check_derived};
 use crate::views::VIEWS;
-use crate::visible::{Snapshot, Visible};
+use crate::lake_view::{LakeSnapshot, LakeView};
 
 /// The size of a test record's canonical bytes.
 const RECORD_BYTES: usize = 100;
@@ -27,9 +27,9 @@ fn key() -> SigningKey {
 }
 
 /// A deterministic pseudo-random generator.
-struct Any(u64);
+struct TestRng(u64);
 
-impl Any {
+impl TestRng {
     fn below(&mut self, most: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -37,8 +37,8 @@ impl Any {
     }
 }
 
-fn access(any: &mut Any) -> Vec<Access> {
-    let used = |n: u64| Access {
+fn access(any: &mut TestRng) -> Vec<ColumnAccessRow> {
+    let used = |n: u64| ColumnAccessRow {
         schema_name: "public".into(),
         relation_name: format!("t{}", n % 3),
         column_name: format!("c{}", n % 5),
@@ -51,17 +51,17 @@ fn access(any: &mut Any) -> Vec<Access> {
 
 /// The open statements and sessions of a source.
 #[derive(Default)]
-struct Running {
+struct OpenActivity {
     statements: Vec<String>,
     sessions: Vec<String>,
 }
 
-fn take(any: &mut Any, from: &mut Vec<String>) -> Option<String> {
+fn take(any: &mut TestRng, from: &mut Vec<String>) -> Option<String> {
     Some(from.remove(usize::try_from(any.below(from.len() as u64)).expect("small")))
 }
 
 /// An event of one of a few approvals.
-fn approval_event(any: &mut Any, row: &mut Row) {
+fn approval_event(any: &mut TestRng, row: &mut RecordRow) {
     let kinds = ["approval_requested", "approval_voted", "approval_granted", "approval_used"];
     row.kind = "control_event";
     row.event_kind = Some(kinds[any.below(4) as usize].to_owned());
@@ -73,13 +73,13 @@ fn approval_event(any: &mut Any, row: &mut Row) {
 
 /// Generates records of three sources. Statements and sessions end soon, late or never. Sources
 /// sometimes restart, abandoning what they were running.
-fn records(any: &mut Any, count: u64) -> Vec<Row> {
-    let mut running: BTreeMap<u64, Running> = BTreeMap::new();
+fn records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
+    let mut running: BTreeMap<u64, OpenActivity> = BTreeMap::new();
     let mut rows = Vec::new();
     for index in 0..count {
         let source = any.below(3);
         let running = running.entry(source).or_default();
-        let mut row = Row {
+        let mut row = RecordRow {
             lake_index: bigint(index),
             source: format!("edge-{source}"),
             seq: bigint(index),
@@ -91,7 +91,7 @@ fn records(any: &mut Any, count: u64) -> Vec<Row> {
         match any.below(50) {
             0 => {
                 row.kind = "source_started";
-                *running = Running::default();
+                *running = OpenActivity::default();
             }
             1 => row.kind = "connection_refused",
             2..5 => approval_event(any, &mut row),
@@ -124,13 +124,13 @@ fn records(any: &mut Any, count: u64) -> Vec<Row> {
 
 /// A lake whose visible files the test controls.
 #[derive(Debug)]
-struct Lake {
+struct FakeLakeView {
     directory: TempDir,
     files: Mutex<Arc<Vec<DataFile>>>,
 }
 
-impl Visible for Lake {
-    fn erased(&self) -> Result<Vec<crate::erasure::Erasure>, StoreError> {
+impl LakeView for FakeLakeView {
+    fn erased(&self) -> Result<Vec<crate::erasure::SignedErasure>, StoreError> {
         Ok(Vec::new())
     }
 
@@ -148,7 +148,7 @@ impl Visible for Lake {
     }
 }
 
-impl Lake {
+impl FakeLakeView {
     fn new() -> Arc<Self> {
         let directory = tempfile::tempdir().expect("a directory");
         for below in [crate::table::DIRECTORY, DIRECTORY] {
@@ -157,7 +157,7 @@ impl Lake {
         Arc::new(Self { directory, files: Mutex::default() })
     }
 
-    fn put(&self, rows: &[Row]) -> DataFile {
+    fn put(&self, rows: &[RecordRow]) -> DataFile {
         let first = u64::try_from(rows[0].lake_index).expect("an index");
         let batch = columns::batch(rows).expect("a batch");
         let records = self.directory().join(crate::table::DIRECTORY);
@@ -178,17 +178,17 @@ impl Lake {
     /// Returns the verifier's findings.
     fn findings(&self) -> Vec<Finding> {
         let files = self.files().expect("files");
-        let listed = |file: &DataFile| Listed { file: file.clone(), sha256: String::new() };
+        let listed = |file: &DataFile| CommittedFile { file: file.clone(), sha256: String::new() };
         let files = files.iter().map(|file| (file.first, listed(file))).collect();
         let mut findings = Vec::new();
-        let log = Log { files, ..Log::default() };
+        let log = DeltaLog { files, ..Log::default() };
         let keys = [key().public()];
         let said = said(self.directory(), &keys);
         check_derived(self.directory(), (said, &keys), (&log, 0), derive, &mut findings);
         findings
     }
 
-    fn path(&self, stored: &Stored) -> PathBuf {
+    fn path(&self, stored: &DerivedFile) -> PathBuf {
         self.directory().join(DIRECTORY).join(&stored.path)
     }
 }
@@ -205,17 +205,17 @@ fn lines(batches: &[RecordBatch]) -> Vec<String> {
 }
 
 /// Computes a table from the records alone.
-async fn from_records(lake: &Arc<Lake>, definition: &str) -> Vec<String> {
+async fn from_records(lake: &Arc<FakeLakeView>, definition: &str) -> Vec<String> {
     let runtime: Arc<RuntimeEnv> = Arc::default();
     register_stores(&runtime, lake.directory()).expect("registered");
     let snapshot =
-        Arc::new(Snapshot { files: lake.files().expect("files"), ..Snapshot::default() });
-    let records = Files::of(snapshot, Selection::Records, columns::schema());
+        Arc::new(LakeSnapshot { files: lake.files().expect("files"), ..Snapshot::default() });
+    let records = LakeTableProvider::of(snapshot, RowSubset::Records, columns::schema());
     let context = over(&runtime, 100, vec![Arc::new(records)]).expect("a session");
     lines(&context.sql(definition).await.expect("planned").collect().await.expect("run"))
 }
 
-async fn check(lake: &Arc<Lake>, engine: &SqlEngine, when: &str) {
+async fn check(lake: &Arc<FakeLakeView>, engine: &SqlEngine, when: &str) {
     for (table, definition) in VIEWS {
         if definition.contains("FROM statements") {
             continue;
@@ -230,10 +230,10 @@ async fn check(lake: &Arc<Lake>, engine: &SqlEngine, when: &str) {
 async fn derived_tables_say_what_the_records_say() {
     let mut parts = 0;
     for seed in 0..2 {
-        let mut any = Any(seed);
+        let mut any = TestRng(seed);
         let rows = records(&mut any, 250);
-        let lake = Lake::new();
-        let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+        let lake = FakeLakeView::new();
+        let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
         let (mut files, mut rest) = (Vec::new(), &rows[..]);
         while !rest.is_empty() {
             let (next, after) = rest.split_at(rest.len().min(1 + any.below(140) as usize));
@@ -259,9 +259,9 @@ async fn derived_tables_say_what_the_records_say() {
 }
 
 /// A lake with two parts, and with records that are newer.
-fn derived() -> (Arc<Lake>, Derived) {
-    let lake = Lake::new();
-    lake.show(vec![lake.put(&records(&mut Any(7), 250))]);
+fn derived() -> (Arc<FakeLakeView>, DerivedManifest) {
+    let lake = FakeLakeView::new();
+    lake.show(vec![lake.put(&records(&mut TestRng(7), 250))]);
     assert!(lake.extend(100) && lake.extend(100));
     let derived = read(lake.directory(), key().public());
     assert_eq!((derived.parts.len(), derived.end()), (2, 200));
@@ -270,12 +270,12 @@ fn derived() -> (Arc<Lake>, Derived) {
 
 #[tokio::test]
 async fn a_statement_sees_all_tables_at_one_moment() {
-    let rows = records(&mut Any(3), 300);
-    let lake = Lake::new();
+    let rows = records(&mut TestRng(3), 300);
+    let lake = FakeLakeView::new();
     let file = lake.put(&rows[..200]);
     lake.show(vec![file.clone()]);
     assert!(lake.extend(100));
-    let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+    let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let context = engine.session().await.expect("a session");
     let both = "SELECT (SELECT count(*) FROM statements) AS a, (SELECT count(*) FROM records WHERE kind = 'intent') AS b";
     let planned = context.sql(both).await.expect("planned").into_optimized_plan().expect("a plan");
@@ -283,7 +283,7 @@ async fn a_statement_sees_all_tables_at_one_moment() {
     lake.show(vec![file, lake.put(&rows[200..])]);
     assert!(lake.extend(100));
     let run = context.execute_logical_plan(planned).await.expect("planned").collect().await;
-    let intents = |rows: &[Row]| rows.iter().filter(|row| row.kind == "intent").count();
+    let intents = |rows: &[RecordRow]| rows.iter().filter(|row| row.kind == "intent").count();
     let before = intents(&rows[..200]);
     assert_eq!(lines(&run.expect("run")), [format!("{before}|{before}")]);
     let now = intents(&rows);
@@ -297,17 +297,17 @@ fn what_was_done_to_a_derived_table_is_found() {
     let directory = lake.directory().join(DIRECTORY);
     let (one, other) = (&derived.parts[0].files, &derived.parts[1].files);
     for stored in [
-        &one[&Table::Statements],
-        &other[&Table::Access],
-        &other[&Table::Sessions],
-        &one[&Table::Events],
+        &one[&DerivedTable::Statements],
+        &other[&DerivedTable::Access],
+        &other[&DerivedTable::Sessions],
+        &one[&DerivedTable::Events],
         &derived.open[0],
     ] {
         // One row less, and everything else as it should be then.
         let file = std::fs::File::open(lake.path(stored)).expect("opened");
         let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build();
         let rows = reader.expect("a reader").next().expect("rows").expect("rows");
-        let less = put(&directory, Table::Access, rows.slice(1, rows.num_rows() - 1));
+        let less = put(&directory, DerivedTable::Access, rows.slice(1, rows.num_rows() - 1));
         let text = serde_json::to_string(&derived).expect("text");
         let (old, new) =
             (serde_json::to_string(stored), serde_json::to_string(&less.expect("put")));
@@ -332,20 +332,20 @@ fn what_was_done_to_a_derived_table_is_found() {
 #[tokio::test]
 async fn a_list_that_cannot_be_read_costs_no_answer() {
     let (lake, derived) = derived();
-    let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+    let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let list = lake.directory().join(DIRECTORY).join(LIST);
     let mut disordered = derived.clone();
     disordered.parts.swap(0, 1);
     // Whoever can write the list says that there is nothing, or that something ran.
-    let hides = Derived { begin: 200, parts: Vec::new(), open: Vec::new(), ..derived.clone() };
-    let forged = Derived { begin: 0, ..hides.clone() };
-    let of_another_version = Derived { projection: "another".to_owned(), ..derived };
+    let hides = DerivedManifest { begin: 200, parts: Vec::new(), open: Vec::new(), ..derived.clone() };
+    let forged = DerivedManifest { begin: 0, ..hides.clone() };
+    let of_another_version = DerivedManifest { projection: "another".to_owned(), ..derived };
     let other = SigningKey::from_seed(&[8; 32]).expect("a seed");
-    let signed = |derived: &Derived, key: &SigningKey| {
-        let signed = SignedList::new(derived.clone(), key).expect("signed");
+    let signed = |derived: &DerivedManifest, key: &SigningKey| {
+        let signed = SignedDerivedManifest::new(derived.clone(), key).expect("signed");
         serde_json::to_string(&signed).expect("text")
     };
-    let unsigned = |derived: &Derived| serde_json::to_string(derived).expect("text");
+    let unsigned = |derived: &DerivedManifest| serde_json::to_string(derived).expect("text");
     for (text, findings) in [
         ("{".to_owned(), 1),
         (signed(&disordered, &key()), 1),
@@ -387,9 +387,9 @@ fn what_nobody_reads_any_more_is_removed_in_time() {
 
 #[tokio::test]
 async fn old_parts_are_few_files() {
-    let lake = Lake::new();
-    lake.show(vec![lake.put(&records(&mut Any(9), 250))]);
-    let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+    let lake = FakeLakeView::new();
+    lake.show(vec![lake.put(&records(&mut TestRng(9), 250))]);
+    let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let mut steps = 0;
     while lake.extend(14) {
         steps += 1;
@@ -399,7 +399,7 @@ async fn old_parts_are_few_files() {
     assert_eq!(merged.collect::<Vec<_>>(), [merging::MERGE_PARTS, steps - merging::MERGE_PARTS]);
     check(&lake, &engine, "after a merge").await;
     // One row of a merged file is in another place: what comes after it is not where its step says.
-    let merged = &derived.parts[0].files[&Table::Access];
+    let merged = &derived.parts[0].files[&DerivedTable::Access];
     let file = std::fs::File::open(lake.path(merged)).expect("opened");
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build();
     let rows = reader.expect("a reader").next().expect("rows").expect("rows");
@@ -407,8 +407,8 @@ async fn old_parts_are_few_files() {
     let moved = arrow::compute::concat_batches(&rows.schema(), [&last, &first]).expect("rows");
     let directory = lake.directory().join(DIRECTORY);
     let mut altered = derived.clone();
-    let moved = put(&directory, Table::Access, moved).expect("put");
-    altered.parts[0].files.insert(Table::Access, moved);
+    let moved = put(&directory, DerivedTable::Access, moved).expect("put");
+    altered.parts[0].files.insert(DerivedTable::Access, moved);
     write_list(&directory, &altered, &key()).expect("written");
     let findings = lake.findings();
     assert!(matches!(findings[..], [Finding::DerivedAltered { .. }]), "{findings:?}");
@@ -418,9 +418,9 @@ async fn old_parts_are_few_files() {
 #[tokio::test]
 async fn what_has_no_end_for_long_is_set_aside() {
     const LONG: usize = 1024 * 1024;
-    let lake = Lake::new();
+    let lake = FakeLakeView::new();
     let count = OPEN_BYTES_MAX / LONG as u64 + 32;
-    let row = |index: u64, kind, id: u64| Row {
+    let row = |index: u64, kind, id: u64| RecordRow {
         lake_index: bigint(index),
         source: "edge-1".to_owned(),
         kind,
@@ -428,9 +428,9 @@ async fn what_has_no_end_for_long_is_set_aside() {
         record: vec![7; if kind == "intent" { LONG } else { RECORD_BYTES }],
         ..Row::default()
     };
-    let begun: Vec<Row> = (0..count).map(|n| row(n, "intent", n)).collect();
-    let ended: Vec<Row> = (0..count / 2).map(|n| row(count + n, "outcome", 2 * n)).collect();
-    let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+    let begun: Vec<RecordRow> = (0..count).map(|n| row(n, "intent", n)).collect();
+    let ended: Vec<RecordRow> = (0..count / 2).map(|n| row(count + n, "outcome", 2 * n)).collect();
+    let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
     let mut files = vec![lake.put(&begun)];
     lake.show(files.clone());
     while lake.extend(STEP_BYTES / RECORD_BYTES as u64) {}
@@ -452,13 +452,13 @@ async fn what_has_no_end_for_long_is_set_aside() {
 
 #[tokio::test]
 async fn a_question_reads_no_file_that_it_does_not_need() {
-    let (rows, lake) = (records(&mut Any(3), 300), Lake::new());
+    let (rows, lake) = (records(&mut TestRng(3), 300), FakeLakeView::new());
     let files = vec![lake.put(&rows[..100]), lake.put(&rows[100..200]), lake.put(&rows[200..])];
     let oldest = lake.directory().join(crate::table::DIRECTORY).join(&files[0].path);
     lake.show(files);
     assert!(lake.extend(150));
     let ask = async |sql: &str| {
-        let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+        let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
         engine.query(sql).await.map(|found| lines(&found))
     };
     let (newest, next) = (

@@ -8,7 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
-use super::{Derived, Part, Stored, Table, plain, write};
+use super::{DerivedManifest, DerivedPart, DerivedFile, DerivedTable, plain, write};
 use crate::error::StoreError;
 use crate::table::file_error;
 
@@ -22,7 +22,7 @@ const ROWS_BYTES: u64 = 4 * 1024 * 1024;
 const ROWS_MAX: u64 = 8_192;
 
 /// Returns the parts to merge next: as many single-step parts from one week as possible.
-fn due(parts: &[Part]) -> Option<Range<usize>> {
+fn due(parts: &[DerivedPart]) -> Option<Range<usize>> {
     let small = parts.iter().rev().take_while(|part| part.steps.len() == 1).count();
     let mut first = parts.len() - small;
     while let Some(part) = parts.get(first) {
@@ -39,25 +39,25 @@ fn due(parts: &[Part]) -> Option<Range<usize>> {
 }
 
 /// Merges parts if there are enough of them, and returns the files that this replaces.
-pub(super) fn merge(directory: &Path, derived: &mut Derived) -> Result<Vec<Stored>, StoreError> {
+pub(super) fn merge(directory: &Path, derived: &mut DerivedManifest) -> Result<Vec<DerivedFile>, StoreError> {
     let Some(due) = due(&derived.parts) else { return Ok(Vec::new()) };
     let later = derived.parts.split_off(due.end);
     let mut run = derived.parts.split_off(due.start);
     let steps = run.iter().flat_map(|part| part.steps.iter().copied()).collect();
     let newest = run.iter().map(|part| part.newest).max().unwrap_or_default();
-    let one = |table: Table| {
-        let files: Vec<&Stored> = run.iter().filter_map(|part| part.files.get(&table)).collect();
+    let one = |table: DerivedTable| {
+        let files: Vec<&DerivedFile> = run.iter().filter_map(|part| part.files.get(&table)).collect();
         Ok((table, concatenate(directory, table, &files)?))
     };
-    let files = Table::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
+    let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
     let first = run.first_mut();
     let (before, aside) = first.map(|part| (part.before.take(), part.aside)).unwrap_or_default();
-    derived.parts.push(Part { steps, newest, before, aside, files });
+    derived.parts.push(DerivedPart { steps, newest, before, aside, files });
     derived.parts.extend(later);
-    Ok(run.iter().flat_map(Part::all_files).cloned().collect())
+    Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
 
-fn concatenate(directory: &Path, table: Table, files: &[&Stored]) -> Result<Stored, StoreError> {
+fn concatenate(directory: &Path, table: DerivedTable, files: &[&DerivedFile]) -> Result<DerivedFile, StoreError> {
     let mut schema: Option<SchemaRef> = None;
     let mut readers = Vec::new();
     for file in files {
@@ -76,7 +76,7 @@ fn concatenate(directory: &Path, table: Table, files: &[&Stored]) -> Result<Stor
 /// Opens a file for reading in batches that fit in memory, however long its statements are.
 fn read(
     directory: &Path,
-    file: &Stored,
+    file: &DerivedFile,
 ) -> Result<(SchemaRef, ParquetRecordBatchReader), StoreError> {
     let path = directory.join(&file.path);
     let opened = std::fs::File::open(&path).map_err(file_error(&path))?;

@@ -26,14 +26,14 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::{PublicKey, SigningKey};
 use writ_proto::node::Clock;
 
-use crate::data_files::Written;
+use crate::data_files::WrittenFile;
 use crate::error::StoreError;
-use crate::lake::Shared;
-use crate::long::Long;
+use crate::lake_state::LakeState;
+use crate::value_sizes::LongValueSizes;
 use crate::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::{columns, data_files};
 
-pub(crate) use tables::{Deriver, Open, Rows, plain};
+pub(crate) use tables::{Deriver, OpenRecords, DerivedRows, plain};
 
 /// The directory of the derived tables, next to that of the records.
 pub(crate) const DIRECTORY: &str = "derived";
@@ -63,7 +63,7 @@ const UNPACKED_TIMES: u64 = 5;
 /// A derived table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Table {
+pub(crate) enum DerivedTable {
     /// Statements that have ended.
     Statements,
     /// The columns that statements accessed.
@@ -77,7 +77,7 @@ pub(crate) enum Table {
     Open,
 }
 
-impl Table {
+impl DerivedTable {
     /// The tables that have one file in each part.
     pub(crate) const OF_PARTS: [Self; 4] =
         [Self::Statements, Self::Access, Self::Sessions, Self::Events];
@@ -95,45 +95,45 @@ impl Table {
 
 /// A file of a derived table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct DerivedFile {
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
     pub(crate) sha256: String,
     pub(crate) rows: u64,
     #[serde(default, skip_serializing_if = "Long::is_none")]
-    pub(crate) long: Long,
+    pub(crate) long: LongValueSizes,
 }
 
 /// The derived files for a contiguous range of records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct DerivedPart {
     /// The end index (exclusive) of each step that built this part. The first step starts where the
     /// previous part ends.
     pub(crate) steps: Vec<u64>,
     /// The receive time of its newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
     /// The records that were open at its start, or `None` if nothing precedes it.
-    pub(crate) before: Option<Stored>,
+    pub(crate) before: Option<DerivedFile>,
     /// The number of files that had been set aside at its start.
     pub(crate) aside: u64,
-    /// A file for each table of [`Table::OF_PARTS`].
-    pub(crate) files: BTreeMap<Table, Stored>,
+    /// A file for each table of [`DerivedTable::OF_PARTS`].
+    pub(crate) files: BTreeMap<DerivedTable, DerivedFile>,
 }
 
-impl Part {
+impl DerivedPart {
     /// The lake index after its last record.
     pub(crate) fn end(&self) -> u64 {
         self.steps.last().copied().unwrap_or(0)
     }
 
-    fn all_files(&self) -> impl Iterator<Item = &Stored> {
+    fn all_files(&self) -> impl Iterator<Item = &DerivedFile> {
         self.files.values().chain(&self.before)
     }
 }
 
 /// The manifest of all derived tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Derived {
+pub(crate) struct DerivedManifest {
     /// A hash of the SQL that derived the tables. Tables with a different hash are ignored and
     /// rebuilt.
     projection: String,
@@ -141,13 +141,13 @@ pub(crate) struct Derived {
     pub(crate) begin: u64,
     /// The number of files ever set aside, including deleted ones.
     aside: u64,
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<DerivedPart>,
     /// The files of open records. Each step reads and replaces the last one; the earlier ones are
     /// set aside.
-    pub(crate) open: Vec<Stored>,
+    pub(crate) open: Vec<DerivedFile>,
 }
 
-impl Default for Derived {
+impl Default for DerivedManifest {
     fn default() -> Self {
         Self {
             projection: tables::projection(),
@@ -159,25 +159,25 @@ impl Default for Derived {
     }
 }
 
-impl Derived {
+impl DerivedManifest {
     /// The lake index after the last record that is in the tables.
     pub(crate) fn end(&self) -> u64 {
-        self.parts.last().map_or(self.begin, Part::end)
+        self.parts.last().map_or(self.begin, DerivedPart::end)
     }
 
     /// Returns a table's files, newest first, because most queries are about recent rows. Skips
     /// files whose rows all come from records before lake index `least`.
-    pub(crate) fn files(&self, table: Table, least: u64) -> Vec<&Stored> {
+    pub(crate) fn files(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
         let parts = self.parts.iter().rev().take_while(|part| part.end() > least);
         match table {
-            Table::Open => self.open.iter().rev().collect(),
+            DerivedTable::Open => self.open.iter().rev().collect(),
             table => parts.filter_map(|part| part.files.get(&table)).collect(),
         }
     }
 
     fn is_sound(&self) -> bool {
         let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
-        let is_whole = |part: &Part| part.files.keys().eq(&Table::OF_PARTS) && part.end() > 0;
+        let is_whole = |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
         std::iter::once(self.begin).chain(ends).is_sorted_by(|one, next| one < next)
             && self.parts.iter().all(is_whole)
             && (self.parts.is_empty() || !self.open.is_empty())
@@ -192,20 +192,20 @@ impl Derived {
 
     /// Drops the parts derived from deleted records before lake index `first`, and returns their
     /// files.
-    pub(crate) fn forget(&mut self, first: u64) -> Vec<Stored> {
+    pub(crate) fn forget(&mut self, first: u64) -> Vec<DerivedFile> {
         if first <= self.begin {
             return Vec::new();
         }
         let gone = self.parts.partition_point(|part| part.end() <= first);
-        let begin = gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(Part::end);
+        let begin = gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end);
         if begin != Some(first) {
             // The deleted range does not end at a part boundary, so rebuild everything.
             let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
-            let files = all.parts.iter().flat_map(Part::all_files).chain(&all.open);
+            let files = all.parts.iter().flat_map(DerivedPart::all_files).chain(&all.open);
             return files.cloned().collect();
         }
-        let parts: Vec<Part> = self.parts.drain(..gone).collect();
-        let mut files: Vec<Stored> = parts.iter().flat_map(Part::all_files).cloned().collect();
+        let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
+        let mut files: Vec<DerivedFile> = parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
         let newer = self.aside - self.parts.first().map_or(self.aside, |part| part.aside);
         // The last file holds the currently open records.
         let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
@@ -217,19 +217,19 @@ impl Derived {
 
 /// The manifest as it is stored.
 #[derive(Serialize, Deserialize)]
-struct SignedList {
-    derived: Derived,
+struct SignedDerivedManifest {
+    derived: DerivedManifest,
     /// The signature by the lake's checkpoint key, in hexadecimal.
     signature: String,
 }
 
-impl SignedList {
+impl SignedDerivedManifest {
     /// Returns the bytes to sign.
-    fn bytes(derived: &Derived) -> serde_json::Result<Vec<u8>> {
+    fn bytes(derived: &DerivedManifest) -> serde_json::Result<Vec<u8>> {
         Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
 
-    fn new(derived: Derived, key: &SigningKey) -> serde_json::Result<Self> {
+    fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
         let signature = hex::encode(key.sign(&Self::bytes(&derived)?));
         Ok(Self { derived, signature })
     }
@@ -243,10 +243,10 @@ impl SignedList {
 
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
-pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<Derived, String> {
+pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
     let path = lake.join(DIRECTORY).join(LIST);
     let bytes = match std::fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Derived::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
         read => read.map_err(|error| error.to_string())?,
     };
     let said: serde_json::Value =
@@ -255,9 +255,9 @@ pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<Derived, String> {
         said.get("projection").is_some_and(|said| *said != tables::projection())
     };
     if is_other(&said) || said.get("derived").is_some_and(is_other) {
-        return Ok(Derived::default());
+        return Ok(DerivedManifest::default());
     }
-    let said: SignedList = serde_json::from_value(said).map_err(|error| error.to_string())?;
+    let said: SignedDerivedManifest = serde_json::from_value(said).map_err(|error| error.to_string())?;
     if !said.is_by(keys) {
         return Err("the lake's key did not sign it".to_owned());
     }
@@ -266,10 +266,10 @@ pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<Derived, String> {
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
-pub(crate) fn read(lake: &Path, key: PublicKey) -> Derived {
+pub(crate) fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
     said(lake, &[key]).unwrap_or_else(|reason| {
         tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
-        Derived::default()
+        DerivedManifest::default()
     })
 }
 
@@ -292,7 +292,7 @@ fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
 /// The current time, and the time since which records have waited if nothing was derived yet. Both
 /// are in microseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct DeriveTimes {
     pub(crate) begun: i64,
     pub(crate) now: i64,
 }
@@ -305,7 +305,7 @@ pub(crate) fn extend(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     bytes: u64,
-    patience: Option<Patience>,
+    patience: Option<DeriveTimes>,
     key: &SigningKey,
     derive: Deriver,
 ) -> Result<bool, StoreError> {
@@ -314,7 +314,7 @@ pub(crate) fn extend(
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.forget(first);
     let from = derived.end();
-    let is_late = patience.is_some_and(|Patience { begun, now }| {
+    let is_late = patience.is_some_and(|DeriveTimes { begun, now }| {
         derived.parts.last().map_or(begun, |part| part.newest) < now.saturating_sub(WAIT_MAX_US)
     });
     let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
@@ -330,18 +330,18 @@ pub(crate) fn extend(
         Some(open) => read_open(&directory, open)?,
         None => Vec::new(),
     };
-    let open = Open { records, are_aside: derived.aside > 0 };
-    let Rows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
+    let open = OpenRecords { records, are_aside: derived.aside > 0 };
+    let DerivedRows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
-    let put = |(table, rows): (Table, RecordBatch)| Ok((table, put(&directory, table, rows)?));
+    let put = |(table, rows): (DerivedTable, RecordBatch)| Ok((table, put(&directory, table, rows)?));
     let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
-    derived.parts.push(Part { steps: vec![end], newest, before, aside: derived.aside, files });
+    derived.parts.push(DerivedPart { steps: vec![end], newest, before, aside: derived.aside, files });
     let schema = open.schema();
-    derived.open.push(put((Table::Open, open))?.1);
+    derived.open.push(put((DerivedTable::Open, open))?.1);
     if is_aside {
         derived.aside += 1;
-        derived.open.push(put((Table::Open, RecordBatch::new_empty(schema)))?.1);
+        derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
     replaced.extend(merging::merge(&directory, &mut derived)?);
     write_list(&directory, &derived, key)?;
@@ -351,7 +351,7 @@ pub(crate) fn extend(
 
 /// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are
 /// rebuilt, because later parts depend on this file.
-fn read_open(directory: &Path, stored: &Stored) -> Result<Vec<RecordBatch>, StoreError> {
+fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>, StoreError> {
     let (path, list) = (directory.join(&stored.path), directory.join(LIST));
     let bytes = std::fs::read(&path).map_err(file_error(&path));
     let bytes = match bytes {
@@ -369,7 +369,7 @@ fn read_open(directory: &Path, stored: &Stored) -> Result<Vec<RecordBatch>, Stor
     reader.map(|batch| again(batch?)).collect()
 }
 
-fn put(directory: &Path, table: Table, rows: RecordBatch) -> Result<Stored, StoreError> {
+fn put(directory: &Path, table: DerivedTable, rows: RecordBatch) -> Result<DerivedFile, StoreError> {
     let (count, schema) = (rows.num_rows() as u64, rows.schema());
     write(directory, table, count, schema, [Ok(rows)])
 }
@@ -377,16 +377,16 @@ fn put(directory: &Path, table: Table, rows: RecordBatch) -> Result<Stored, Stor
 /// Writes `parts`, `rows` rows in total, to a new file of a table. Removes the file on failure.
 fn write(
     directory: &Path,
-    table: Table,
+    table: DerivedTable,
     rows: u64,
     schema: SchemaRef,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
-) -> Result<Stored, StoreError> {
+) -> Result<DerivedFile, StoreError> {
     let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
     let path = directory.join(&name);
     match data_files::write_parts(&path, schema, rows, parts) {
-        Ok(Written { size_bytes, sha256, long, .. }) => {
-            Ok(Stored { path: name, size_bytes, sha256, rows, long })
+        Ok(WrittenFile { size_bytes, sha256, long, .. }) => {
+            Ok(DerivedFile { path: name, size_bytes, sha256, rows, long })
         }
         Err(error) => {
             // The error that counts is the first one.
@@ -398,10 +398,10 @@ fn write(
 
 /// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
 /// exist.
-fn write_list(directory: &Path, derived: &Derived, key: &SigningKey) -> Result<(), StoreError> {
+fn write_list(directory: &Path, derived: &DerivedManifest, key: &SigningKey) -> Result<(), StoreError> {
     let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
     let signed =
-        SignedList::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
+        SignedDerivedManifest::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
     // Make the files that it refers to durable first.
     sync(directory)?;
@@ -415,8 +415,8 @@ fn write_list(directory: &Path, derived: &Derived, key: &SigningKey) -> Result<(
 /// them.
 fn remove_old(
     directory: &Path,
-    derived: &Derived,
-    replaced: Vec<Stored>,
+    derived: &DerivedManifest,
+    replaced: Vec<DerivedFile>,
 ) -> Result<(), StoreError> {
     let written_at = |path: &Path| {
         std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
@@ -438,8 +438,8 @@ fn remove_old(
 }
 
 /// Returns the files that the manifest does not refer to.
-fn unnamed(directory: &Path, derived: &Derived) -> Result<Vec<PathBuf>, StoreError> {
-    let files = derived.parts.iter().flat_map(Part::all_files).chain(&derived.open);
+fn unnamed(directory: &Path, derived: &DerivedManifest) -> Result<Vec<PathBuf>, StoreError> {
+    let files = derived.parts.iter().flat_map(DerivedPart::all_files).chain(&derived.open);
     let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
     let mut names = crate::log::names(directory).map_err(file_error(directory))?;
     names.retain(|name| !named.contains(name.as_str()));
@@ -459,7 +459,7 @@ pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreE
     let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
     let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
-        (None, _) => derived = Derived { begin: derived.begin, ..Derived::default() },
+        (None, _) => derived = DerivedManifest { begin: derived.begin, ..Derived::default() },
         (Some(first), Some(next)) => {
             // Restore the open files as they were when the next part was built.
             derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
@@ -488,7 +488,7 @@ fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
 /// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
 /// records.
 pub(crate) async fn keep_up(
-    lake: Arc<Shared>,
+    lake: Arc<LakeState>,
     key: Arc<SigningKey>,
     clock: Clock,
     derive: Deriver,
@@ -497,7 +497,7 @@ pub(crate) async fn keep_up(
     let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
-        let patience = Patience { begun, now: clock().0 };
+        let patience = DeriveTimes { begun, now: clock().0 };
         let next = move || {
             let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
             lake.derived(read(&lake.directory, key.public()).end());

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
-use super::Table;
+use super::DerivedTable;
 use crate::columns;
 use crate::error::StoreError;
 use crate::log::sha256;
@@ -21,7 +21,7 @@ use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 ///
 /// Storage takes this function as an argument so that it does not depend on the query engine.
 pub(crate) type Deriver =
-    fn(&Path, &Arc<Vec<DataFile>>, Range<u64>, Open) -> Result<Rows, StoreError>;
+    fn(&Path, &Arc<Vec<DataFile>>, Range<u64>, OpenRecords) -> Result<DerivedRows, StoreError>;
 
 /// Selects statements or sessions that have ended, or never will because their process is gone.
 pub(crate) const ENDED: &str = r#"
@@ -65,7 +65,7 @@ pub(super) fn projection() -> String {
 
 /// The records of statements and sessions that were open at some lake index.
 #[derive(Debug, Default)]
-pub(crate) struct Open {
+pub(crate) struct OpenRecords {
     pub(crate) records: Vec<RecordBatch>,
     /// True if other open records were set aside. Their end records may still arrive.
     pub(crate) are_aside: bool,
@@ -73,9 +73,9 @@ pub(crate) struct Open {
 
 /// The rows that a range of records adds to each table.
 #[derive(Debug)]
-pub(crate) struct Rows {
-    /// For each table of [`Table::OF_PARTS`].
-    pub(crate) parts: BTreeMap<Table, RecordBatch>,
+pub(crate) struct DerivedRows {
+    /// For each table of [`DerivedTable::OF_PARTS`].
+    pub(crate) parts: BTreeMap<DerivedTable, RecordBatch>,
     /// All records that are still open. They replace the previous open records.
     pub(crate) open: RecordBatch,
     /// True if `open` is too large to reread in every step. It is then set aside, and the next step

@@ -18,11 +18,11 @@ const STEPS_MAX: (usize, usize) = (10_000, 8);
 
 /// The dialect and the remaining step budget for one statement.
 #[derive(Debug, Default)]
-pub(crate) struct Grammar {
+pub(crate) struct BoundedDialect {
     steps_left: Cell<usize>,
 }
 
-impl Grammar {
+impl BoundedDialect {
     pub(crate) fn parser(&self, tokens: Vec<Token>) -> Parser<'_> {
         self.steps_left.set(STEPS_MAX.0 + STEPS_MAX.1 * tokens.len());
         Parser::new(self).with_tokens(tokens)
@@ -40,7 +40,7 @@ macro_rules! as_postgresql {
     };
 }
 
-impl Dialect for Grammar {
+impl Dialect for BoundedDialect {
     fn parse_prefix(&self, _: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
         let left = self.steps_left.replace(self.steps_left.get().saturating_sub(1));
         (left == 0).then_some(Err(ParserError::RecursionLimitExceeded))

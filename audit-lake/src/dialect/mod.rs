@@ -7,11 +7,11 @@
 //! compares the results with PostgreSQL's.
 
 pub(crate) mod catalog;
-pub(crate) mod fault;
+pub(crate) mod error;
 pub(crate) mod functions;
 mod grammar;
 pub(crate) mod optimizer;
-mod stop;
+mod cancel;
 mod subqueries;
 mod syntax;
 pub(crate) mod tokens;
@@ -30,11 +30,11 @@ use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use grammar::Grammar;
-pub(crate) use stop::Stop;
+pub(crate) use grammar::BoundedDialect;
+pub(crate) use cancel::CancelFlag;
 pub(crate) use syntax::read_only;
-use typing::Typing;
-use values::{Kind, Value, Zone};
+use typing::TypeResolver;
+use values::{PgType, PgValue, PgTimeZone};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";
@@ -66,19 +66,19 @@ pub(crate) fn unmarked(text: &str) -> String {
 
 /// The session state that affects the meaning of a statement.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Scene {
-    pub(crate) zone: Zone,
+pub(crate) struct StatementContext {
+    pub(crate) zone: PgTimeZone,
     /// The start times of the transaction and of the statement, in microseconds since the Unix
     /// epoch.
     pub(crate) began: (i64, i64),
     /// The session's settings, as (name, value).
     pub(crate) settings: Vec<(String, String)>,
-    pub(crate) who: Who,
+    pub(crate) who: SessionIdentity,
 }
 
 /// The attributes of a session that never change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Who {
+pub(crate) struct SessionIdentity {
     pub(crate) user: String,
     /// The scope that the user may read, or `None` for everything.
     pub(crate) scope: Option<String>,
@@ -89,16 +89,16 @@ pub(crate) struct Who {
 
 /// A parameter of a statement.
 #[derive(Debug, Clone)]
-pub(crate) struct Parameter {
+pub(crate) struct QueryParameter {
     /// The parameter's type. If it is unknown, it is inferred from the parameter's use in the
     /// statement.
-    pub(crate) kind: Kind,
-    pub(crate) value: Value<'static>,
+    pub(crate) kind: PgType,
+    pub(crate) value: PgValue<'static>,
 }
 
 /// A setting change that `set_config` applies when its statement runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Change {
+pub(crate) struct SettingChange {
     pub(crate) name: String,
     /// The new value, or `None` to reset to the default.
     pub(crate) value: Option<String>,
@@ -107,22 +107,22 @@ pub(crate) struct Change {
 
 /// A planned query that is ready to run.
 #[derive(Debug, Clone)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedQuery {
     pub(crate) plan: LogicalPlan,
     /// The parameter types. A type that could not be inferred is unknown.
-    pub(crate) parameters: Vec<Kind>,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) parameters: Vec<PgType>,
+    pub(crate) changes: Vec<SettingChange>,
     /// The settings that the query reads, with their values.
     pub(crate) settings: Vec<(String, String)>,
 }
 
-impl Planned {
+impl PlannedQuery {
     /// Returns the name and type of each result column.
-    pub(crate) fn columns(&self) -> Vec<(String, Kind)> {
+    pub(crate) fn columns(&self) -> Vec<(String, PgType)> {
         let fields = self.plan.schema().fields();
         fields
             .iter()
-            .map(|field| (shown(field.name()).to_owned(), Kind::of(field.data_type())))
+            .map(|field| (shown(field.name()).to_owned(), PgType::of(field.data_type())))
             .collect()
     }
 
@@ -137,15 +137,15 @@ impl Planned {
 pub(crate) fn plan(
     mut query: Query,
     state: SessionState,
-    scene: Scene,
-    parameters: Vec<Parameter>,
-) -> BoxFuture<'static, Result<Planned>> {
+    scene: StatementContext,
+    parameters: Vec<QueryParameter>,
+) -> BoxFuture<'static, Result<PlannedQuery>> {
     Box::pin(async move {
         syntax::rewrite(&mut query)?;
-        let typing = Arc::new(Typing::new(state.clone(), scene, parameters));
+        let typing = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
-            .with_expr_planners(vec![Arc::<Typing>::clone(&typing)])
-            .with_relation_planners(vec![Arc::<Typing>::clone(&typing)]);
+            .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
+            .with_relation_planners(vec![Arc::<TypeResolver>::clone(&typing)]);
         let mut state = builder.build();
         datafusion::execution::FunctionRegistry::register_udf(&mut state, typing::arguments())?;
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));

@@ -11,12 +11,12 @@ use datafusion::sql::sqlparser::tokenizer::{
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, TOO_LARGE};
 
-use super::Grammar;
-use super::fault::fault;
+use super::BoundedDialect;
+use super::error::fault;
 
 /// One statement of a query string.
 #[derive(Debug)]
-pub(crate) struct Piece<'t> {
+pub(crate) struct StatementTokens<'t> {
     /// The statement's SQL, including the comments before it.
     pub(crate) text: &'t str,
     /// The tokens, without whitespace and comments. All string literals are converted to the
@@ -37,7 +37,7 @@ pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
 }
 
 /// Splits a query string into statements. If there is only one, its `text` is the whole string.
-pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
+pub(crate) fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
@@ -55,7 +55,7 @@ pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
                 let end = places
                     .find(|(_, place)| *place == span.start)
                     .map_or(text.len(), |(at, _)| at + 1);
-                let piece = Piece {
+                let piece = StatementTokens {
                     text: text[std::mem::replace(&mut begin, end)..end].trim_ascii(),
                     tokens: std::mem::take(&mut tokens),
                 };
@@ -148,7 +148,7 @@ pub(crate) fn query(text: &str) -> Result<Query> {
         .pop()
         .filter(|_| pieces.is_empty())
         .ok_or_else(|| fault(SYNTAX_ERROR, "expected exactly one query"))?;
-    let grammar = Grammar::default();
+    let grammar = BoundedDialect::default();
     let mut parser = grammar.parser(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use writ_model::PrincipalId;
 use writ_model::sqlstate::SqlState;
 
-use super::wire::Refusal;
+use super::wire::FatalError;
 
 /// The maximum number of connections that have not logged in yet. One more evicts the oldest.
 pub const LOGINS_MAX: usize = 256;
@@ -31,14 +31,14 @@ const TOO_MANY: SqlState = SqlState("53300");
 
 /// Tracks the pending logins and open sessions on the port.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
-    logins: Mutex<Logins>,
+pub(super) struct SessionAdmission {
+    logins: Mutex<PendingLogins>,
     /// Session counts, keyed by (is an auditor, responsible person).
     sessions: Mutex<HashMap<(bool, PrincipalId), usize>>,
 }
 
 #[derive(Debug, Default)]
-struct Logins {
+struct PendingLogins {
     /// Pending logins by sequence number, oldest first.
     under_way: BTreeMap<u64, CancellationToken>,
     last: u64,
@@ -46,14 +46,14 @@ struct Logins {
 
 /// A connection that has not logged in yet.
 #[derive(Debug)]
-pub(super) struct Login {
-    admission: Arc<Admission>,
+pub(super) struct LoginSlot {
+    admission: Arc<SessionAdmission>,
     number: u64,
     /// Cancelled when a newer connection evicts this one.
     pub(super) given_up: CancellationToken,
 }
 
-impl Drop for Login {
+impl Drop for LoginSlot {
     fn drop(&mut self) {
         self.admission.logins.lock().under_way.remove(&self.number);
     }
@@ -61,12 +61,12 @@ impl Drop for Login {
 
 /// A session's slot, which is released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
-    admission: Arc<Admission>,
+pub(super) struct SqlSessionSlot {
+    admission: Arc<SessionAdmission>,
     person: (bool, PrincipalId),
 }
 
-impl Drop for Place {
+impl Drop for SqlSessionSlot {
     fn drop(&mut self) {
         let mut sessions = self.admission.sessions.lock();
         if let Some(count) = sessions.get_mut(&self.person) {
@@ -78,10 +78,10 @@ impl Drop for Place {
     }
 }
 
-impl Admission {
+impl SessionAdmission {
     /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
     /// so idle connections cannot lock anyone out.
-    pub(super) fn login(self: &Arc<Self>) -> Login {
+    pub(super) fn login(self: &Arc<Self>) -> LoginSlot {
         let given_up = CancellationToken::new();
         let mut logins = self.logins.lock();
         if logins.under_way.len() >= LOGINS_MAX
@@ -92,7 +92,7 @@ impl Admission {
         logins.last += 1;
         let number = logins.last;
         logins.under_way.insert(number, given_up.clone());
-        Login { admission: Arc::clone(self), number, given_up }
+        LoginSlot { admission: Arc::clone(self), number, given_up }
     }
 
     /// Returns the number of open sessions.
@@ -105,7 +105,7 @@ impl Admission {
         self: &Arc<Self>,
         person: &PrincipalId,
         audits: bool,
-    ) -> Result<Place, Refusal> {
+    ) -> Result<SqlSessionSlot, FatalError> {
         let (mut sessions, whose) = (self.sessions.lock(), (audits, person.clone()));
         let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
         let all: usize = alike.map(|(_, count)| count).sum();
@@ -115,16 +115,16 @@ impl Admission {
             let text = format!(
                 "{person} has {theirs} sessions with the lake already, and {all} of {SESSIONS_MAX} are open; close some of them first"
             );
-            return Err(Refusal::new(TOO_MANY, text));
+            return Err(FatalError::new(TOO_MANY, text));
         }
         if all >= SESSIONS_MAX {
             let text = format!(
                 "{all} sessions with the lake are open already; try again when some have ended"
             );
-            return Err(Refusal::new(TOO_MANY, text));
+            return Err(FatalError::new(TOO_MANY, text));
         }
         sessions.insert(whose.clone(), theirs + 1);
-        Ok(Place { admission: Arc::clone(self), person: whose })
+        Ok(SqlSessionSlot { admission: Arc::clone(self), person: whose })
     }
 }
 
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn the_oldest_silent_connection_gives_way() {
-        let admission = Arc::new(Admission::default());
-        let mut logins: Vec<Login> = (0..LOGINS_MAX).map(|_| admission.login()).collect();
+        let admission = Arc::new(SessionAdmission::default());
+        let mut logins: Vec<LoginSlot> = (0..LOGINS_MAX).map(|_| admission.login()).collect();
         assert!(logins.iter().all(|login| !login.given_up.is_cancelled()));
         // One that has logged in makes room.
         drop(logins.pop());
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn one_person_does_not_take_all_sessions() {
-        let admission = Arc::new(Admission::default());
+        let admission = Arc::new(SessionAdmission::default());
         let open = |name: &str| admission.session(&person(name), false);
-        let mut places: Vec<Place> =
+        let mut places: Vec<SqlSessionSlot> =
             (0..SESSIONS_PER_PERSON_MAX).map(|_| open("erin").expect("a place")).collect();
         assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
         places.push(open("root").expect("another's"));
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn nor_do_ten() {
-        let admission = Arc::new(Admission::default());
+        let admission = Arc::new(SessionAdmission::default());
         let all_of = |n| {
             let open = || admission.session(&person(&format!("u{n}")), true).ok();
             std::iter::from_fn(open).collect::<Vec<_>>()

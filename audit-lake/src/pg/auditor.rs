@@ -6,27 +6,27 @@ use std::io;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::Identity;
-use crate::scope::Scope;
+use super::AuditorIdentity;
+use crate::scope::ReadScope;
 
 /// The identity of a session's user. An empty identity marks a connection that only carries a
 /// cancel request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Auditor {
+pub(crate) struct AuditorHeader {
     /// The principal that has logged in.
     pub(crate) principal: String,
     /// The responsible person: the principal itself, or the person that an agent acts for.
     pub(crate) responsible: String,
     /// The data that the session may read.
-    pub(crate) scope: Scope,
+    pub(crate) scope: ReadScope,
 }
 
-impl Auditor {
+impl AuditorHeader {
     pub(super) fn nobody() -> Self {
-        Self { principal: String::new(), responsible: String::new(), scope: Scope::none() }
+        Self { principal: String::new(), responsible: String::new(), scope: ReadScope::none() }
     }
 
-    pub(super) fn of(identity: &Identity) -> Self {
+    pub(super) fn of(identity: &AuditorIdentity) -> Self {
         let principal = identity.token.principal();
         let responsible = identity.involved().last().unwrap_or(principal);
         let scope = identity.scope.clone();
@@ -58,17 +58,17 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_said_is_heard_and_no_byte_more() {
-        let agent = Auditor {
+        let agent = AuditorHeader {
             principal: "agent:helper".into(),
             responsible: "user:dana".into(),
-            scope: Scope::ALL,
+            scope: ReadScope::ALL,
         };
-        for auditor in [agent, Auditor::nobody()] {
+        for auditor in [agent, AuditorHeader::nobody()] {
             let mut said = Vec::new();
             auditor.write(&mut said).await.expect("said");
             said.extend(b"and what the client says");
             let mut heard = said.as_slice();
-            assert_eq!(Auditor::read(&mut heard).await.expect("heard"), auditor);
+            assert_eq!(AuditorHeader::read(&mut heard).await.expect("heard"), auditor);
             assert_eq!(heard, b"and what the client says");
         }
     }

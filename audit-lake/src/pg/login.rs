@@ -13,8 +13,8 @@ use tokio_rustls::server::TlsStream;
 use writ_audit::ConnectionRefused;
 use writ_model::sqlstate::{AUTHENTICATION, BAD_PASSWORD, NOT_SUPPORTED, PROTOCOL_VIOLATION};
 
-use super::wire::{Refusal, message};
-use super::{AuthError, Identity, PgPorts};
+use super::wire::{FatalError, message};
+use super::{AuthError, AuditorIdentity, PgPorts};
 
 /// The maximum size of a packet before the password, in bytes. This is PostgreSQL's own limit.
 const STARTUP_BYTES_MAX: usize = 10_000;
@@ -35,9 +35,9 @@ const MINOR_VERSION: u32 = 2;
 const PROTOCOL_OPTION: &str = "_pq_.";
 
 /// The outcome of the login phase.
-pub(super) enum Opened {
+pub(super) enum LoginResult {
     /// The client has authenticated.
-    Session(Box<LoggedIn>),
+    Session(Box<AuthenticatedClient>),
     /// The token was refused, and the client has been told.
     Refused(ConnectionRefused),
     /// A cancel request: the whole packet and, if it came over TLS, the connection, which must be
@@ -46,11 +46,11 @@ pub(super) enum Opened {
 }
 
 /// A connection whose client has logged in.
-pub(super) struct LoggedIn {
+pub(super) struct AuthenticatedClient {
     /// The connection to the client.
     pub(super) client: TlsStream<TcpStream>,
     /// The authenticated identity.
-    pub(super) identity: Identity,
+    pub(super) identity: AuditorIdentity,
     /// The start-up packet for the session.
     pub(super) startup: Vec<u8>,
     /// The client's `application_name`.
@@ -62,7 +62,7 @@ pub(super) async fn log_in(
     mut socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
-) -> io::Result<Opened> {
+) -> io::Result<LoginResult> {
     loop {
         let packet = packet(&mut socket).await?;
         match packet.code {
@@ -72,11 +72,11 @@ pub(super) async fn log_in(
                 return over_tls(acceptor.accept(socket).await?, peer, ports).await;
             }
             GSS_REQUEST => socket.write_all(b"N").await?,
-            CANCEL_REQUEST => return Ok(Opened::Cancel(packet.bytes, None)),
+            CANCEL_REQUEST => return Ok(LoginResult::Cancel(packet.bytes, None)),
             _ => {
                 let text =
                     "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(refuse(&mut socket, &Refusal::new(AUTHENTICATION, text), ports).await);
+                return Err(refuse(&mut socket, &FatalError::new(AUTHENTICATION, text), ports).await);
             }
         }
     }
@@ -86,12 +86,12 @@ async fn over_tls(
     mut client: TlsStream<TcpStream>,
     peer: SocketAddr,
     ports: &PgPorts,
-) -> io::Result<Opened> {
+) -> io::Result<LoginResult> {
     let packet = packet(&mut client).await?;
     if packet.code == CANCEL_REQUEST {
-        return Ok(Opened::Cancel(packet.bytes, Some(Box::new(client))));
+        return Ok(LoginResult::Cancel(packet.bytes, Some(Box::new(client))));
     }
-    let startup = match Startup::read(&packet) {
+    let startup = match StartupRequest::read(&packet) {
         Ok(startup) => startup,
         Err(refusal) => return Err(refuse(&mut client, &refusal, ports).await),
     };
@@ -110,15 +110,15 @@ async fn over_tls(
         Ok(identity) => {
             let application = startup.parameter("application_name").unwrap_or("").to_owned();
             let startup = startup.packet();
-            Ok(Opened::Session(Box::new(LoggedIn { client, identity, startup, application })))
+            Ok(LoginResult::Session(Box::new(AuthenticatedClient { client, identity, startup, application })))
         }
         Err(error) => {
             let state = match &error {
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            let told = refuse(&mut client, &Refusal::new(state, error.to_string()), ports).await;
-            Ok(Opened::Refused(ConnectionRefused {
+            let told = refuse(&mut client, &FatalError::new(state, error.to_string()), ports).await;
+            Ok(LoginResult::Refused(ConnectionRefused {
                 client_address: peer.to_string(),
                 user: user.to_owned(),
                 database: startup.parameter("database").unwrap_or("").to_owned(),
@@ -132,7 +132,7 @@ async fn over_tls(
 /// Sends `refusal` to the client and closes the connection. Returns an error for the log.
 pub(super) async fn refuse(
     client: &mut (impl AsyncWrite + Unpin),
-    refusal: &Refusal,
+    refusal: &FatalError,
     ports: &PgPorts,
 ) -> io::Error {
     ports.usage.refused.fetch_add(1, Ordering::Relaxed);
@@ -147,13 +147,13 @@ fn broken(text: &str) -> io::Error {
 }
 
 /// A packet without a type byte, as clients send before a session starts.
-struct Packet {
+struct StartupPacket {
     code: u32,
     /// The whole packet, including its length.
     bytes: Vec<u8>,
 }
 
-async fn packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
+async fn packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPacket> {
     let (length, code) = (client.read_u32().await?, client.read_u32().await?);
     let size = length as usize;
     if !(PACKET_HEAD_BYTES..=STARTUP_BYTES_MAX).contains(&size) {
@@ -162,40 +162,40 @@ async fn packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
     let mut bytes = [length.to_be_bytes(), code.to_be_bytes()].concat();
     bytes.resize(size, 0);
     client.read_exact(&mut bytes[PACKET_HEAD_BYTES..]).await?;
-    Ok(Packet { code, bytes })
+    Ok(StartupPacket { code, bytes })
 }
 
-async fn password(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<String, Refusal>> {
+async fn password(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<String, FatalError>> {
     let (kind, length) = (client.read_u8().await?, client.read_u32().await? as usize);
     if kind != b'p' || !(4..=PASSWORD_BYTES_MAX).contains(&length) {
         let text = "a password was expected; give your token as the password";
-        return Ok(Err(Refusal::new(PROTOCOL_VIOLATION, text)));
+        return Ok(Err(FatalError::new(PROTOCOL_VIOLATION, text)));
     }
     let mut text = vec![0; length - 4];
     client.read_exact(&mut text).await?;
     text.pop_if(|last| *last == 0);
     Ok(String::from_utf8(text).map_err(|_| {
-        Refusal::new(BAD_PASSWORD, "this is not a Writ token; get one with `writ login`")
+        FatalError::new(BAD_PASSWORD, "this is not a Writ token; get one with `writ login`")
     }))
 }
 
 /// A parsed `StartupMessage`.
 #[derive(Debug, PartialEq, Eq)]
-struct Startup {
+struct StartupRequest {
     minor: u32,
     parameters: Vec<(String, String)>,
     /// The requested protocol options that are not supported.
     unknown: Vec<String>,
 }
 
-impl Startup {
-    fn read(packet: &Packet) -> Result<Self, Refusal> {
+impl StartupRequest {
+    fn read(packet: &StartupPacket) -> Result<Self, FatalError> {
         let (major, minor) = (packet.code >> 16, packet.code & 0xffff);
         if major != MAJOR_VERSION {
             let text = format!(
                 "unsupported frontend protocol {major}.{minor}; use a client that supports protocol 3.0"
             );
-            return Err(Refusal::new(NOT_SUPPORTED, text));
+            return Err(FatalError::new(NOT_SUPPORTED, text));
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = packet.bytes[PACKET_HEAD_BYTES..].split(|byte| *byte == 0);
@@ -224,7 +224,7 @@ impl Startup {
 
     /// Returns a `NegotiateProtocolVersion` message if the client requested an unsupported version
     /// or option.
-    fn negotiation(&self, packet: &Packet) -> Option<Vec<u8>> {
+    fn negotiation(&self, packet: &StartupPacket) -> Option<Vec<u8>> {
         if packet.code == self.code() && self.unknown.is_empty() {
             return None;
         }
@@ -259,7 +259,7 @@ impl Startup {
 mod tests {
     use super::*;
 
-    async fn read(code: u32, parameters: &[u8]) -> io::Result<Packet> {
+    async fn read(code: u32, parameters: &[u8]) -> io::Result<StartupPacket> {
         let length = u32::try_from(PACKET_HEAD_BYTES + parameters.len()).expect("short");
         let bytes = [length.to_be_bytes().as_slice(), &code.to_be_bytes(), parameters].concat();
         packet(&mut bytes.as_slice()).await
@@ -268,19 +268,19 @@ mod tests {
     #[tokio::test]
     async fn a_startup_is_passed_on_as_it_was_agreed() {
         let same = read(3 << 16, b"user\0erin\0database\0writ\0\0").await.expect("a packet");
-        let startup = Startup::read(&same).expect("understood");
+        let startup = StartupRequest::read(&same).expect("understood");
         assert_eq!((startup.parameter("user"), startup.negotiation(&same)), (Some("erin"), None));
         assert_eq!(startup.packet(), same.bytes);
 
         let newer = read((3 << 16) | 9_999, b"user\0erin\0_pq_.x\0on\0\0").await.expect("a packet");
-        let startup = Startup::read(&newer).expect("understood");
+        let startup = StartupRequest::read(&newer).expect("understood");
         let said = startup.negotiation(&newer).expect("not all that was asked for");
         assert_eq!(said, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
         let agreed = read((3 << 16) | 2, b"user\0erin\0\0").await.expect("a packet");
         assert_eq!(startup.packet(), agreed.bytes);
 
         let older = read(2 << 16, b"").await.expect("a packet");
-        assert_eq!(Startup::read(&older).expect_err("too old").state, NOT_SUPPORTED);
+        assert_eq!(StartupRequest::read(&older).expect_err("too old").state, NOT_SUPPORTED);
     }
 
     #[tokio::test]

@@ -2,11 +2,11 @@
 //! them and their SQL sessions, which run elsewhere.
 
 mod admission;
-mod asked;
+mod query_report;
 mod auditor;
 mod login;
 pub(crate) mod recorder;
-mod refusals;
+mod refused_logins;
 mod relay;
 pub(crate) mod session;
 mod watcher;
@@ -28,13 +28,13 @@ use writ_proto::node::Clock;
 use writ_proto::token::VerifiedToken;
 
 use crate::listen;
-use crate::scope::Scope;
-use crate::sql_host::{Connector, Way};
-use admission::{Admission, Login};
-use auditor::Auditor;
-use login::{LoggedIn, Opened};
-use recorder::Recorder;
-use watcher::Watcher;
+use crate::scope::ReadScope;
+use crate::sql_host::{SessionConnector, SessionEndpoint};
+use admission::{SessionAdmission, LoginSlot};
+use auditor::AuditorHeader;
+use login::{AuthenticatedClient, LoginResult};
+use recorder::LakeRecorder;
+use watcher::SessionWatcher;
 
 pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
 pub use relay::MESSAGE_BYTES_MAX;
@@ -49,14 +49,14 @@ const STOP_MAX: Duration = Duration::from_millis(500);
 
 /// The authenticated identity of an auditor.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct AuditorIdentity {
     /// The token that the auditor presented.
     pub token: VerifiedToken,
     /// The data that the auditor may read.
-    pub scope: Scope,
+    pub scope: ReadScope,
 }
 
-impl Identity {
+impl AuditorIdentity {
     /// Returns the principal and everyone it acts for, ending with the responsible person. Logging
     /// out any of them ends the session.
     pub fn involved(&self) -> impl Iterator<Item = &PrincipalId> {
@@ -83,21 +83,21 @@ pub trait Authenticator: Send + Sync {
         user: &str,
         password: &str,
         now: Timestamp,
-    ) -> Result<Identity, AuthError>;
+    ) -> Result<AuditorIdentity, AuthError>;
 
     /// Checks that a logged-in user may still read at `now`.
-    fn still_reads(&self, identity: &Identity, now: Timestamp) -> Result<(), AuthError>;
+    fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError>;
 }
 
 /// The server's dependencies, other than its listener.
 #[derive(Clone)]
 pub(crate) struct PgPorts {
     /// Connects to the SQL sessions.
-    pub(crate) connector: Arc<Connector>,
+    pub(crate) connector: Arc<SessionConnector>,
     /// Authenticates clients.
     pub(crate) authenticator: Arc<dyn Authenticator>,
     /// Records queries and refused logins.
-    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) recorder: Arc<LakeRecorder>,
     /// The source of the current time.
     pub(crate) clock: Clock,
     /// The TLS configuration. A new certificate applies from the next connection on.
@@ -107,18 +107,18 @@ pub(crate) struct PgPorts {
     /// Cancelled when the lake stops.
     pub(crate) stop: CancellationToken,
     /// Open connections and usage counters.
-    pub(crate) usage: Arc<Usage>,
+    pub(crate) usage: Arc<PortUsage>,
 }
 
 /// Usage of the port, for metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
-    admission: Arc<Admission>,
+pub(crate) struct PortUsage {
+    admission: Arc<SessionAdmission>,
     questions: AtomicU64,
     refused: AtomicU64,
 }
 
-impl Usage {
+impl PortUsage {
     /// Returns the number of open sessions.
     pub(crate) fn sessions(&self) -> u64 {
         self.admission.sessions() as u64
@@ -138,7 +138,7 @@ impl Usage {
 /// Serves auditors until the lake stops, and then notifies them of the shutdown.
 pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
     let sum_up = async {
-        while tokio::time::timeout(refusals::PERIOD, ports.stop.cancelled()).await.is_err() {
+        while tokio::time::timeout(refused_logins::PERIOD, ports.stop.cancelled()).await.is_err() {
             ports.stop.run_until_cancelled(ports.recorder.sum_up_refusals()).await;
         }
     };
@@ -179,14 +179,14 @@ async fn connection(
     socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
-    login: Login,
+    login: LoginSlot,
 ) -> io::Result<()> {
     let opened = tokio::select! {
         opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
         () = login.given_up.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
     match opened {
-        Opened::Cancel(packet, client) => {
+        LoginResult::Cancel(packet, client) => {
             // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
             let heard = login.given_up.run_until_cancelled(cancel(&packet, ports)).await;
             if let Some(mut client) = client {
@@ -195,12 +195,12 @@ async fn connection(
             }
             heard.unwrap_or(Ok(()))
         }
-        Opened::Refused(refused) => {
+        LoginResult::Refused(refused) => {
             drop(login);
             ports.recorder.refused(refused).await;
             Ok(())
         }
-        Opened::Session(logged_in) => {
+        LoginResult::Session(logged_in) => {
             drop(login);
             session(*logged_in, peer, ports).await
         }
@@ -210,9 +210,9 @@ async fn connection(
 /// Forwards a cancel request to every process that hosts sessions, and waits until each has handled
 /// it.
 async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
-    let tell = async |way: &Way| {
+    let tell = async |way: &SessionEndpoint| {
         let mut session = way.connect().await?;
-        Auditor::nobody().write(&mut session).await?;
+        AuditorHeader::nobody().write(&mut session).await?;
         session.write_all(packet).await?;
         session.read_to_end(&mut Vec::new()).await
     };
@@ -224,8 +224,8 @@ async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
     heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 
-async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::Result<()> {
-    let LoggedIn { mut client, identity, startup, application } = logged_in;
+async fn session(logged_in: AuthenticatedClient, peer: SocketAddr, ports: &PgPorts) -> io::Result<()> {
+    let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
     let responsible = identity.involved().last().unwrap_or(principal);
     let admission = &ports.usage.admission;
@@ -235,12 +235,12 @@ async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::
     };
     tracing::info!(%principal, %peer, "auditor connected");
     let logouts = ports.end_sessions.subscribe().into();
-    let watcher = Watcher { ports, identity: &identity, peer, application, logouts };
+    let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
-    Auditor::of(&identity).write(&mut session).await?;
+    AuditorHeader::of(&identity).write(&mut session).await?;
     // Watch for a disconnect separately, because the relay stops reading from the client under
     // backpressure.
-    let same = listen::Twin::of(client.get_ref().0)?;
+    let same = listen::DisconnectDetector::of(client.get_ref().0)?;
     let refusal = tokio::select! {
         () = same.closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,

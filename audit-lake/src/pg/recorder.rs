@@ -20,10 +20,10 @@ use writ_audit::{
 use writ_model::{PrincipalId, Timestamp};
 use writ_proto::node::Clock;
 
-use super::refusals::Refusals;
+use super::refused_logins::RefusalLimiter;
 use crate::error::IngestError;
-use crate::ingest::{Ingest, IngestPort, Pending, blocking};
-use crate::kept_file;
+use crate::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
+use crate::atomic_file;
 use crate::peer::LAKE_PREFIX;
 
 /// The file that stores the end of the lake's own record chain.
@@ -33,11 +33,11 @@ const SHARE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const SHARE_LASTS: Duration = Duration::from_secs(3_600);
 
 /// The queued records, and the chain state after them.
-type Written = Result<(Pending, ChainState), IngestError>;
+type QueuedRecords = Result<(PendingCommit, ChainState), IngestError>;
 
 /// The last record in the lake's own chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct End {
+struct OwnChainEnd {
     seq: u64,
     /// Its chain hash, in hexadecimal.
     chain: String,
@@ -45,7 +45,7 @@ struct End {
     clean: bool,
 }
 
-impl End {
+impl OwnChainEnd {
     fn of(state: ChainState) -> Self {
         Self { seq: state.seq, chain: hex::encode(state.chain.0), clean: false }
     }
@@ -66,37 +66,37 @@ impl End {
 
 /// Persists the end of the lake's own record chain.
 #[derive(Debug)]
-pub(crate) struct Ends {
+pub(crate) struct OwnChainEndFile {
     file: PathBuf,
     /// The current contents of the file.
-    last: Lock<End>,
+    last: Lock<OwnChainEnd>,
 }
 
-impl Ends {
+impl OwnChainEndFile {
     /// Loads the file from the directory `private`, which only the lake writes.
     pub(crate) fn read(private: &Path) -> Arc<Self> {
         let file = private.join(FILE);
         let last = std::fs::read(&file).ok();
         let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A first start counts as following a clean shutdown.
-        let last = Lock::new(last.unwrap_or(End { clean: true, ..End::default() }));
+        let last = Lock::new(last.unwrap_or(OwnChainEnd { clean: true, ..End::default() }));
         Arc::new(Self { file, last })
     }
 
     /// Marks a clean shutdown.
     pub(crate) fn finish(&self) {
         let last = self.last.lock().clone();
-        self.keep(End { clean: true, ..last });
+        self.keep(OwnChainEnd { clean: true, ..last });
     }
 
-    fn keep(&self, end: End) {
+    fn keep(&self, end: OwnChainEnd) {
         let mut last = self.last.lock();
         // Later records may have been committed already.
         if end.seq < last.seq {
             return;
         }
         let kept = serde_json::to_vec(&end).unwrap_or_default();
-        if let Err(error) = kept_file::replace(&self.file, &kept) {
+        if let Err(error) = atomic_file::replace(&self.file, &kept) {
             tracing::warn!(%error, path = %self.file.display(), "could not save the end of the lake's own record chain");
         }
         *last = end;
@@ -104,28 +104,28 @@ impl Ends {
 }
 
 /// Writes the lake's own audit records.
-pub(crate) struct Recorder {
-    ingest: Ingest,
+pub(crate) struct LakeRecorder {
+    ingest: IngestHandle,
     source: String,
     clock: Clock,
     rule: RetentionRule,
     /// The current chain state, or `None` if it must be fetched from ingestion.
     head: Mutex<Option<ChainState>>,
     /// The end of the chain when the previous process stopped, as far as this machine knows.
-    left: End,
+    left: OwnChainEnd,
     /// The chain's sequence number when this process started.
     began: OnceLock<u64>,
-    ends: Arc<Ends>,
+    ends: Arc<OwnChainEndFile>,
     /// For each principal, the start of its quota period and the bytes used in it.
     shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
-    refusals: Lock<Refusals>,
+    refusals: Lock<RefusalLimiter>,
 }
 
-impl Recorder {
+impl LakeRecorder {
     /// Creates the recorder for the lake named `lake`.
     pub(crate) fn new(
-        ingest: Ingest,
-        (lake, ends): (&str, &Arc<Ends>),
+        ingest: IngestHandle,
+        (lake, ends): (&str, &Arc<OwnChainEndFile>),
         clock: Clock,
         rule: RetentionRule,
     ) -> Arc<Self> {
@@ -194,7 +194,7 @@ impl Recorder {
     }
 
     /// Waits until the queued records are committed.
-    async fn settle(&self, written: Written) -> Result<(), IngestError> {
+    async fn settle(&self, written: QueuedRecords) -> Result<(), IngestError> {
         let committed = async {
             let (pending, state) = written?;
             pending.committed().await?;
@@ -203,7 +203,7 @@ impl Recorder {
         match committed.await {
             Ok(state) => {
                 // Do not block the runtime, whose threads also serve the edges.
-                blocking(|| self.ends.keep(End::of(state)));
+                blocking(|| self.ends.keep(OwnChainEnd::of(state)));
                 Ok(())
             }
             Err(error) => {
@@ -215,7 +215,7 @@ impl Recorder {
         }
     }
 
-    async fn put(&self, body: Option<RecordBody>) -> Written {
+    async fn put(&self, body: Option<RecordBody>) -> QueuedRecords {
         let mut head = self.head.lock().await;
         let mut bodies = Vec::new();
         let mut state = match *head {
@@ -251,7 +251,7 @@ impl Recorder {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
             bodies.push(RecordBody::Gap(gap));
             // Continue the chain from the lake's state.
-            *end = End::of(state);
+            *end = OwnChainEnd::of(state);
         }
         bodies.push(RecordBody::Retention(self.rule.clone()));
         bodies

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::net::UnixStream;
 use writ_model::sqlstate::{CANNOT_CONNECT_NOW, CONNECTION_FAILURE, TOO_LARGE};
 
-use super::wire::{ERROR, Frames, Refusal, Said, TERMINATE};
+use super::wire::{ERROR, FrameTracker, FatalError, SessionOutput, TERMINATE};
 
 /// The size of the relay's buffer, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -33,7 +33,7 @@ const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
 
 /// State that the client-to-session direction shares with the opposite direction.
 #[derive(Debug, Default)]
-struct Signs {
+struct RelayFlags {
     /// True if the client has sent `Terminate`.
     goodbye: AtomicBool,
     /// True while the session has not accepted all of the client's data.
@@ -41,16 +41,16 @@ struct Signs {
 }
 
 /// Authorization and audit hooks for the relay.
-pub(super) trait Watch {
+pub(super) trait RelayHooks {
     /// Checks that the client is still authorized.
-    fn may_go_on(&self) -> Result<(), Refusal>;
+    fn may_go_on(&self) -> Result<(), FatalError>;
 
     /// Completes when the session must end, regardless of any traffic in flight.
-    async fn ended(&self) -> Refusal;
+    async fn ended(&self) -> FatalError;
 
     /// Handles a query that the session reports. The client receives nothing more until this
     /// returns.
-    async fn asked(&self, question: &[u8]) -> Result<(), Refusal>;
+    async fn asked(&self, question: &[u8]) -> Result<(), FatalError>;
 }
 
 /// Relays messages until one side closes or `watch` refuses. Returns the refusal, if any, after
@@ -59,10 +59,10 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     client: C,
     mut session: UnixStream,
     startup: &[u8],
-    watch: &impl Watch,
-) -> io::Result<Option<Refusal>> {
+    watch: &impl RelayHooks,
+) -> io::Result<Option<FatalError>> {
     let (mut from_client, mut to_client) = split(client);
-    let (mut answers, signs) = (Answers::default(), Signs::default());
+    let (mut answers, signs) = (ResponseForwarder::default(), RelayFlags::default());
     let passing = async {
         if let Err(refusal) = begin(&mut session, startup).await {
             return Ok(Some(refusal));
@@ -85,7 +85,7 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
 }
 
 /// Starts a session. Fails if it does not respond within [`BEGIN_MAX`].
-async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> {
+async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalError> {
     let begun = async {
         session.write_all(startup).await?;
         session.readable().await
@@ -94,7 +94,7 @@ async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> 
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => {
             let text = "the lake's SQL process is not responding; try again, and check the lake's log if the problem persists";
-            Err(Refusal::new(CANNOT_CONNECT_NOW, text))
+            Err(FatalError::new(CANNOT_CONNECT_NOW, text))
         }
     }
 }
@@ -103,10 +103,10 @@ async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> 
 async fn ask<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
-    watch: &impl Watch,
-    signs: &Signs,
-) -> io::Result<Option<Refusal>> {
-    let (mut frames, mut chunk) = (Frames::default(), vec![0; CHUNK_BYTES]);
+    watch: &impl RelayHooks,
+    signs: &RelayFlags,
+) -> io::Result<Option<FatalError>> {
+    let (mut frames, mut chunk) = (FrameTracker::default(), vec![0; CHUNK_BYTES]);
     loop {
         let read = from_client.read(&mut chunk).await?;
         let bytes = &chunk[..read];
@@ -123,7 +123,7 @@ async fn ask<C: AsyncRead>(
             let text = format!(
                 "a message has {longest} bytes, but the maximum is {MESSAGE_BYTES_MAX}; split it into smaller statements"
             );
-            return Ok(Some(Refusal::new(TOO_LARGE, text)));
+            return Ok(Some(FatalError::new(TOO_LARGE, text)));
         }
         signs.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
         signs.is_held_up.store(true, Ordering::Relaxed);
@@ -134,22 +134,22 @@ async fn ask<C: AsyncRead>(
 
 /// The state of the session-to-client direction.
 #[derive(Debug, Default)]
-struct Answers {
-    frames: Frames,
+struct ResponseForwarder {
+    frames: FrameTracker,
     /// True if a write to the client may be incomplete.
     under_way: bool,
 }
 
-impl Answers {
+impl ResponseForwarder {
     /// Forwards the session's messages to the client. A session closes only after the client's
     /// `Terminate` or its own error; any other close means that its process died.
     async fn pass<C: AsyncWrite>(
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
         to_client: &mut WriteHalf<C>,
-        watch: &impl Watch,
-        signs: &Signs,
-    ) -> io::Result<Option<Refusal>> {
+        watch: &impl RelayHooks,
+        signs: &RelayFlags,
+    ) -> io::Result<Option<FatalError>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
@@ -164,7 +164,7 @@ impl Answers {
             if read == 0 {
                 let in_order = signs.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
                 let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
-                return Ok((!in_order).then(|| Refusal::new(CONNECTION_FAILURE, text)));
+                return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
             }
             // Results may come long after the request: a query string can have many statements, and
             // a client may read slowly.
@@ -173,12 +173,12 @@ impl Answers {
             }
             for said in self.frames.sift(&chunk[..read]) {
                 match said {
-                    Said::Question(question) => {
+                    SessionOutput::Question(question) => {
                         if let Err(refusal) = watch.asked(&question).await {
                             return Ok(Some(refusal));
                         }
                     }
-                    Said::Answer(answer) => self.say(to_client, &answer).await?,
+                    SessionOutput::Answer(answer) => self.say(to_client, &answer).await?,
                 }
             }
         }
@@ -200,7 +200,7 @@ impl Answers {
     async fn end<C: AsyncWrite>(
         &self,
         to_client: &mut WriteHalf<C>,
-        refusal: &Refusal,
+        refusal: &FatalError,
     ) -> io::Result<()> {
         if !self.under_way && self.frames.is_between() {
             to_client.write_all(&refusal.message()).await?;
@@ -218,17 +218,17 @@ mod tests {
     use writ_model::sqlstate::AUTHENTICATION;
 
     /// Asks only for the right to read.
-    struct Right<F>(F);
+    struct AuthorizationOnly<F>(F);
 
-    impl<F: Fn() -> Result<(), Refusal>> Watch for Right<F> {
-        fn may_go_on(&self) -> Result<(), Refusal> {
+    impl<F: Fn() -> Result<(), FatalError>> RelayHooks for AuthorizationOnly<F> {
+        fn may_go_on(&self) -> Result<(), FatalError> {
             self.0()
         }
-        async fn ended(&self) -> Refusal {
+        async fn ended(&self) -> FatalError {
             std::future::pending().await
         }
-        async fn asked(&self, question: &[u8]) -> Result<(), Refusal> {
-            let refused = Refusal::new(AUTHENTICATION, "it cannot be recorded");
+        async fn asked(&self, question: &[u8]) -> Result<(), FatalError> {
+            let refused = FatalError::new(AUTHENTICATION, "it cannot be recorded");
             if question == b"recorded" { Ok(()) } else { Err(refused) }
         }
     }
@@ -237,8 +237,8 @@ mod tests {
     async fn talk(
         said: &[Vec<u8>],
         answer: impl AsyncFnOnce(UnixStream),
-        may_go_on: impl Fn() -> Result<(), Refusal>,
-    ) -> (Option<Refusal>, Vec<u8>) {
+        may_go_on: impl Fn() -> Result<(), FatalError>,
+    ) -> (Option<FatalError>, Vec<u8>) {
         let (mut client, relayed) = duplex(1024);
         let (theirs, ours) = UnixStream::pair().expect("a pair");
         let client = async {
@@ -251,7 +251,7 @@ mod tests {
             let _rest = client.read_to_end(&mut heard).await.expect("the end");
             heard
         };
-        let right = Right(may_go_on);
+        let right = AuthorizationOnly(may_go_on);
         let relaying = relay(relayed, ours, b"start", &right);
         let (refusal, heard, ()) = tokio::join!(relaying, client, answer(theirs));
         (refusal.expect("no broken connection"), heard)
@@ -272,7 +272,7 @@ mod tests {
         let left = Cell::new(6);
         let right = || {
             left.set(left.get() - 1);
-            let lost = Refusal::new(AUTHENTICATION, "no auditor any more");
+            let lost = FatalError::new(AUTHENTICATION, "no auditor any more");
             if left.get() > 0 { Ok(()) } else { Err(lost) }
         };
         let query = message(b'Q', b"SELECT 1\0");
@@ -291,7 +291,7 @@ mod tests {
                 session.read_exact(&mut [0; 5]).await.expect("the start");
                 session.write_all(&answer).await.expect("said");
             };
-            let lost = || Refusal::new(AUTHENTICATION, "no auditor any more");
+            let lost = || FatalError::new(AUTHENTICATION, "no auditor any more");
             let (_, heard) = talk(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
             assert_eq!(heard.starts_with(&answer), !is_lost);
         }

@@ -10,11 +10,11 @@ use writ_audit::{LakeQuery, TextValue};
 use writ_model::PrincipalId;
 use writ_model::sqlstate::{ADMIN_SHUTDOWN, AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
 
-use super::asked::Asked;
-use super::refusals::NAME_BYTES_MAX;
-use super::relay::Watch;
-use super::wire::Refusal;
-use super::{Identity, PgPorts};
+use super::query_report::QueryReport;
+use super::refused_logins::NAME_BYTES_MAX;
+use super::relay::RelayHooks;
+use super::wire::FatalError;
+use super::{AuditorIdentity, PgPorts};
 
 /// The interval at which an idle session's authorization is checked. Authorization also expires
 /// with time, without any notification.
@@ -23,9 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const BESIDE_QUESTION_BYTES: usize = 512;
 
 /// The authorization and audit checks for one session.
-pub(super) struct Watcher<'a> {
+pub(super) struct SessionWatcher<'a> {
     pub(super) ports: &'a PgPorts,
-    pub(super) identity: &'a Identity,
+    pub(super) identity: &'a AuditorIdentity,
     pub(super) peer: SocketAddr,
     /// The client's `application_name`.
     pub(super) application: String,
@@ -33,7 +33,7 @@ pub(super) struct Watcher<'a> {
     pub(super) logouts: Mutex<broadcast::Receiver<PrincipalId>>,
 }
 
-impl Watcher<'_> {
+impl SessionWatcher<'_> {
     /// Completes when the logged-in principal, or one that it acts for, is logged out.
     async fn logged_out(&self) {
         let mut logouts = self.logouts.lock().await;
@@ -48,7 +48,7 @@ impl Watcher<'_> {
         }
     }
 
-    fn question(&self, asked: Asked) -> LakeQuery {
+    fn question(&self, asked: QueryReport) -> LakeQuery {
         let actor = self.identity.token.actor();
         LakeQuery {
             principal: actor.principal.id.clone(),
@@ -63,14 +63,14 @@ impl Watcher<'_> {
     }
 }
 
-impl Watch for Watcher<'_> {
-    fn may_go_on(&self) -> Result<(), Refusal> {
+impl RelayHooks for SessionWatcher<'_> {
+    fn may_go_on(&self) -> Result<(), FatalError> {
         let PgPorts { authenticator, clock, .. } = self.ports;
         let still_reads = authenticator.still_reads(self.identity, clock());
-        still_reads.map_err(|error| Refusal::new(AUTHENTICATION, error.to_string()))
+        still_reads.map_err(|error| FatalError::new(AUTHENTICATION, error.to_string()))
     }
 
-    async fn ended(&self) -> Refusal {
+    async fn ended(&self) -> FatalError {
         loop {
             let why = tokio::select! {
                 () = self.ports.stop.cancelled() => Some("the lake is shutting down; connect again when it is back"),
@@ -79,28 +79,28 @@ impl Watch for Watcher<'_> {
             };
             // C6: no session outlives its token.
             if let Some(refusal) =
-                self.may_go_on().err().or(why.map(|why| Refusal::new(ADMIN_SHUTDOWN, why)))
+                self.may_go_on().err().or(why.map(|why| FatalError::new(ADMIN_SHUTDOWN, why)))
             {
                 return refusal;
             }
         }
     }
 
-    async fn asked(&self, question: &[u8]) -> Result<(), Refusal> {
+    async fn asked(&self, question: &[u8]) -> Result<(), FatalError> {
         let refusal = |why: &str| {
             let text = format!(
                 "the query cannot be recorded, so its result is withheld: {why}; try again, and check the lake's log if the problem persists"
             );
-            Refusal::new(UNAVAILABLE, text)
+            FatalError::new(UNAVAILABLE, text)
         };
-        let asked = Asked::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
+        let asked = QueryReport::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
         let recorder = &self.ports.recorder;
         if !recorder.has_room(
             &self.identity.token.actor().principal.id,
             question.len() + BESIDE_QUESTION_BYTES,
         ) {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
-            return Err(Refusal::new(LIMIT_REACHED, text.to_owned()));
+            return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
         recorder.write(self.question(asked)).await.map_err(|error| refusal(&error.to_string()))?;
         self.ports.usage.questions.fetch_add(1, Ordering::Relaxed);

@@ -15,12 +15,12 @@ pub(super) const TERMINATE: u8 = b'X';
 
 /// The error with which a connection is closed, as it is sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct FatalError {
     pub(super) state: SqlState,
     pub(super) text: String,
 }
 
-impl Refusal {
+impl FatalError {
     pub(super) fn new(state: SqlState, text: impl Into<String>) -> Self {
         Self { state, text: text.into() }
     }
@@ -48,7 +48,7 @@ pub(super) fn message(kind: u8, body: &[u8]) -> Vec<u8> {
 
 /// Tracks message boundaries in a byte stream.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameTracker {
     head: Vec<u8>,
     /// The number of bytes of the current message that are still to come.
     rest: usize,
@@ -60,14 +60,14 @@ pub(super) struct Frames {
 
 /// A piece of a session's output.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(super) enum SessionOutput {
     /// Bytes to forward to the client.
     Answer(Vec<u8>),
     /// The body of a query report.
     Question(Vec<u8>),
 }
 
-impl Frames {
+impl FrameTracker {
     /// Advances over `bytes`. Returns the length of the longest message that starts in them.
     pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
         self.follow(bytes, |_, _, _| {})
@@ -101,19 +101,19 @@ impl Frames {
     }
 
     /// Splits a session's output into bytes for the client and query reports, in order.
-    pub(super) fn sift(&mut self, bytes: &[u8]) -> Vec<Said> {
+    pub(super) fn sift(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
         let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.question));
         self.follow(bytes, |kind, part, is_last| {
             if kind != QUESTION {
                 match said.last_mut() {
-                    Some(Said::Answer(answer)) => answer.extend(part),
-                    _ => said.push(Said::Answer(part.to_vec())),
+                    Some(SessionOutput::Answer(answer)) => answer.extend(part),
+                    _ => said.push(SessionOutput::Answer(part.to_vec())),
                 }
                 return;
             }
             question.extend(part);
             if is_last {
-                said.push(Said::Question(question.split_off(HEAD_BYTES)));
+                said.push(SessionOutput::Question(question.split_off(HEAD_BYTES)));
                 question.clear();
             }
         });
@@ -139,13 +139,13 @@ mod tests {
 
     #[test]
     fn messages_end_where_they_end_however_they_are_cut() {
-        let error = Refusal::new(TOO_LARGE, "a\0b").message();
+        let error = FatalError::new(TOO_LARGE, "a\0b").message();
         assert!(error.ends_with(b"Mab\0\0"));
         let stream =
             [message(b'Z', b"I"), message(b'n', b""), message(b'D', &[7; 300]), error].concat();
         let ends = [6, 11, 316, stream.len()];
         for size in 1..=stream.len() {
-            let (mut frames, mut longest, mut at) = (Frames::default(), 0, 0);
+            let (mut frames, mut longest, mut at) = (FrameTracker::default(), 0, 0);
             for chunk in stream.chunks(size) {
                 longest = longest.max(frames.pass(chunk));
                 at += chunk.len();
@@ -167,12 +167,12 @@ mod tests {
         .concat();
         let answer = [message(b'Z', b"I"), message(b'D', &[7; 30]), message(b'C', b"x")].concat();
         for size in 1..=stream.len() {
-            let (mut frames, mut heard, mut asked) = (Frames::default(), Vec::new(), Vec::new());
+            let (mut frames, mut heard, mut asked) = (FrameTracker::default(), Vec::new(), Vec::new());
             for said in stream.chunks(size).flat_map(|chunk| frames.sift(chunk)) {
                 match said {
-                    Said::Answer(bytes) => heard.extend(bytes),
+                    SessionOutput::Answer(bytes) => heard.extend(bytes),
                     // Where it stands among the answers.
-                    Said::Question(text) => asked.push((heard.len(), text)),
+                    SessionOutput::Question(text) => asked.push((heard.len(), text)),
                 }
             }
             assert_eq!(heard, answer, "{size}");

@@ -80,7 +80,7 @@ fn write(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
             write_times(&cast(values, &DataType::Timestamp(TimeUnit::Microsecond, None))?, patterns)
         }
         numeric if numeric.is_numeric() => {
-            write_each(values, patterns, numbers::Pattern::read, |pattern, at| {
+            write_each(values, patterns, numbers::NumberPattern::read, |pattern, at| {
                 Ok(pattern.write(&array_value_to_string(values, at)?))
             })
         }
@@ -89,9 +89,9 @@ fn write(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
 }
 
 fn write_times(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
-    let local = times::Clock::new(values)?;
+    let local = times::LocalTimeColumn::new(values)?;
     let micros = values.as_primitive::<TimestampMicrosecondType>();
-    write_each(values, patterns, times::Pattern::read, |pattern, at| {
+    write_each(values, patterns, times::DateTimePattern::read, |pattern, at| {
         pattern.write(&local.at(micros.value(at), at)?)
     })
 }

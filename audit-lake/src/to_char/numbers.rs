@@ -7,7 +7,7 @@ use super::refused;
 
 /// The position of the sign.
 #[derive(Clone, Copy, PartialEq)]
-enum Sign {
+enum SignPosition {
     /// Directly before the first digit, for negative numbers only.
     Minus,
     /// Plus or minus, directly before the first digit (`S`).
@@ -21,12 +21,12 @@ enum Sign {
 }
 
 /// A parsed number pattern.
-pub(super) struct Pattern {
+pub(super) struct NumberPattern {
     before: String,
     after: String,
     /// True if unused digit positions are padded with spaces. `FM` turns this off.
     fills: bool,
-    sign: Sign,
+    sign: SignPosition,
     /// `9`, `0` and `,` before the point.
     whole: Vec<char>,
     /// `9` and `0` after the point, where there is one.
@@ -34,13 +34,13 @@ pub(super) struct Pattern {
 }
 
 /// A number as decimal digits, without leading zeros.
-struct Decimal {
+struct DecimalDigits {
     negative: bool,
     whole: String,
     fraction: String,
 }
 
-impl Decimal {
+impl DecimalDigits {
     /// Parses a formatted number and rounds it to `places` decimal places.
     fn read(text: &str, places: usize) -> Self {
         let plain = match text.parse::<f64>() {
@@ -71,13 +71,13 @@ impl Decimal {
     }
 }
 
-impl Pattern {
+impl NumberPattern {
     pub(super) fn read(text: &str) -> Result<Self> {
         let mut pattern = Self {
             before: String::new(),
             after: String::new(),
             fills: true,
-            sign: Sign::Minus,
+            sign: SignPosition::Minus,
             whole: Vec::new(),
             fraction: None,
         };
@@ -100,7 +100,7 @@ impl Pattern {
         if upper == "FM" || upper == "MI" {
             match upper.as_str() {
                 "FM" => self.fills = false,
-                _ => self.sign = if has_digits { Sign::Last } else { Sign::First },
+                _ => self.sign = if has_digits { SignPosition::Last } else { SignPosition::First },
             }
             return text.get(2..);
         }
@@ -112,7 +112,7 @@ impl Pattern {
             '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.whole).push(next),
             ',' | 'G' | 'g' if self.fraction.is_none() => self.whole.push(','),
             '.' | 'D' | 'd' if self.fraction.is_none() => self.fraction = Some(Vec::new()),
-            'S' | 's' => self.sign = if has_digits { Sign::After } else { Sign::Before },
+            'S' | 's' => self.sign = if has_digits { SignPosition::After } else { SignPosition::Before },
             '"' => {
                 let (quoted, rest) = rest.split_once('"')?;
                 let literal = if has_digits { &mut self.after } else { &mut self.before };
@@ -128,7 +128,7 @@ impl Pattern {
 
     pub(super) fn write(&self, number: &str) -> String {
         let places = self.fraction.as_ref().map_or(0, Vec::len);
-        let decimal = Decimal::read(number, places);
+        let decimal = DecimalDigits::read(number, places);
         let room = self.whole.iter().filter(|place| **place != ',').count();
         let mut digits = if decimal.whole.len() > room {
             self.overflowing()
@@ -141,11 +141,11 @@ impl Pattern {
         let minus = if decimal.negative { "-" } else { space };
         let always = if decimal.negative { "-" } else { "+" };
         let number = match self.sign {
-            Sign::Minus => format!("{blanks}{minus}{digits}"),
-            Sign::Before => format!("{blanks}{always}{digits}"),
-            Sign::After => format!("{blanks}{digits}{always}"),
-            Sign::First => format!("{minus}{blanks}{digits}"),
-            Sign::Last => format!("{blanks}{digits}{minus}"),
+            SignPosition::Minus => format!("{blanks}{minus}{digits}"),
+            SignPosition::Before => format!("{blanks}{always}{digits}"),
+            SignPosition::After => format!("{blanks}{digits}{always}"),
+            SignPosition::First => format!("{minus}{blanks}{digits}"),
+            SignPosition::Last => format!("{blanks}{digits}{minus}"),
         };
         format!("{}{number}{}", self.before, self.after)
     }
@@ -158,7 +158,7 @@ impl Pattern {
         whole + &fraction.map_or(String::new(), |places| format!(".{}", "#".repeat(places.len())))
     }
 
-    fn digits(&self, decimal: &Decimal, room: usize) -> String {
+    fn digits(&self, decimal: &DecimalDigits, room: usize) -> String {
         let mut digits = decimal.whole.chars();
         let (mut out, mut left, mut begun) = (String::new(), room, false);
         for place in &self.whole {

@@ -14,7 +14,7 @@ const SECONDS_PER_DAY: i64 = 86_400;
 const UNIX_EPOCH_JULIAN_DAY: i64 = 2_440_588;
 
 /// A local date and time.
-pub(super) struct Local {
+pub(super) struct LocalDateTime {
     date: Date,
     /// The seconds since midnight.
     seconds: i64,
@@ -26,13 +26,13 @@ pub(super) struct Local {
 }
 
 /// The local date and time fields of a timestamp column.
-pub(super) struct Clock {
+pub(super) struct LocalTimeColumn {
     parts: [Int32Array; 5],
     /// The named time zone. `None` if the column has no zone, or only an offset.
     zone: Option<Tz>,
 }
 
-impl Clock {
+impl LocalTimeColumn {
     pub(super) fn new(times: &ArrayRef) -> Result<Self> {
         let part = |part| -> Result<Int32Array> {
             Ok(date_part(times, part)?.as_primitive::<Int32Type>().clone())
@@ -53,7 +53,7 @@ impl Clock {
     }
 
     /// Returns the local time of `row`, whose value is `micros` since the Unix epoch.
-    pub(super) fn at(&self, micros: i64, row: usize) -> Result<Local> {
+    pub(super) fn at(&self, micros: i64, row: usize) -> Result<LocalDateTime> {
         let [year, month, day, hour, minute] = self.parts.each_ref().map(|part| part.value(row));
         let wrong = |error: &dyn std::fmt::Display| DataFusionError::Execution(error.to_string());
         let small = |part: i32| u8::try_from(part).map_err(|error| wrong(&error));
@@ -69,32 +69,32 @@ impl Clock {
             .zone
             .map(|zone| zone.offset_from_utc_datetime(&moment).to_string())
             .unwrap_or_default();
-        Ok(Local { date, seconds, micros, offset_minutes, zone })
+        Ok(LocalDateTime { date, seconds, micros, offset_minutes, zone })
     }
 }
 
 /// The output of one template pattern.
 #[derive(Clone, Copy)]
-enum Field {
+enum PatternField {
     /// A number, zero-padded to this width unless `FM` is given.
-    Number(usize, fn(&Local) -> i64),
+    Number(usize, fn(&LocalDateTime) -> i64),
     /// A number that is always zero-padded to this width.
-    Digits(usize, fn(&Local) -> i64),
+    Digits(usize, fn(&LocalDateTime) -> i64),
     /// A name, padded with spaces to this width unless `FM` is given.
-    Name(usize, fn(&Local) -> String),
+    Name(usize, fn(&LocalDateTime) -> String),
     /// The abbreviation of the time zone.
     Zone(fn(&str) -> String),
 }
 
-enum Part<'p> {
+enum PatternPart<'p> {
     Text(&'p str),
-    Field { field: Field, fills: bool, ending: &'p str },
+    Field { field: PatternField, fills: bool, ending: &'p str },
 }
 
 /// A parsed date/time template.
-pub(super) struct Pattern<'p>(Vec<Part<'p>>);
+pub(super) struct DateTimePattern<'p>(Vec<PatternPart<'p>>);
 
-impl<'p> Pattern<'p> {
+impl<'p> DateTimePattern<'p> {
     pub(super) fn read(mut text: &'p str) -> Result<Self> {
         let mut parts = Vec::new();
         while !text.is_empty() {
@@ -103,12 +103,12 @@ impl<'p> Pattern<'p> {
         Ok(Self(parts))
     }
 
-    pub(super) fn write(&self, local: &Local) -> Result<String> {
+    pub(super) fn write(&self, local: &LocalDateTime) -> Result<String> {
         let mut out = String::new();
         for part in &self.0 {
             match part {
-                Part::Text(text) => out.push_str(text),
-                Part::Field { field, fills, ending } => {
+                PatternPart::Text(text) => out.push_str(text),
+                PatternPart::Field { field, fills, ending } => {
                     let (text, is_number) = written(*field, *fills, local)?;
                     out.push_str(&text);
                     if is_number && !ending.is_empty() {
@@ -124,12 +124,12 @@ impl<'p> Pattern<'p> {
 }
 
 /// Parses the next element of a template into `parts`, and returns the rest.
-fn next<'p>(text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
+fn next<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
     if let Some(quoted) = text.strip_prefix('"') {
         return quote(quoted, parts);
     }
     if let Some(rest) = text.strip_prefix("\\\"") {
-        parts.push(Part::Text("\""));
+        parts.push(PatternPart::Text("\""));
         return rest;
     }
     let (mut rest, mut fills) = (text, true);
@@ -145,41 +145,41 @@ fn next<'p>(text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
         let ending = ["TH", "th", "SP", "sp"].iter().find(|ending| rest.starts_with(**ending));
         let (ending, rest) = rest.split_at(ending.map_or(0, |ending| ending.len()));
         let ending = if ending.eq_ignore_ascii_case("sp") { "" } else { ending };
-        parts.push(Part::Field { field: *field, fills, ending });
+        parts.push(PatternPart::Field { field: *field, fills, ending });
         return rest;
     }
     let length = rest.chars().next().map_or(0, char::len_utf8);
     let (literal, rest) = rest.split_at(length);
-    parts.push(Part::Text(literal));
+    parts.push(PatternPart::Text(literal));
     rest
 }
 
 /// Parses quoted text, up to the closing quote or the end of the template.
-fn quote<'p>(mut text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
+fn quote<'p>(mut text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
     while let Some(at) = text.find(['"', '\\']) {
-        parts.push(Part::Text(&text[..at]));
+        parts.push(PatternPart::Text(&text[..at]));
         if text[at..].starts_with('"') {
             return &text[at + 1..];
         }
         // A backslash makes the next character literal.
         let escaped = &text[at + 1..];
         let length = escaped.chars().next().map_or(0, char::len_utf8);
-        parts.push(Part::Text(&escaped[..length]));
+        parts.push(PatternPart::Text(&escaped[..length]));
         text = &escaped[length..];
     }
-    parts.push(Part::Text(text));
+    parts.push(PatternPart::Text(text));
     ""
 }
 
 /// Formats one field. Also returns true if it is a number.
-fn written(field: Field, fills: bool, local: &Local) -> Result<(String, bool)> {
+fn written(field: PatternField, fills: bool, local: &LocalDateTime) -> Result<(String, bool)> {
     Ok(match field {
-        Field::Number(width, get) if fills => (format!("{:0width$}", get(local)), true),
-        Field::Number(_, get) => (get(local).to_string(), true),
-        Field::Digits(width, get) => (format!("{:0width$}", get(local)), true),
-        Field::Name(width, get) if fills => (format!("{:width$}", get(local)), false),
-        Field::Name(_, get) => (get(local), false),
-        Field::Zone(cased) => (cased(&local.zone), false),
+        PatternField::Number(width, get) if fills => (format!("{:0width$}", get(local)), true),
+        PatternField::Number(_, get) => (get(local).to_string(), true),
+        PatternField::Digits(width, get) => (format!("{:0width$}", get(local)), true),
+        PatternField::Name(width, get) if fills => (format!("{:width$}", get(local)), false),
+        PatternField::Name(_, get) => (get(local), false),
+        PatternField::Zone(cased) => (cased(&local.zone), false),
     })
 }
 
@@ -194,56 +194,56 @@ fn ordinal(number: &str) -> &'static str {
     }
 }
 
-fn year(l: &Local) -> i64 {
+fn year(l: &LocalDateTime) -> i64 {
     i64::from(l.date.year())
 }
-fn iso_year(l: &Local) -> i64 {
+fn iso_year(l: &LocalDateTime) -> i64 {
     i64::from(l.date.to_iso_week_date().0)
 }
-fn iso_week(l: &Local) -> i64 {
+fn iso_week(l: &LocalDateTime) -> i64 {
     i64::from(l.date.to_iso_week_date().1)
 }
-fn iso_day(l: &Local) -> i64 {
+fn iso_day(l: &LocalDateTime) -> i64 {
     i64::from(l.date.weekday().number_from_monday())
 }
-fn hour12(l: &Local) -> i64 {
+fn hour12(l: &LocalDateTime) -> i64 {
     (l.seconds / 3_600 + 11) % 12 + 1
 }
-fn month(l: &Local) -> String {
+fn month(l: &LocalDateTime) -> String {
     l.date.month().to_string()
 }
-fn day(l: &Local) -> String {
+fn day(l: &LocalDateTime) -> String {
     l.date.weekday().to_string()
 }
 fn short(name: &str) -> String {
     name.chars().take(3).collect()
 }
-fn half(l: &Local) -> &'static str {
+fn half(l: &LocalDateTime) -> &'static str {
     if l.seconds < SECONDS_PER_DAY / 2 { "am" } else { "pm" }
 }
 fn dotted(half: &str) -> String {
     half.chars().flat_map(|letter| [letter, '.']).collect()
 }
-fn roman(l: &Local) -> &'static str {
+fn roman(l: &LocalDateTime) -> &'static str {
     const MONTHS: [&str; 12] =
         ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
     MONTHS[usize::from(u8::from(l.date.month())) - 1]
 }
-fn offset_hours(l: &Local) -> String {
+fn offset_hours(l: &LocalDateTime) -> String {
     let sign = if l.offset_minutes < 0 { '-' } else { '+' };
     format!("{sign}{:02}", l.offset_minutes.abs() / 60)
 }
-fn offset(l: &Local) -> String {
+fn offset(l: &LocalDateTime) -> String {
     match l.offset_minutes.abs() % 60 {
         0 => offset_hours(l),
         minutes => format!("{}:{minutes:02}", offset_hours(l)),
     }
 }
 
-use Field::{Digits, Name, Number, Zone};
+use PatternField::{Digits, Name, Number, Zone};
 
 /// The template patterns, in upper and lower case where PostgreSQL accepts both.
-const FIELDS: &[(&str, Field)] = &[
+const FIELDS: &[(&str, PatternField)] = &[
     ("HH24", Number(2, |l| l.seconds / 3_600)),
     ("hh24", Number(2, |l| l.seconds / 3_600)),
     ("HH12", Number(2, hour12)),

@@ -11,10 +11,10 @@ use arrow::datatypes::Schema;
 use bytes::Bytes;
 use writ_audit::PublicKey;
 
-use super::{Finding, walk};
+use super::{Finding, records};
 use crate::columns;
-use crate::derived::{self, DIRECTORY, Derived, Deriver, LIST, Open, Part, Rows, Stored, Table};
-use crate::log::{Log, sha256};
+use crate::derived::{self, DIRECTORY, DerivedManifest, Deriver, LIST, OpenRecords, DerivedPart, DerivedRows, DerivedFile, DerivedTable};
+use crate::log::{DeltaLog, sha256};
 use crate::table::DataFile;
 
 /// Derives the tables again and compares them, starting with the first part that has records after
@@ -22,8 +22,8 @@ use crate::table::DataFile;
 /// running.
 pub(crate) fn check(
     lake: &Path,
-    (said, keys): (Result<Derived, String>, &[PublicKey]),
-    (log, begun): (&Log, u64),
+    (said, keys): (Result<DerivedManifest, String>, &[PublicKey]),
+    (log, begun): (&DeltaLog, u64),
     derive: Deriver,
     findings: &mut Vec<Finding>,
 ) {
@@ -44,9 +44,9 @@ pub(crate) fn check(
     }
     // Retention deletes the records first, and their derived parts later.
     said.forget(first);
-    let older = said.parts.iter().map(Part::end).take_while(|end| *end <= begun).last();
+    let older = said.parts.iter().map(DerivedPart::end).take_while(|end| *end <= begun).last();
     said.forget(older.unwrap_or(0));
-    let mut again = match Again::begin(lake, Arc::new(files), &said) {
+    let mut again = match DerivedVerifier::begin(lake, Arc::new(files), &said) {
         Ok(again) => again,
         Err((path, reason)) => return altered(&path, reason),
     };
@@ -70,7 +70,7 @@ pub(crate) fn check(
 }
 
 /// The state of the verifier's own derivation of the tables.
-struct Again<'a> {
+struct DerivedVerifier<'a> {
     lake: &'a Path,
     files: Arc<Vec<DataFile>>,
     /// The lake index after the last record that was read.
@@ -81,13 +81,13 @@ struct Again<'a> {
     are_aside: bool,
 }
 
-impl<'a> Again<'a> {
+impl<'a> DerivedVerifier<'a> {
     /// Starts where the derived tables start. The open records there are trusted, because their
     /// originals are gone. The error is a file name and its problem.
     fn begin(
         lake: &'a Path,
         files: Arc<Vec<DataFile>>,
-        said: &Derived,
+        said: &DerivedManifest,
     ) -> Result<Self, (String, String)> {
         let first = said.parts.first();
         let before = match first {
@@ -105,7 +105,7 @@ impl<'a> Again<'a> {
     /// Compares a part, step by step. Fails only if it cannot be derived again.
     fn part(
         &mut self,
-        part: &Part,
+        part: &DerivedPart,
         derive: Deriver,
         altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
@@ -115,11 +115,11 @@ impl<'a> Again<'a> {
         {
             altered(&before.path, reason);
         }
-        let mut stored: BTreeMap<Table, Found> = BTreeMap::new();
+        let mut stored: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
         for end in &part.steps {
             let records = self.open.pop().into_iter().collect();
-            let open = Open { records, are_aside: self.are_aside };
-            let Rows { parts, open, is_aside, .. } =
+            let open = OpenRecords { records, are_aside: self.are_aside };
+            let DerivedRows { parts, open, is_aside, .. } =
                 derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
             let none = RecordBatch::new_empty(open.schema());
@@ -129,7 +129,7 @@ impl<'a> Again<'a> {
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
                 let read =
-                    || Found { rows: found(self.lake, file, &expected.schema()), checked: 0 };
+                    || FileComparison { rows: found(self.lake, file, &expected.schema()), checked: 0 };
                 stored.entry(table).or_insert_with(read).check(&expected);
             }
         }
@@ -143,12 +143,12 @@ impl<'a> Again<'a> {
 }
 
 /// The rows of a derived file, and the number of them verified so far.
-struct Found {
+struct FileComparison {
     rows: Result<RecordBatch, String>,
     checked: usize,
 }
 
-impl Found {
+impl FileComparison {
     /// Compares the next rows.
     fn check(&mut self, expected: &RecordBatch) {
         let Ok(rows) = &self.rows else { return };
@@ -172,14 +172,14 @@ impl Found {
 }
 
 /// Compares a file with the expected rows. The error describes the difference.
-fn compare(lake: &Path, stored: &Stored, expected: &RecordBatch) -> Result<(), String> {
-    let mut found = Found { rows: found(lake, stored, &expected.schema()), checked: 0 };
+fn compare(lake: &Path, stored: &DerivedFile, expected: &RecordBatch) -> Result<(), String> {
+    let mut found = FileComparison { rows: found(lake, stored, &expected.schema()), checked: 0 };
     found.check(expected);
     found.end()
 }
 
 /// Reads all rows of a file, and checks the file against its manifest entry.
-fn found(lake: &Path, stored: &Stored, schema: &Arc<Schema>) -> Result<RecordBatch, String> {
+fn found(lake: &Path, stored: &DerivedFile, schema: &Arc<Schema>) -> Result<RecordBatch, String> {
     let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
     let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
     if bytes.len() as u64 != stored.size_bytes {
@@ -188,7 +188,7 @@ fn found(lake: &Path, stored: &Stored, schema: &Arc<Schema>) -> Result<RecordBat
     if sha256(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {LIST} says"));
     }
-    let (batches, claims) = walk::decode(bytes, schema)?;
+    let (batches, claims) = records::decode(bytes, schema)?;
     claims?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
     if found.num_rows() as u64 != stored.rows {

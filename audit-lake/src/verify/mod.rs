@@ -1,12 +1,12 @@
 //! Offline verification (L2). It reads the log, the Parquet files and the checkpoints, trusts only
 //! the checkpoint keys, and reports every alteration. It needs no service and changes nothing.
 
-mod claims;
+mod parquet_metadata;
 mod derived;
 mod finding;
-mod heads;
-mod seals;
-mod walk;
+mod log_heads;
+mod checkpoint_chain;
+mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -44,7 +44,7 @@ pub enum VerifyError {
 
 /// The result of a verification.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct VerifyReport {
     /// The lake's id.
     pub lake: String,
     /// Records read.
@@ -77,7 +77,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-impl Report {
+impl VerifyReport {
     /// Returns true if no problems were found.
     #[must_use]
     pub fn is_intact(&self) -> bool {
@@ -85,7 +85,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for VerifyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -131,11 +131,11 @@ impl fmt::Display for Report {
 }
 
 /// A callback that receives the number of records verified so far, and the total.
-pub type Progress<'a> = &'a dyn Fn(u64, u64);
+pub type ProgressCallback<'a> = &'a dyn Fn(u64, u64);
 
 /// Options for a verification.
 #[derive(Clone, Copy)]
-pub struct Extent<'a> {
+pub struct VerifyOptions<'a> {
     /// Checkpoints that were stored elsewhere. Only these can reveal that the lake was rolled back
     /// together with its own checkpoints.
     pub kept: &'a [SignedCheckpoint],
@@ -143,12 +143,12 @@ pub struct Extent<'a> {
     /// reads all records.
     pub since: Option<Timestamp>,
     /// The progress callback.
-    pub progress: Progress<'a>,
+    pub progress: ProgressCallback<'a>,
 }
 
-const QUIET: Progress<'static> = &|_, _| ();
+const QUIET: ProgressCallback<'static> = &|_, _| ();
 
-impl Default for Extent<'_> {
+impl Default for VerifyOptions<'_> {
     fn default() -> Self {
         Self { kept: &[], since: None, progress: QUIET }
     }
@@ -159,17 +159,17 @@ impl Default for Extent<'_> {
 pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
-    Extent { kept, since, progress }: Extent<'_>,
+    VerifyOptions { kept, since, progress }: VerifyOptions<'_>,
     derive: crate::derived::Deriver,
-) -> Result<Report, VerifyError> {
+) -> Result<VerifyReport, VerifyError> {
     if keys.is_empty() {
         return Err(VerifyError::NoKeys);
     }
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
-    let mut seals = while_running(|| seals::read(lake, keys))?;
+    let mut seals = while_running(|| checkpoint_chain::read(lake, keys))?;
     let said = crate::derived::said(lake, keys);
-    let heads = while_running(|| heads::read(lake))?;
+    let heads = while_running(|| log_heads::read(lake))?;
     let snapshots = snapshots::versions(&table).unwrap_or_default();
     let mut log = while_running(|| {
         let log = log::read(&table, |log| check_copies(&table, log));
@@ -180,7 +180,7 @@ pub fn verify_lake(
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
     seals.complete((lake, log.checkpoint), keys, kept)?;
-    let mut report = Report {
+    let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),
         findings: std::mem::take(&mut log.findings),
@@ -193,7 +193,7 @@ pub fn verify_lake(
     check_retired(&log, keys, &mut report);
     check_erased(&mut log, keys, &mut report);
     let from = since.map_or(0, |since| seals.records_at(since));
-    let begun = walk::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
+    let begun = records::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
     report.skipped = begun - log.begin().frontier.size();
     derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unlisted(&table, &log)?);
@@ -206,7 +206,7 @@ pub fn verify_lake(
 }
 
 /// Checks that deleted records have a retention proof signed by this lake.
-fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
+fn check_retired(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
     let Some(signed) = &log.retired else { return };
     let records = log.begin().frontier.size();
     match signed.verify(keys) {
@@ -229,7 +229,7 @@ fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
 
 /// Checks the signatures of the erasure orders. An invalid order is dropped, so every record that
 /// it erased is reported.
-fn check_erased(log: &mut log::Log, keys: &[PublicKey], report: &mut Report) {
+fn check_erased(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
     for erasure in std::mem::take(&mut log.erased) {
         let order = erasure.order.to_string();
         if erasure.is_by(keys) && erasure.order.lake == report.lake {
@@ -254,7 +254,7 @@ fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, Veri
 
 /// Checks that the snapshot and Delta checkpoint of this commit agree with the log, because readers
 /// start from them.
-fn check_copies(table: &Path, log: &mut log::Log) {
+fn check_copies(table: &Path, log: &mut log::DeltaLog) {
     if let Err(name) = delta_checkpoints::check(table, log) {
         log.findings.push(Finding::LogForeign { name });
     }
@@ -273,7 +273,7 @@ fn names(directory: &Path) -> Result<Vec<String>, VerifyError> {
 }
 
 /// Returns the files that are neither in the log nor replaced by a merge.
-fn unlisted(table: &Path, log: &log::Log) -> Result<Vec<String>, VerifyError> {
+fn unlisted(table: &Path, log: &log::DeltaLog) -> Result<Vec<String>, VerifyError> {
     let listed: BTreeSet<&str> = log
         .files
         .values()

@@ -1,8 +1,8 @@
 //! The worker server. It runs parts of plans for enrolled lakes, over a mounted copy of the lake's
 //! files. Its only state is its certificate.
 
-mod ending;
-mod rest;
+mod cancellation;
+mod watchdog;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,18 +21,18 @@ use tonic::{Request, Status};
 use writ_proto::node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follower, private_directory};
 use writ_proto::peer::PeerRole;
 
-use self::ending::{Ending, UntilEnded};
-use crate::workers::plans::Settings;
-use self::rest::Leftovers;
-use crate::workers::{Channels, Roster, Team, VERSION, Workers};
-use crate::around::Way;
+use self::cancellation::{CancelOnRequestEnd, UntilEnded};
+use crate::workers::plan_codec::PlanSettings;
+use self::watchdog::StuckWorkDetector;
+use crate::workers::{WorkerChannelResolver, WorkerRoster, WorkerPoolConfig, VERSION, WorkerPool};
+use crate::passthrough_exec::ExecutionStrategy;
 use crate::auth::TokenAuthenticator;
 use crate::lake_error::LakeError;
-use crate::shares::Shares;
-use crate::spill::Spill;
+use crate::memory_pool::QueryMemoryPool;
+use crate::spill::SpillManager;
 use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};
 use crate::table::{self, file_error};
-use crate::{app, derived, functions, grpc, listen, tls};
+use crate::{app, derived, internal_udfs, grpc, listen, tls};
 
 /// The spill directory, relative to the worker's data directory.
 const SPILL: &str = "sql-spill";
@@ -42,7 +42,7 @@ const RESET_STREAMS_MAX: usize = 1_024;
 
 /// A worker's configuration.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct WorkerConfig {
     /// Its node identity. A worker enrols as a lake.
     pub node: NodeConfig,
     /// The listen address for the lake and the other workers (gRPC, mTLS).
@@ -52,20 +52,20 @@ pub struct Config {
 }
 
 /// A running worker. Dropping it stops the worker, and its clients fail over to others.
-pub struct Running {
+pub struct RunningWorker {
     address: SocketAddr,
-    leftovers: Leftovers,
+    leftovers: StuckWorkDetector,
     _followed: FollowerHandle,
     _stop: DropGuard,
 }
 
-impl std::fmt::Debug for Running {
+impl std::fmt::Debug for RunningWorker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Running").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("RunningWorker").field("address", &self.address).finish_non_exhaustive()
     }
 }
 
-impl Running {
+impl RunningWorker {
     /// Returns the bound address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
@@ -86,9 +86,9 @@ impl Running {
 
 /// Starts a worker, and returns once it is serving. Configure its runtime like that of
 /// [`sql_process`](crate::sql_process).
-pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
+pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, LakeError> {
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let Config { node, listen, tables } = config;
+    let WorkerConfig { node, listen, tables } = config;
     if ![table::DIRECTORY, derived::DIRECTORY].iter().all(|below| tables.join(below).is_dir()) {
         return Err(LakeError::NoTables(tables));
     }
@@ -103,32 +103,32 @@ pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
     let configs = tls::configs(&identity)?;
     let followed = follow(node, identity, app::follow_ports(&clock))?;
     let stop = CancellationToken::new();
-    let others = Arc::new(Workers::default());
+    let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
-    let roster = Roster::follow(Team::default(), &followed, move |roster| told.set(roster));
+    let roster = WorkerRoster::follow(WorkerPoolConfig::default(), &followed, move |roster| told.set(roster));
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
     tokio::spawn(tls::follow(followed.identity.clone(), own_tls, unused, stop.clone()));
     let known = Arc::new(TokenAuthenticator::of(&followed));
     let admit = move |request| admit(request, &known, &clock);
-    let (worker, leftovers) = (worker(&tables, spill, others)?, Leftovers::default());
+    let (worker, leftovers) = (worker(&tables, spill, others)?, StuckWorkDetector::default());
     tokio::spawn(serve(listener, tls, (worker, admit, leftovers.clone()), stop.clone()));
-    Ok(Running { address, leftovers, _followed: followed, _stop: stop.drop_guard() })
+    Ok(RunningWorker { address, leftovers, _followed: followed, _stop: stop.drop_guard() })
 }
 
 fn worker(
     tables: &std::path::Path,
     spill: PathBuf,
-    others: Arc<Workers>,
+    others: Arc<WorkerPool>,
 ) -> Result<Worker, LakeError> {
     let runtime =
-        sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX), Spill::new(Some(spill))?)?;
+        sql::runtime(tables, &QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX), SpillManager::new(Some(spill))?)?;
     // A plan chooses its own file paths, so allow only the lake's directories.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
-    let functions = functions::all();
+    let functions = internal_udfs::all();
     let session = move |WorkerQueryContext { builder, headers }| {
-        let builder = builder.with_distributed_channel_resolver(Channels(Arc::clone(&others)));
+        let builder = builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
         let until = UntilEnded::of_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
@@ -136,7 +136,7 @@ fn worker(
             },
         );
         std::future::ready(
-            Settings::received(&headers).and_then(|it| it.session(builder, &functions)),
+            PlanSettings::received(&headers).and_then(|it| it.session(builder, &functions)),
         )
     };
     Ok(Worker::from_session_builder(session).with_runtime_env(runtime).with_version(VERSION))
@@ -163,7 +163,7 @@ async fn serve(
     (worker, admit, leftovers): (
         Worker,
         impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
-        Leftovers,
+        StuckWorkDetector,
     ),
     stop: CancellationToken,
 ) {
@@ -171,7 +171,7 @@ async fn serve(
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
-        .add_service(InterceptedService::new(Ending(worker.into_worker_server(), leftovers), admit))
+        .add_service(InterceptedService::new(CancelOnRequestEnd(worker.into_worker_server(), leftovers), admit))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");

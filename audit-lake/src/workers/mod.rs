@@ -3,8 +3,8 @@
 //! Workers are processes on other machines that read the lake's files and run parts of a plan. They
 //! are only an optimization: the lake itself runs any query that they cannot.
 
-pub(crate) mod plans;
-mod spread;
+pub(crate) mod plan_codec;
+mod planner;
 mod streams;
 
 use std::collections::{BTreeMap, HashMap};
@@ -25,7 +25,7 @@ use writ_proto::node::{FollowerHandle, NodeIdentity};
 use writ_proto::peer::{self, ExpectedPeer, PeerIdentity, PeerRole};
 
 use crate::lake_error::LakeError;
-pub(crate) use spread::Spread;
+pub(crate) use planner::DistributingPlanner;
 
 /// The default size of the files that one core scans, in bytes.
 pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
@@ -42,7 +42,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The configuration of a lake's workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Team {
+pub struct WorkerPoolConfig {
     /// The `host:port` of each worker.
     pub addresses: Vec<String>,
     /// The size of the files that one core scans, in bytes. A query that reads less than this per
@@ -50,7 +50,7 @@ pub struct Team {
     pub share_bytes: usize,
 }
 
-impl Team {
+impl WorkerPoolConfig {
     /// Returns the workers' URLs. The error names the first invalid address.
     pub(crate) fn urls(&self) -> Result<Vec<Url>, LakeError> {
         let url = |address: &String| {
@@ -64,9 +64,9 @@ impl Team {
 }
 
 /// The SHA-256 of the key of each enrolled lake and worker, by its name.
-type Keys = BTreeMap<String, [u8; 32]>;
+type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
 
-fn keys(config: &EdgeConfig) -> Keys {
+fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
     let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
     lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
 }
@@ -74,25 +74,25 @@ fn keys(config: &EdgeConfig) -> Keys {
 /// The addresses and credentials needed to reach the workers. The lake sends them to its SQL
 /// process, which has no connection to the control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Roster {
-    team: Team,
+pub(crate) struct WorkerRoster {
+    team: WorkerPoolConfig,
     certificate_pem: String,
     key_pem: String,
     ca_pem: String,
-    keys: Keys,
+    keys: EnrolledKeyDigests,
 }
 
-impl std::fmt::Debug for Roster {
+impl std::fmt::Debug for WorkerRoster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Roster").field("team", &self.team).finish_non_exhaustive()
+        f.debug_struct("WorkerRoster").field("team", &self.team).finish_non_exhaustive()
     }
 }
 
-impl Roster {
+impl WorkerRoster {
     /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
     /// is renewed or a node is enrolled or removed (C6).
     pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
-        team: Team,
+        team: WorkerPoolConfig,
         followed: &FollowerHandle,
         tell: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
@@ -139,20 +139,20 @@ impl Roster {
 
 /// The connections to the workers, from a lake or from another worker.
 #[derive(Debug, Default)]
-pub(crate) struct Workers(Mutex<Ways>);
+pub(crate) struct WorkerPool(Mutex<WorkerPoolState>);
 
 #[derive(Debug, Default)]
-struct Ways {
-    roster: Roster,
+struct WorkerPoolState {
+    roster: WorkerRoster,
     channels: HashMap<Url, Channel>,
     /// The time at which each unreachable worker failed its health check.
     lost: HashMap<Url, Instant>,
 }
 
-impl Workers {
+impl WorkerPool {
     /// Replaces the roster, and discards all existing connections.
-    pub(crate) fn set(&self, roster: Roster) {
-        *self.0.lock() = Ways { roster, ..Ways::default() };
+    pub(crate) fn set(&self, roster: WorkerRoster) {
+        *self.0.lock() = WorkerPoolState { roster, ..Ways::default() };
     }
 
     fn share_bytes(&self) -> usize {
@@ -213,10 +213,10 @@ impl Workers {
 }
 
 /// Adapts the worker connections to `datafusion-distributed`.
-struct Channels(Arc<Workers>);
+struct WorkerChannelResolver(Arc<WorkerPool>);
 
 #[async_trait]
-impl ChannelResolver for Channels {
+impl ChannelResolver for WorkerChannelResolver {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
         // A channel connects only while a request is waiting. This health check outlasts a query
         // that ends early, which would otherwise leave a half-finished handshake for the next query
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_worker_is_a_host_and_a_port() {
-        let urls = |address: &str| Team { addresses: vec![address.into()], share_bytes: 1 }.urls();
+        let urls = |address: &str| WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls();
         for right in ["worker-1.example.org:7406", "10.0.0.7:443", "[::1]:7406"] {
             urls(right).expect(right);
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use writ_audit_lake::verify::{Finding, Report, verify};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
 
 use crate::files::{Files, append, count, files_of, query};
 use crate::source::Source;
@@ -16,7 +16,7 @@ fn log(files: &Files) -> PathBuf {
     files.lake().join("records/_delta_log")
 }
 
-fn check(files: &Files) -> Report {
+fn check(files: &Files) -> VerifyReport {
     verify(&files.lake(), &[files.public()]).expect("verified")
 }
 

@@ -8,8 +8,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
 use writ_audit_lake::bucket::{Bucket, fetch};
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::verify::{Finding, Report, verify};
-use writ_audit_lake::{Cadence, LakeError, StoreError};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
+use writ_audit_lake::{CommitIntervals, LakeError, StoreError};
 
 use crate::erasure;
 use crate::files::{Files, QUICK, append, clock, count, filled, parquet_files};
@@ -17,7 +17,7 @@ use crate::source::Source;
 use crate::unreliable::{Fault, Unreliable};
 
 /// Seals when it is closed, and not before.
-const SEALS_LAST: Cadence = Cadence { checkpoint: Duration::from_secs(3_600), ..QUICK };
+const SEALS_LAST: CommitIntervals = CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
 
 #[derive(Default)]
 struct Place(Arc<Unreliable>);
@@ -27,7 +27,7 @@ impl Place {
         Bucket::of("s3://audit", Arc::<Unreliable>::clone(&self.0)).expect("a bucket")
     }
 
-    async fn try_open(&self, files: &Files, cadence: Cadence) -> Result<Lake, LakeError> {
+    async fn try_open(&self, files: &Files, cadence: CommitIntervals) -> Result<Lake, LakeError> {
         let bucket = Some(Arc::new(self.bucket()));
         Lake::open(&StorageConfig { bucket, ..files.config(cadence) }, clock()).await
     }
@@ -41,7 +41,7 @@ impl Place {
     }
 
     /// What the verifier says of the bucket alone.
-    fn verified(&self, files: &Files) -> Report {
+    fn verified(&self, files: &Files) -> VerifyReport {
         let copy = Files::new();
         let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
         let mut report = verify(&copy.lake(), &[files.public()]).expect("verified");
@@ -231,7 +231,7 @@ async fn who_can_write_to_the_bucket_has_the_lake_sign_nothing() {
             let put = place.0.put_opts(&name.into(), bytes.into(), attributes.clone().into()).await;
             put.expect("written");
         }
-        let Report { records, findings, .. } = place.verified(&files);
+        let VerifyReport { records, findings, .. } = place.verified(&files);
         assert_eq!((records, findings), (4, vec![Finding::Unsigned { name: commit.into() }]));
         for machine in [&files, &another_machine(&files)] {
             let refusal = place.refusal(machine).await;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use writ_audit_lake::Cadence;
+use writ_audit_lake::CommitIntervals;
 
 use crate::files::{Files, append, count};
 use crate::retention::{Clocks, DAY_US, check, open, open_with, until};
 use crate::source::Source;
 
 /// Seals at the end alone.
-const UNSEALED: Cadence =
-    Cadence { commit: Duration::from_millis(1), checkpoint: Duration::from_secs(3_600) };
+const UNSEALED: CommitIntervals =
+    CommitIntervals { commit: Duration::from_millis(1), checkpoint: Duration::from_secs(3_600) };
 /// Longer than any record stays, in days.
 const YEARS: i64 = 3 * 365;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use writ_audit::{RecordBody, DecisionKind, ChainedRecord, RetentionRule};
-use writ_audit_lake::eraser::{Eraser, Tally};
-use writ_audit_lake::erasure::Selection;
+use writ_audit_lake::eraser::{Eraser, ErasureCounts};
+use writ_audit_lake::erasure::ErasureFilter;
 use writ_audit_lake::storage::StorageConfig;
 use writ_audit_lake::verify::{Finding, verify};
 use writ_model::Timestamp;
@@ -16,8 +16,8 @@ use crate::source::{Source, intent, outcome};
 
 pub const SECRET: &str = "hunter2";
 
-pub fn of_lee() -> Selection {
-    Selection { principal: "user:lee".parse().ok(), ..Selection::default() }
+pub fn of_lee() -> ErasureFilter {
+    ErasureFilter { principal: "user:lee".parse().ok(), ..Selection::default() }
 }
 
 /// A statement of Lee's with a secret in it, which has not ended, between two of others.
@@ -28,7 +28,7 @@ pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
     [edge.statements(1), edge.all([lees]), edge.statements(1)].concat()
 }
 
-pub async fn erase(config: &StorageConfig, of: Selection) -> Result<Tally, String> {
+pub async fn erase(config: &StorageConfig, of: ErasureFilter) -> Result<ErasureCounts, String> {
     let eraser = Eraser::find(config, (of, NOW), &|_, _| ()).await.map_err(|e| e.to_string())?;
     let tally = eraser.tally();
     let erased = tokio::task::block_in_place(|| eraser.erase("ticket 7", &|_, _| ()));
@@ -79,7 +79,7 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     let (before, parts) = (check(&files), files_of(&files.lake().join("derived"), "parquet"));
     assert!(with_secret(&files.lake()) > 3, "the control: in records and in what was derived");
     let tally = erase(&files.config(QUICK), of_lee()).await;
-    assert_eq!(tally, Ok(Tally { erasable: 3, ..Tally::default() }));
+    assert_eq!(tally, Ok(ErasureCounts { erasable: 3, ..Tally::default() }));
     assert_eq!(with_secret(&files.lake()), 0);
     assert!(parts.iter().any(|file| file.exists()), "what came before is not derived again");
     let after = check(&files);
@@ -87,7 +87,7 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     assert_eq!((after.records, after.sealed), (before.records, before.sealed));
     let order = "texts and values of user:lee, for: ticket 7";
     assert_eq!(after.erased, [order]);
-    assert_eq!(erase(&files.config(QUICK), of_lee()).await, Ok(Tally::default()), "once more");
+    assert_eq!(erase(&files.config(QUICK), of_lee()).await, Ok(ErasureCounts::default()), "once more");
 
     let lake = open(&files, &clocks, None).await;
     assert_eq!(query(&lake, "SELECT records, rule FROM erasures").await, [format!("3|{order}")]);
@@ -116,7 +116,7 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
     let (files, _) = used(&Clocks::default()).await;
-    let one = Selection { statement: "lee-2".parse().ok(), ..of_lee() };
+    let one = ErasureFilter { statement: "lee-2".parse().ok(), ..of_lee() };
     assert_eq!(erase(&files.config(QUICK), one).await.expect("erased").erasable, 1);
     assert!(check(&files).is_intact() && with_secret(&files.lake()) > 0, "the control");
     let commit =
@@ -171,10 +171,10 @@ async fn nothing_is_erased_under_a_hold_in_a_running_lake_or_in_an_altered_file(
     append(&lake, "edge-1", statements(&mut edge, "lee-old")).await.expect("appended");
     lake.close().await.expect("closed");
     for none in [
-        Selection { before: Some(Timestamp(1)), ..of_lee() },
-        Selection { environment: "test".parse().ok(), ..of_lee() },
+        ErasureFilter { before: Some(Timestamp(1)), ..of_lee() },
+        ErasureFilter { environment: "test".parse().ok(), ..of_lee() },
     ] {
-        assert_eq!(erase(&files.config(QUICK), none).await, Ok(Tally::default()));
+        assert_eq!(erase(&files.config(QUICK), none).await, Ok(ErasureCounts::default()));
     }
     // The name of the program that wrote it: all rows can still be read.
     let file = parquet_files(&files.lake()).swap_remove(2);
@@ -185,7 +185,7 @@ async fn nothing_is_erased_under_a_hold_in_a_running_lake_or_in_an_altered_file(
     std::fs::write(&file, whole).expect("written");
     assert!(check(&files).is_intact(), "also in the middle of it");
     let rest = erase(&files.config(QUICK), of_lee()).await;
-    assert_eq!(rest, Ok(Tally { erasable: 2, earlier: 1, approvals: 0 }));
+    assert_eq!(rest, Ok(ErasureCounts { erasable: 2, earlier: 1, approvals: 0 }));
     assert!(check(&files).is_intact());
 }
 

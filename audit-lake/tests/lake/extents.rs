@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use writ_audit_lake::storage::Lake;
-use writ_audit_lake::verify::{Extent, Finding, Report, verify_with};
+use writ_audit_lake::verify::{VerifyOptions, Finding, VerifyReport, verify_with};
 use writ_model::Timestamp;
 
 use crate::files::{Files, NOW, QUICK, append, parquet_files};
@@ -32,10 +32,10 @@ async fn filled() -> Files {
 async fn only_what_is_asked_for_is_read_and_it_is_held_against_a_checkpoint() {
     let files = filled().await;
     let heard = Cell::new((0, 0));
-    let check = |hours: Option<i64>| -> Report {
+    let check = |hours: Option<i64>| -> VerifyReport {
         let progress = |done, all| heard.set((done, all));
         let since = hours.map(|hours| Timestamp(NOW.0 + hours * HOUR_US));
-        let extent = Extent { since, progress: &progress, ..Extent::default() };
+        let extent = VerifyOptions { since, progress: &progress, ..Extent::default() };
         verify_with(&files.lake(), &[files.public()], extent).expect("verified")
     };
     for (hours, skipped) in [(None, 0), (Some(-1), 0), (Some(0), 4), (Some(2), 12), (Some(9), 16)] {

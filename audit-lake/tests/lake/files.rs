@@ -9,7 +9,7 @@ use arrow::util::display::array_value_to_string;
 use tempfile::TempDir;
 use writ_audit::{ChainedRecord, PublicKey};
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::{Cadence, IngestError, IngestPort};
+use writ_audit_lake::{CommitIntervals, IngestError, IngestPort};
 use writ_model::Timestamp;
 use writ_proto::node::Clock;
 
@@ -20,8 +20,8 @@ pub fn clock() -> Clock {
 }
 
 /// Commits and seals as soon as there is something: tests wait for results, not for time.
-pub const QUICK: Cadence =
-    Cadence { commit: Duration::from_millis(1), checkpoint: Duration::from_millis(1) };
+pub const QUICK: CommitIntervals =
+    CommitIntervals { commit: Duration::from_millis(1), checkpoint: Duration::from_millis(1) };
 
 /// A lake's directory, which outlives the lake.
 pub struct Files {
@@ -46,7 +46,7 @@ impl Files {
         writ_audit_lake::keys::load_public(&path).expect("public key")
     }
 
-    pub fn config(&self, cadence: Cadence) -> StorageConfig {
+    pub fn config(&self, cadence: CommitIntervals) -> StorageConfig {
         StorageConfig { cadence, ..StorageConfig::new(self.lake(), self.key()) }
     }
 
@@ -54,7 +54,7 @@ impl Files {
         self.open_with(QUICK).await
     }
 
-    pub async fn open_with(&self, cadence: Cadence) -> Lake {
+    pub async fn open_with(&self, cadence: CommitIntervals) -> Lake {
         Lake::open(&self.config(cadence), clock()).await.expect("opened")
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use writ_audit::{ChainHash, DecisionKind, ChainedRecord};
 use writ_audit_lake::ingest::SOURCE_BYTES_MAX;
-use writ_audit_lake::table::Table;
-use writ_audit_lake::{Cadence, IngestError, IngestPort, verify};
+use writ_audit_lake::table::RecordsTable;
+use writ_audit_lake::{CommitIntervals, IngestError, IngestPort, verify};
 
 use crate::files::{Files, append, count, files_of, parquet_files};
 use crate::source::{Source, event, intent};
@@ -104,7 +104,7 @@ async fn waiting_batches_of_all_sources_are_one_commit() {
     let files = Files::new();
     let hour = Duration::from_secs(3_600);
     let lake =
-        files.open_with(Cadence { commit: Duration::from_millis(200), checkpoint: hour }).await;
+        files.open_with(CommitIntervals { commit: Duration::from_millis(200), checkpoint: hour }).await;
     let ingest = lake.ingest();
     let mut pending = Vec::new();
     for name in ["edge-1", "edge-2", "edge-3"] {
@@ -124,7 +124,7 @@ async fn waiting_batches_of_all_sources_are_one_commit() {
 #[tokio::test]
 async fn a_source_that_can_send_no_more_does_not_wait_for_the_time_of_a_commit() {
     let (files, hour) = (Files::new(), Duration::from_secs(3_600));
-    let lake = files.open_with(Cadence { commit: hour, checkpoint: hour }).await;
+    let lake = files.open_with(CommitIntervals { commit: hour, checkpoint: hour }).await;
     let (ingest, half) = (lake.ingest(), "x".repeat(SOURCE_BYTES_MAX / 2));
     let (mut one, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
     let mut pending = Vec::new();
@@ -155,7 +155,7 @@ async fn a_file_without_its_commit_is_seen_by_nobody() {
     let real = std::fs::read(&parquet_files(&files.lake())[0]).expect("file");
     let orphan = "records-00000000000000000002-2-01AN4Z07BY79KA1307SR9X4MV3.parquet";
     std::fs::write(files.lake().join("records").join(orphan), real).expect("written");
-    let opened = Table::open(&files.lake()).await.expect("opened");
+    let opened = RecordsTable::open(&files.lake()).await.expect("opened");
     assert_eq!(opened.files.len(), 1);
     // Just then it could be a lake that is about to commit it.
     let report = verify::verify(&files.lake(), &[files.public()]).expect("verified");
@@ -178,7 +178,7 @@ async fn a_killed_lake_has_every_acknowledged_record_and_no_half_batch() {
     let lake = files.open().await;
     append(&lake, "edge-1", edge.statements(2)).await.expect("acknowledged");
     lake.close().await.expect("closed");
-    let lake = files.open_with(Cadence { commit: hour, checkpoint: hour }).await;
+    let lake = files.open_with(CommitIntervals { commit: hour, checkpoint: hour }).await;
     let ingest = lake.ingest();
     let never = edge.statements(2);
     let pending = ingest.submit("edge-1", None, never.clone()).await.expect("queued");
@@ -211,7 +211,7 @@ async fn the_delta_library_reads_what_the_lake_wrote() {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     }
     lake.close().await.expect("closed");
-    let expected = Table::open(&files.lake()).await.expect("opened").files.len();
+    let expected = RecordsTable::open(&files.lake()).await.expect("opened").files.len();
     let table = crate::delta_reader::read_with_delta_rs(&files.lake());
     assert_eq!((table.files, table.rows), (expected, 40));
 }

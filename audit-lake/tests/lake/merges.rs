@@ -6,7 +6,7 @@ use std::time::Duration;
 use peak_alloc::PeakAlloc;
 use writ_audit::DecisionKind;
 use writ_audit_lake::storage::Lake;
-use writ_audit_lake::table::Table;
+use writ_audit_lake::table::RecordsTable;
 use writ_audit_lake::verify::{self, Finding};
 
 use crate::files::{Files, append, count, parquet_files, query};
@@ -25,7 +25,7 @@ async fn fewer_files(lake: &Lake, most: u64) {
     tokio::time::timeout(IN_TIME, merged).await.unwrap_or_else(|_| panic!("{:?}", lake.status()));
 }
 
-fn check(files: &Files) -> verify::Report {
+fn check(files: &Files) -> verify::VerifyReport {
     verify::verify(&files.lake(), &[files.public()]).expect("verified")
 }
 
@@ -184,7 +184,7 @@ async fn what_an_interrupted_write_left_is_removed_once_its_records_are_elsewher
     }
     files.open().await.close().await.expect("closed");
     assert_eq!((merged.exists(), unseen.exists()), (false, true));
-    assert_eq!(Table::open(&files.lake()).await.expect("opened").files.len(), 1);
+    assert_eq!(RecordsTable::open(&files.lake()).await.expect("opened").files.len(), 1);
 }
 
 /// Counts what is held, which does not depend on how busy the machine is as the size of the process does.

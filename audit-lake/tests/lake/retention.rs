@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use writ_audit::{RecordBody, RetentionRule, SignedRetirement};
-use writ_audit_lake::retention::Retention;
+use writ_audit_lake::retention::RetentionConfig;
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::verify::{Finding, Report, verify};
-use writ_audit_lake::{Cadence, Uptime};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
+use writ_audit_lake::{CommitIntervals, Uptime};
 use writ_model::Timestamp;
 
 use crate::files::{Files, NOW, QUICK, append, count, parquet_files, query};
@@ -46,9 +46,9 @@ pub async fn open_with(
     files: &Files,
     clocks: &Clocks,
     hold: Option<&str>,
-    cadence: Cadence,
+    cadence: CommitIntervals,
 ) -> Lake {
-    let retention = Retention {
+    let retention = RetentionConfig {
         days: Some(400),
         legal_hold: hold.map(str::to_owned),
         legal_hold_lifted: hold.is_none().then(|| "case 17".to_owned()),
@@ -70,7 +70,7 @@ pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(IN_TIME, waited).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
-pub fn check(files: &Files) -> Report {
+pub fn check(files: &Files) -> VerifyReport {
     verify(&files.lake(), &[files.public()]).expect("verified")
 }
 

@@ -18,10 +18,10 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Status};
 use writ_audit::{DecisionKind, ChainedRecord};
 use writ_audit_lake::SqlHost;
-use writ_audit_lake::app::{self, Config, Ports, Running};
-use writ_audit_lake::retention::Retention;
+use writ_audit_lake::app::{self, LakeConfig, LakePorts, RunningLake};
+use writ_audit_lake::retention::RetentionConfig;
 use writ_audit_lake::verify::verify;
-use writ_audit_lake::workers::Team;
+use writ_audit_lake::workers::WorkerPoolConfig;
 use writ_proto::token::Audience;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
@@ -35,12 +35,12 @@ const ANY_PORT: &str = "127.0.0.1:0";
 pub struct Service {
     pub authority: Authority,
     pub dir: tempfile::TempDir,
-    pub running: Running,
+    pub running: RunningLake,
 }
 
-pub fn config(data_dir: PathBuf) -> Config {
+pub fn config(data_dir: PathBuf) -> LakeConfig {
     let any: SocketAddr = ANY_PORT.parse().expect("address");
-    Config {
+    LakeConfig {
         name: "lake-1".into(),
         ca_file: data_dir.join("ca.pem"),
         data_dir,
@@ -52,9 +52,9 @@ pub fn config(data_dir: PathBuf) -> Config {
         control_plane: "https://127.0.0.1:1".into(),
         join_token: None,
         cadence: QUICK,
-        retention: Retention::default(),
+        retention: RetentionConfig::default(),
         bucket: None,
-        workers: Team::default(),
+        workers: WorkerPoolConfig::default(),
     }
 }
 
@@ -87,7 +87,7 @@ impl Service {
 
     /// Starts the lake that was enrolled in `dir`.
     pub async fn start_in(authority: Authority, dir: tempfile::TempDir, sql: SqlHost) -> Self {
-        let ports = Ports { clock: clock(), sql };
+        let ports = LakePorts { clock: clock(), sql };
         let running = app::start(config(dir.path().to_owned()), ports).await.expect("started");
         Self { authority, dir, running }
     }
@@ -533,7 +533,7 @@ async fn a_taken_port_is_named() {
     let mut taken = config(dir.path().to_owned());
     taken.sql_listen = service.running.sql_address();
     taken.metrics_listen = None;
-    let ports = Ports { clock: clock(), sql: SqlHost::InProcess };
+    let ports = LakePorts { clock: clock(), sql: SqlHost::InProcess };
     let refused = app::start(taken, ports).await.expect_err("taken").to_string();
     assert!(refused.contains("`sql_listen`"), "{refused}");
     assert!(refused.contains(&service.running.sql_address().to_string()), "{refused}");

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Error, NoTls};
-use writ_audit_lake::app::{self, Ports};
+use writ_audit_lake::app::{self, LakePorts};
 use writ_audit_lake::pg::SESSIONS_PER_PERSON_MAX;
 use writ_model::Timestamp;
 
@@ -41,7 +41,7 @@ async fn sessions_end_with_their_token_whatever_they_do() {
     let now = Arc::new(AtomicI64::new(NOW.0));
     let read = Arc::clone(&now);
     let clock = Arc::new(move || Timestamp(read.load(Ordering::Relaxed)));
-    let running = app::start(config(dir.path().to_owned()), Ports { clock, sql: own_process() });
+    let running = app::start(config(dir.path().to_owned()), LakePorts { clock, sql: own_process() });
     let service = Service { authority, running: running.await.expect("started"), dir };
     let longer = service.authority.token("user:erin", 600);
     let mut lasting = vec![service.driver("erin", &longer).await.expect("connected")];

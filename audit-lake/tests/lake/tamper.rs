@@ -10,7 +10,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use writ_audit::{RecordBody, DecisionKind, ChainedRecord, PublicKey, SigningKey};
-use writ_audit_lake::verify::{Extent, Finding, Report, verify, verify_with};
+use writ_audit_lake::verify::{VerifyOptions, Finding, VerifyReport, verify, verify_with};
 use writ_audit_lake::{checkpoints, storage::Lake};
 
 use crate::files::{Files, clock, files_of, filled, parquet_files};
@@ -34,7 +34,7 @@ pub async fn lake() -> Files {
     files
 }
 
-pub fn check(files: &Files) -> Report {
+pub fn check(files: &Files) -> VerifyReport {
     verify(&files.lake(), &[files.public()]).expect("verified")
 }
 
@@ -230,7 +230,7 @@ async fn an_edited_record_is_named() {
 }
 
 /// The strongest attacker short of having the key: everything is recomputed, only the checkpoints are real.
-async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>)) -> Report {
+async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>)) -> VerifyReport {
     let files = lake().await;
     let mut batches = batches();
     edit(&mut batches);
@@ -354,7 +354,7 @@ async fn a_kept_checkpoint_shows_a_lake_that_was_rolled_back_with_its_checkpoint
     std::fs::remove_file(&commit_files(&files)[3]).expect("removed");
     assert!(check(&files).is_intact(), "nothing in the lake itself can show this");
     let keys: [PublicKey; 1] = [files.public()];
-    let report = verify_with(&files.lake(), &keys, Extent { kept: &[kept], ..Extent::default() })
+    let report = verify_with(&files.lake(), &keys, VerifyOptions { kept: &[kept], ..Extent::default() })
         .expect("verified");
     let expected = [
         Finding::CheckpointMissing { number: 3 },

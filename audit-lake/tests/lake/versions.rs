@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray};
 use writ_audit::PublicKey;
-use writ_audit_lake::verify::{self, Finding, Report};
+use writ_audit_lake::verify::{self, Finding, VerifyReport};
 use writ_audit_lake::{columns, keys};
 
 use crate::files::{Files, NOW, append, count, parquet_files, query};
@@ -36,7 +36,7 @@ pub fn first_form() -> (Files, PublicKey) {
     (files, keys::load_public(&from.join("checkpoint.pub")).expect("a key"))
 }
 
-fn check(files: &Files, keys: &[PublicKey]) -> Report {
+fn check(files: &Files, keys: &[PublicKey]) -> VerifyReport {
     verify::verify(&files.lake(), keys).expect("verified")
 }
 

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::DecisionKind;
 use writ_audit_lake::SqlHost;
-use writ_audit_lake::app::{self, Config, Ports};
+use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::worker;
-use writ_audit_lake::workers::{Team};
+use writ_audit_lake::workers::{WorkerPoolConfig};
 use writ_proto::node::NodeConfig;
 use writ_proto::v1;
 
@@ -26,7 +26,7 @@ use crate::sql_port::own_process;
 
 /// A worker, behind a way that is cut when this is dropped: as if its machine were gone.
 struct Worker {
-    running: worker::Running,
+    running: worker::RunningWorker,
     address: String,
     _way: AbortOnDropHandle<()>,
 }
@@ -38,7 +38,7 @@ impl Worker {
         (data_dir, tables): (PathBuf, &Path),
     ) -> Self {
         authority.settle(&data_dir, own);
-        let Config { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
+        let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
             config(data_dir.clone());
         let (kind, environment, join_token) = (v1::NodeKind::Lake, None, None);
         let node = NodeConfig {
@@ -51,7 +51,7 @@ impl Worker {
             join_token,
             data_dir,
         };
-        let config = worker::Config { node, listen, tables: tables.to_owned() };
+        let config = worker::WorkerConfig { node, listen, tables: tables.to_owned() };
         let running = worker::start(config, clock()).await.expect("started");
         let (way, behind) = (TcpListener::bind(listen).await.expect("bound"), running.address());
         let address = way.local_addr().expect("an address").to_string();
@@ -123,8 +123,8 @@ impl Cluster {
         authority.settle(dir.path(), all[0].clone());
         let addresses = workers.iter().map(|worker| worker.address.clone()).collect();
         let config =
-            Config { workers: Team { addresses, share_bytes: 1 }, ..config(dir.path().to_owned()) };
-        let running = app::start(config, Ports { clock: clock(), sql }).await.expect("started");
+            LakeConfig { workers: WorkerPoolConfig { addresses, share_bytes: 1 }, ..config(dir.path().to_owned()) };
+        let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
         let second = Authority::new();
         second.enrol_lake(other.path());
         let alone = Service::start_in(second, other, SqlHost::InProcess).await;

@@ -34,7 +34,7 @@ pub(crate) fn run(
     let tables = if tables.is_dir() { tables } else { dir.to_owned() };
     let progress = |done, all| said.say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
-    let extent = verify::Extent { kept: &kept, since: days.map(ago), progress: &progress };
+    let extent = verify::VerifyOptions { kept: &kept, since: days.map(ago), progress: &progress };
     let mut report =
         verify::verify_with(&tables, &[key], extent).map_err(|e| Failure::no(e.to_string()))?;
     report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));

@@ -19,7 +19,7 @@ pub(crate) enum Running {
     #[cfg(feature = "edge")]
     Edge(Box<writ_edge_proxy::app::RunningEdge>),
     #[cfg(feature = "lake")]
-    Lake(Box<writ_audit_lake::app::Running>),
+    Lake(Box<writ_audit_lake::app::RunningLake>),
 }
 
 impl Running {

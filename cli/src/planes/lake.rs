@@ -4,16 +4,16 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use writ_audit_lake::app::{self, Config, Ports};
+use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::bucket::Bucket;
-use writ_audit_lake::eraser::{Eraser, Tally};
-use writ_audit_lake::erasure::Selection;
-use writ_audit_lake::retention::Retention;
+use writ_audit_lake::eraser::{Eraser, ErasureCounts};
+use writ_audit_lake::erasure::ErasureFilter;
+use writ_audit_lake::retention::RetentionConfig;
 use writ_audit_lake::sql_process;
 pub(crate) use writ_audit_lake::sql_process::prepare as prepare_sql;
 use writ_audit_lake::worker;
-use writ_audit_lake::workers::{SHARE_BYTES, Team};
-use writ_audit_lake::{Cadence, SqlHost, SqlProgram};
+use writ_audit_lake::workers::{SHARE_BYTES, WorkerPoolConfig};
+use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram};
 use writ_evidence::Moment;
 use writ_model::Timestamp;
 use writ_proto::node::NodeConfig;
@@ -30,10 +30,10 @@ use crate::settings::Settings;
 /// erasure and in every later snapshot of the table.
 const REASON_BYTES_MAX: usize = 500;
 
-fn config(file: LakeFile) -> Result<Config> {
+fn config(file: LakeFile) -> Result<LakeConfig> {
     let bucket = file.bucket.as_deref().map(Bucket::at).transpose();
     let share_bytes = file.worker_share_bytes.unwrap_or(SHARE_BYTES);
-    Ok(Config {
+    Ok(LakeConfig {
         bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
         name: file.name,
         data_dir: file.data_dir,
@@ -44,13 +44,13 @@ fn config(file: LakeFile) -> Result<Config> {
         control_plane: file.control_plane,
         ca_file: file.ca_file,
         join_token: file.join_token,
-        cadence: Cadence::default(),
-        retention: Retention {
+        cadence: CommitIntervals::default(),
+        retention: RetentionConfig {
             days: file.retention_days,
             legal_hold: file.legal_hold,
             legal_hold_lifted: file.legal_hold_lifted,
         },
-        workers: Team { addresses: file.workers, share_bytes },
+        workers: WorkerPoolConfig { addresses: file.workers, share_bytes },
     })
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn start(file: LakeFile) -> Result<Running> {
     let program =
         SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
     let running =
-        app::start(config(file)?, Ports { clock: clock(), sql: SqlHost::Process(program) })
+        app::start(config(file)?, LakePorts { clock: clock(), sql: SqlHost::Process(program) })
             .await
             .map_err(|e| Failure::no(format!("lake: {e}")))?;
     Ok(Running::Lake(Box::new(running)))
@@ -98,7 +98,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
     let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
     sql_process::call_this_process("writ");
     sql_process::limit_memory().map_err(|error| failed(&error))?;
-    let running = worker::start(worker::Config { node, listen, tables }, clock()).await;
+    let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
     running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
@@ -131,7 +131,7 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
-    let of = Selection {
+    let of = ErasureFilter {
         principal: parsed(principal.as_ref())?,
         environment: parsed(environment.as_ref())?,
         statement: parsed(statement.as_ref())?,
@@ -149,13 +149,13 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
             Failure::no(format!("{error}; run the same command again to resume"))
         })?;
     }
-    let Tally { erasable, earlier, approvals } = tally;
+    let ErasureCounts { erasable, earlier, approvals } = tally;
     let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
     sentence(settings.format, &said(tally, *yes), &json);
     Ok(if erasable == 0 { Answer::No } else { Answer::Done })
 }
 
-fn said(Tally { erasable, earlier, approvals }: Tally, is_done: bool) -> String {
+fn said(ErasureCounts { erasable, earlier, approvals }: ErasureCounts, is_done: bool) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
     let mut text = match (erasable, is_done) {
         (0, _) => "Nothing to erase: no record matches, or the matching records are already erased. Look up IDs and names in the table `statements`.".to_owned(),

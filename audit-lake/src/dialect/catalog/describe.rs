@@ -3,12 +3,12 @@
 use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
 
-use super::lake::{CATALOG, PUBLIC};
-use super::{Catalog, Row};
-use crate::dialect::fault::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use super::populate::{CATALOG, PUBLIC};
+use super::{PgCatalog, CatalogRow};
+use crate::dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
 use crate::dialect::functions::in_quotes;
 use crate::dialect::typing::type_and_modifiers;
-use crate::dialect::values::Value;
+use crate::dialect::values::PgValue;
 
 /// The OID and name of the role that owns every object.
 pub(in crate::dialect) const OWNER: (i64, &str) = (10, "writ");
@@ -55,7 +55,7 @@ pub(in crate::dialect) fn parts(name: &str) -> Result<Vec<String>> {
     }
 }
 
-impl Catalog {
+impl PgCatalog {
     /// Returns the name of a type as `format_type` prints it.
     pub(in crate::dialect) fn type_name(&self, number: i64, modifier: Option<i64>) -> String {
         let Some(kind) = self.row("pg_type", number) else {
@@ -131,7 +131,7 @@ impl Catalog {
                     parts.pop().unwrap_or_default(),
                     parts.pop().map(|schema| named("pg_namespace", "nspname", &schema)),
                 );
-                let is_there = |row: &Row<'_>| {
+                let is_there = |row: &CatalogRow<'_>| {
                     schema.map_or([CATALOG, PUBLIC].contains(&row.int("relnamespace")), |it| {
                         it == Some(row.int("relnamespace"))
                     })
@@ -178,8 +178,8 @@ impl Catalog {
             .map(|row| row.int(if item == name { "oid" } else { "typarray" }))
     }
 
-    fn columns(&self, relation: i64, places: &[Value<'_>]) -> String {
-        let name = |place: &Value<'_>| {
+    fn columns(&self, relation: i64, places: &[PgValue<'_>]) -> String {
+        let name = |place: &PgValue<'_>| {
             self.of("pg_attribute", relation).find(|column| column.int("attnum") == place.int())
         };
         places

@@ -4,7 +4,7 @@
 //! for the lake's tables. It is built on first use and shared by all sessions.
 
 pub(super) mod describe;
-mod lake;
+mod populate;
 mod table;
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
 use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
 
-pub(super) use table::{Row, Table};
+pub(super) use table::{CatalogRow, CatalogTable};
 
 /// The queries that define views and table functions. Each follows a line `--- name`.
 const VIEWS: &str = include_str!("views.sql");
@@ -25,19 +25,19 @@ const VIEWS: &str = include_str!("views.sql");
 /// The schemas of the lake's tables, by table name.
 static LAKE: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
 
-type Exported = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
+type StaticTableGetter = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
 
 macro_rules! exported {
     ($($name:ident)*) => { &[$((stringify!($name), |all| &all.$name)),*] };
 }
 
 /// Tables that keep PostgreSQL's built-in rows.
-const FILLED: &[(&str, Exported)] = exported!(
+const FILLED: &[(&str, StaticTableGetter)] = exported!(
     pg_aggregate pg_am pg_amop pg_amproc pg_cast pg_collation pg_description pg_get_keywords pg_language pg_opclass pg_operator pg_opfamily pg_proc
     pg_range pg_tablespace pg_type
 );
 /// Tables that start empty.
-const EMPTY: &[(&str, Exported)] = exported!(
+const EMPTY: &[(&str, StaticTableGetter)] = exported!(
     pg_constraint pg_index pg_attrdef pg_auth_members pg_conversion pg_db_role_setting pg_default_acl pg_depend pg_enum pg_event_trigger pg_extension
     pg_foreign_data_wrapper pg_foreign_server pg_foreign_table pg_inherits pg_init_privs pg_largeobject pg_largeobject_metadata
     pg_partitioned_table pg_policy pg_publication pg_publication_namespace pg_publication_rel pg_rewrite pg_seclabel pg_sequence pg_shdepend
@@ -76,10 +76,10 @@ pub(super) fn has(name: &str) -> bool {
 /// Returns the column names of a table, or `None` if the table does not exist.
 pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> {
     let of_lake = |all: &SchemaRef| all.fields().iter().map(|it| it.name().clone()).collect();
-    let own = |table: &Table| table.columns().iter().map(|(name, _)| name.clone()).collect();
+    let own = |table: &CatalogTable| table.columns().iter().map(|(name, _)| name.clone()).collect();
     Ok(match schema {
         "public" => LAKE.get().and_then(|tables| tables.get(table)).map(of_lake),
-        "pg_catalog" => Catalog::get()?.tables.get(table).map(own),
+        "pg_catalog" => PgCatalog::get()?.tables.get(table).map(own),
         _ => None,
     })
 }
@@ -90,16 +90,16 @@ pub(super) fn view(name: &str) -> Option<&'static str> {
 }
 
 /// The contents of all catalog tables.
-pub(super) struct Catalog {
-    tables: BTreeMap<&'static str, Table>,
+pub(super) struct PgCatalog {
+    tables: BTreeMap<&'static str, CatalogTable>,
     /// The names of all PostgreSQL functions, by OID. Other catalog tables also refer to functions
     /// that cannot be called in the lake.
     functions: BTreeMap<i64, String>,
 }
 
-impl Catalog {
+impl PgCatalog {
     pub(super) fn get() -> Result<&'static Self> {
-        static IT: LazyLock<Result<Catalog>> = LazyLock::new(Catalog::new);
+        static IT: LazyLock<Result<PgCatalog>> = LazyLock::new(PgCatalog::new);
         LAKE.get().ok_or_else(|| internal_datafusion_err!("a worker has no catalog"))?;
         IT.as_ref()
             .map_err(|error| internal_datafusion_err!("could not build the catalog: {error}"))
@@ -108,15 +108,15 @@ impl Catalog {
     fn new() -> Result<Self> {
         let exported = PgCatalogStaticTables::try_new()?;
         let filled = FILLED.iter().map(|(name, table)| {
-            Ok((*name, Table::read(&table(&exported).schema(), table(&exported).data())?))
+            Ok((*name, CatalogTable::read(&table(&exported).schema(), table(&exported).data())?))
         });
         let empty = EMPTY
             .iter()
-            .map(|(name, table)| Ok((*name, Table::read(&table(&exported).schema(), &[])?)));
+            .map(|(name, table)| Ok((*name, CatalogTable::read(&table(&exported).schema(), &[])?)));
         let mut catalog = Self {
             tables: filled
                 .chain(empty)
-                .chain(OWN.map(|(name, columns)| Ok((name, Table::new(columns)))))
+                .chain(OWN.map(|(name, columns)| Ok((name, CatalogTable::new(columns)))))
                 .collect::<Result<_>>()?,
             functions: BTreeMap::new(),
         };
@@ -127,29 +127,29 @@ impl Catalog {
         catalog.give_types();
         catalog.add_itself()?;
         catalog.add_lake(LAKE.get().into_iter().flatten())?;
-        catalog.tables.values_mut().try_for_each(Table::finish)?;
+        catalog.tables.values_mut().try_for_each(CatalogTable::finish)?;
         Ok(catalog)
     }
 
-    pub(super) fn rows(&self, table: &str) -> impl Iterator<Item = Row<'_>> {
-        self.tables.get(table).into_iter().flat_map(Table::rows)
+    pub(super) fn rows(&self, table: &str) -> impl Iterator<Item = CatalogRow<'_>> {
+        self.tables.get(table).into_iter().flat_map(CatalogTable::rows)
     }
 
     /// Returns the rows of `table` whose first column equals `number`.
-    pub(super) fn of(&self, table: &str, number: i64) -> impl Iterator<Item = Row<'_>> {
+    pub(super) fn of(&self, table: &str, number: i64) -> impl Iterator<Item = CatalogRow<'_>> {
         self.tables.get(table).into_iter().flat_map(move |table| table.of(number))
     }
 
-    pub(super) fn row(&self, table: &str, number: i64) -> Option<Row<'_>> {
+    pub(super) fn row(&self, table: &str, number: i64) -> Option<CatalogRow<'_>> {
         self.of(table, number).next()
     }
 }
 
 /// Exposes `pg_catalog` to DataFusion.
 #[derive(Debug)]
-pub(crate) struct Schema;
+pub(crate) struct CatalogSchemaProvider;
 
-impl Schema {
+impl CatalogSchemaProvider {
     /// Creates the provider for a lake with these tables. Only the first call's tables are used,
     /// because all lakes have the same ones.
     pub(crate) fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
@@ -159,13 +159,13 @@ impl Schema {
 }
 
 #[async_trait]
-impl SchemaProvider for Schema {
+impl SchemaProvider for CatalogSchemaProvider {
     fn table_names(&self) -> Vec<String> {
         names().map(str::to_owned).collect()
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let Some(rows) = Catalog::get()?.tables.get(name).and_then(Table::batch) else {
+        let Some(rows) = PgCatalog::get()?.tables.get(name).and_then(CatalogTable::batch) else {
             return Ok(None);
         };
         Ok(Some(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)))

@@ -15,11 +15,11 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
-use super::patterns::Compiled;
-use super::{Body, Function, known, time_parts};
-use crate::dialect::Stop;
-use crate::dialect::fault::{OUT_OF_MEMORY, fault};
-use crate::dialect::values::{Decimal, Interval, Kind, Reader, Value, Writer, Zone};
+use super::patterns::CompiledRegex;
+use super::{FunctionImpl, FunctionOverload, known, time_parts};
+use crate::dialect::CancelFlag;
+use crate::dialect::error::{OUT_OF_MEMORY, fault};
+use crate::dialect::values::{Decimal, PgInterval, PgType, ValueReader, PgValue, ValueWriter, PgTimeZone};
 
 /// The UDF name for functions whose results are no longer than their arguments.
 pub(crate) const PLAIN: &str = "pg";
@@ -33,9 +33,9 @@ const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The implementation of the [`PLAIN`] and [`GROWING`] UDFs.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Calls(&'static str, Signature);
+pub(crate) struct DispatchUdf(&'static str, Signature);
 
-impl Calls {
+impl DispatchUdf {
     pub(crate) fn both() -> [Arc<ScalarUDF>; 2] {
         [false, true].map(udf)
     }
@@ -44,40 +44,40 @@ impl Calls {
 pub(in crate::dialect) fn udf(grows: bool) -> Arc<ScalarUDF> {
     static BOTH: LazyLock<[Arc<ScalarUDF>; 2]> = LazyLock::new(|| {
         [PLAIN, GROWING].map(|name| {
-            Arc::new(Calls(name, Signature::variadic_any(Volatility::Immutable)).into())
+            Arc::new(DispatchUdf(name, Signature::variadic_any(Volatility::Immutable)).into())
         })
     });
     Arc::clone(&BOTH[usize::from(grows)])
 }
 
 /// The function, result type and time zone that are encoded in the first argument of a call.
-pub(in crate::dialect) struct Described {
-    pub(in crate::dialect) function: &'static Function,
-    pub(in crate::dialect) gives: Kind,
-    pub(in crate::dialect) zone: Zone,
+pub(in crate::dialect) struct CallDescriptor {
+    pub(in crate::dialect) function: &'static FunctionOverload,
+    pub(in crate::dialect) gives: PgType,
+    pub(in crate::dialect) zone: PgTimeZone,
 }
 
-impl Described {
+impl CallDescriptor {
     pub(in crate::dialect) fn write(&self) -> String {
         format!("{} {} {}", self.function.name, self.gives.code(), self.zone.name())
     }
 
     /// Decodes only the result type.
-    pub(in crate::dialect) fn gives(said: &ScalarValue) -> Option<Kind> {
-        Kind::named(said.try_as_str()??.rsplit(' ').nth(1)?)
+    pub(in crate::dialect) fn gives(said: &ScalarValue) -> Option<PgType> {
+        PgType::named(said.try_as_str()??.rsplit(' ').nth(1)?)
     }
 
     pub(in crate::dialect) fn read(said: &ScalarValue) -> Option<Self> {
         let mut parts = said.try_as_str()??.rsplitn(3, ' ');
         Some(Self {
-            zone: Zone::of_name(parts.next()?)?,
-            gives: Kind::named(parts.next()?)?,
+            zone: PgTimeZone::of_name(parts.next()?)?,
+            gives: PgType::named(parts.next()?)?,
             function: known(parts.next()?)?,
         })
     }
 }
 
-impl ScalarUDFImpl for Calls {
+impl ScalarUDFImpl for DispatchUdf {
     fn name(&self) -> &str {
         self.0
     }
@@ -91,7 +91,7 @@ impl ScalarUDFImpl for Calls {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let gives = args.scalar_arguments.first().and_then(|said| Described::gives((*said)?));
+        let gives = args.scalar_arguments.first().and_then(|said| CallDescriptor::gives((*said)?));
         let gives = gives.map_or_else(|| self.return_type(&[]), |kind| Ok(kind.arrow()))?;
         Ok(Arc::new(Field::new(self.0, gives, true)))
     }
@@ -112,8 +112,8 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
     let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
         return Err(unknown());
     };
-    let described = Described::read(said).ok_or_else(unknown)?;
-    let Body::Rows(body) = described.function.entry.body else { return Err(unknown()) };
+    let described = CallDescriptor::read(said).ok_or_else(unknown)?;
+    let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
     if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
         && let Some(all) = first
             .try_as_str()
@@ -124,24 +124,24 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
     }
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let reader = |value: &ColumnarValue| match value {
-        ColumnarValue::Scalar(value) => Reader::of(&value.to_array()?, described.zone),
-        ColumnarValue::Array(array) => Reader::of(array, described.zone),
+        ColumnarValue::Scalar(value) => ValueReader::of(&value.to_array()?, described.zone),
+        ColumnarValue::Array(array) => ValueReader::of(array, described.zone),
     };
     let readers = given.iter().map(reader).collect::<Result<Vec<_>>>()?;
-    let kinds: Vec<Kind> = given.iter().map(|value| Kind::of(&value.data_type())).collect();
+    let kinds: Vec<PgType> = given.iter().map(|value| PgType::of(&value.data_type())).collect();
     let is_one = given.iter().all(is_constant);
     let rows = if is_one { 1 } else { call.number_rows };
     let (mut values, mut written) =
-        (vec![Value::Null; given.len()], Writer::new(&described.gives, rows));
+        (vec![PgValue::Null; given.len()], ValueWriter::new(&described.gives, rows));
     let (mut room, pattern) = (bytes_max, RefCell::default());
-    let stop = Stop::within(&call.config_options);
+    let stop = CancelFlag::within(&call.config_options);
     for row in 0..rows {
         for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
             if row == 0 || !is_constant(given) {
                 *value = reader.get(row)?;
             }
         }
-        let call = Call {
+        let call = CallArgs {
             values: &values,
             kinds: &kinds,
             described: &described,
@@ -149,8 +149,8 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
             pattern: &pattern,
             stop: &stop,
         };
-        let is_null = described.function.entry.is_strict && values.iter().any(Value::is_null);
-        let value = if is_null { Value::Null } else { body(&call)? };
+        let is_null = described.function.entry.is_strict && values.iter().any(PgValue::is_null);
+        let value = if is_null { PgValue::Null } else { body(&call)? };
         if value.bytes().len() > VALUE_BYTES_MAX {
             return Err(call.too_long());
         }
@@ -167,31 +167,31 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
 }
 
 /// The arguments of a call for one row. A missing argument reads as NULL.
-pub(in crate::dialect) struct Call<'a> {
-    pub(super) values: &'a [Value<'a>],
-    pub(super) kinds: &'a [Kind],
-    described: &'a Described,
+pub(in crate::dialect) struct CallArgs<'a> {
+    pub(super) values: &'a [PgValue<'a>],
+    pub(super) kinds: &'a [PgType],
+    described: &'a CallDescriptor,
     /// The maximum size of the result, in bytes.
     room: usize,
     /// The compiled regular expression, cached from the previous row.
-    pub(super) pattern: &'a RefCell<Option<Compiled>>,
+    pub(super) pattern: &'a RefCell<Option<CompiledRegex>>,
     /// The cancellation flag, which long loops must check. A result that is returned after
     /// cancellation is discarded.
-    pub(super) stop: &'a Stop,
+    pub(super) stop: &'a CancelFlag,
 }
 
-impl<'a> Call<'a> {
-    pub(super) fn value(&self, at: usize) -> &'a Value<'a> {
-        self.values.get(at).unwrap_or(&Value::Null)
+impl<'a> CallArgs<'a> {
+    pub(super) fn value(&self, at: usize) -> &'a PgValue<'a> {
+        self.values.get(at).unwrap_or(&PgValue::Null)
     }
 
     /// Returns the argument, or `None` if it is NULL.
-    pub(super) fn given(&self, at: usize) -> Option<&'a Value<'a>> {
+    pub(super) fn given(&self, at: usize) -> Option<&'a PgValue<'a>> {
         self.values.get(at).filter(|value| !value.is_null())
     }
 
-    pub(super) fn kind(&self, at: usize) -> &'a Kind {
-        self.kinds.get(at).unwrap_or(&Kind::Unknown)
+    pub(super) fn kind(&self, at: usize) -> &'a PgType {
+        self.kinds.get(at).unwrap_or(&PgType::Unknown)
     }
 
     pub(super) fn int(&self, at: usize) -> i64 {
@@ -214,11 +214,11 @@ impl<'a> Call<'a> {
         self.value(at).bytes()
     }
 
-    pub(super) fn interval(&self, at: usize) -> Interval {
+    pub(super) fn interval(&self, at: usize) -> PgInterval {
         self.value(at).interval()
     }
 
-    pub(super) fn items(&self, at: usize) -> &'a [Value<'a>] {
+    pub(super) fn items(&self, at: usize) -> &'a [PgValue<'a>] {
         self.value(at).items()
     }
 
@@ -227,19 +227,19 @@ impl<'a> Call<'a> {
         self.described.function.name.split('(').next().unwrap_or_default()
     }
 
-    pub(super) fn gives(&self) -> &'a Kind {
+    pub(super) fn gives(&self) -> &'a PgType {
         &self.described.gives
     }
 
     /// Returns the session's time zone.
-    pub(super) fn zone(&self) -> Zone {
+    pub(super) fn zone(&self) -> PgTimeZone {
         self.described.zone
     }
 
     /// Returns the zone in which to interpret an argument: the session's for `timestamptz`, and UTC
     /// for types that already hold local time.
-    pub(super) fn clocks(&self, at: usize) -> Zone {
-        if *self.kind(at) == Kind::Timestamptz { self.zone() } else { Zone::UTC }
+    pub(super) fn clocks(&self, at: usize) -> PgTimeZone {
+        if *self.kind(at) == PgType::Timestamptz { self.zone() } else { PgTimeZone::UTC }
     }
 
     /// Checks that a result of `bytes` fits and that the statement was not cancelled. Call it
@@ -257,13 +257,13 @@ impl<'a> Call<'a> {
     }
 
     /// Collects `items` into an array. Fails if the array exceeds the size limit.
-    pub(super) fn list<T: Into<Value<'a>>>(
+    pub(super) fn list<T: Into<PgValue<'a>>>(
         &self,
         items: impl Iterator<Item = Result<T>>,
-    ) -> Result<Value<'a>> {
+    ) -> Result<PgValue<'a>> {
         let mut bytes = 0;
         let item = |item: Result<T>| {
-            let item: Value<'a> = item?.into();
+            let item: PgValue<'a> = item?.into();
             bytes += size_of_val(&item) + item.bytes().len();
             self.reserve(bytes).map(|()| item)
         };

@@ -3,14 +3,14 @@
 use datafusion::error::Result;
 use writ_model::sqlstate::SqlState;
 
-use super::{Call, Entry, ok, rows};
-use crate::dialect::fault::{INVALID_VALUE, fault, unsupported};
-use crate::dialect::values::json::{self, Json};
-use crate::dialect::values::{Decimal, Kind, Value};
+use super::{CallArgs, FunctionEntry, ok, rows};
+use crate::dialect::error::{INVALID_VALUE, fault, unsupported};
+use crate::dialect::values::json::{self, ShallowJson};
+use crate::dialect::values::{Decimal, PgType, PgValue};
 
-pub(super) const ALL: &[Entry] = &[
-    rows("->(JSON, text) JSON", |a| part(a, Json::of(a.text(0))?.member(a.text(1)))),
-    rows("->>(JSON, text) text", |a| part(a, Json::of(a.text(0))?.member(a.text(1)))),
+pub(super) const ALL: &[FunctionEntry] = &[
+    rows("->(JSON, text) JSON", |a| part(a, ShallowJson::of(a.text(0))?.member(a.text(1)))),
+    rows("->>(JSON, text) text", |a| part(a, ShallowJson::of(a.text(0))?.member(a.text(1)))),
     rows("->(JSON, int4) JSON", element),
     rows("->>(JSON, int4) text", element),
     rows("#>(JSON, text[]) JSON", |a| below(a, a.items(1))),
@@ -96,29 +96,29 @@ pub(super) const ALL: &[Entry] = &[
     rows("jsonb_strip_nulls(jsonb) jsonb", |a| made(a, without_nulls(a, a.text(0))?)).growing(),
     rows("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
     rows("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
-    rows("? jsonb_exists(jsonb, text) bool", |a| ok(has(&Json::of(a.text(0))?, a.text(1)))),
+    rows("? jsonb_exists(jsonb, text) bool", |a| ok(has(&ShallowJson::of(a.text(0))?, a.text(1)))),
     rows("?| jsonb_exists_any(jsonb, text[]) bool", |a| ok(has_each(a)?.any(|is_there| is_there))),
     rows("?& jsonb_exists_all(jsonb, text[]) bool", |a| ok(has_each(a)?.all(|is_there| is_there))),
     rows("||(jsonb, jsonb) jsonb", merged).growing(),
-    rows("-(jsonb, text) jsonb", |a| match Json::of(a.text(0))? {
-        Json::Object(members) => {
+    rows("-(jsonb, text) jsonb", |a| match ShallowJson::of(a.text(0))? {
+        ShallowJson::Object(members) => {
             object(a, members.into_iter().filter(|(name, _)| name != a.text(1)))
         }
-        Json::Array(all) => {
+        ShallowJson::Array(all) => {
             array(a, all.into_iter().filter(|element| *element != json::string(a.text(1))))
         }
-        Json::Scalar(_) => Err(fault(INVALID_VALUE, "cannot delete from scalar")),
+        ShallowJson::Scalar(_) => Err(fault(INVALID_VALUE, "cannot delete from scalar")),
     }),
 ];
 
 /// Prints each member and element on its own line. `line` is a newline followed by the current
 /// indentation.
-fn pretty(a: &Call<'_>, value: &str, line: &str) -> Result<String> {
+fn pretty(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
     a.stop.check()?;
-    let (open, close, parts): (_, _, Vec<_>) = match Json::of(value)? {
-        Json::Scalar(alone) => return Ok(alone.to_owned()),
-        Json::Array(all) => ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect()),
-        Json::Object(all) => {
+    let (open, close, parts): (_, _, Vec<_>) = match ShallowJson::of(value)? {
+        ShallowJson::Scalar(alone) => return Ok(alone.to_owned()),
+        ShallowJson::Array(all) => ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect()),
+        ShallowJson::Object(all) => {
             ('{', '}', all.into_iter().map(|(name, it)| (json::string(&name) + ": ", it)).collect())
         }
     };
@@ -129,14 +129,14 @@ fn pretty(a: &Call<'_>, value: &str, line: &str) -> Result<String> {
 }
 
 /// Recursively removes object members that are null. Null array elements are kept.
-fn without_nulls(a: &Call<'_>, value: &str) -> Result<String> {
+fn without_nulls(a: &CallArgs<'_>, value: &str) -> Result<String> {
     a.stop.check()?;
-    Ok(match Json::of(value)? {
-        Json::Scalar(alone) => alone.to_owned(),
-        Json::Array(all) => {
+    Ok(match ShallowJson::of(value)? {
+        ShallowJson::Scalar(alone) => alone.to_owned(),
+        ShallowJson::Array(all) => {
             format!("[{}]", a.joined(all.into_iter().map(|it| without_nulls(a, it)), ",")?)
         }
-        Json::Object(all) => {
+        ShallowJson::Object(all) => {
             let known = all.into_iter().filter(|(_, it)| *it != "null");
             let members =
                 known.map(|(name, it)| Ok(json::string(&name) + ":" + &without_nulls(a, it)?));
@@ -146,29 +146,29 @@ fn without_nulls(a: &Call<'_>, value: &str) -> Result<String> {
 }
 
 /// Returns `found` as JSON or as text, depending on the function's result type.
-fn part<'a>(a: &Call<'a>, found: Option<&'a str>) -> Result<Value<'a>> {
+fn part<'a>(a: &CallArgs<'a>, found: Option<&'a str>) -> Result<PgValue<'a>> {
     match (found, a.gives().item().unwrap_or(a.gives())) {
-        (Some(found), Kind::Text) => ok(json::unquoted(found)?),
+        (Some(found), PgType::Text) => ok(json::unquoted(found)?),
         _ => ok(found),
     }
 }
 
 /// Returns an array element by index. `jsonb` treats a scalar as an array of one element.
-fn element<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    match Json::of(a.text(0))? {
-        Json::Scalar(alone) if *a.kind(0) == Kind::Jsonb => {
-            part(a, Json::Array(vec![alone]).element(a.int(1)))
+fn element<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    match ShallowJson::of(a.text(0))? {
+        ShallowJson::Scalar(alone) if *a.kind(0) == PgType::Jsonb => {
+            part(a, ShallowJson::Array(vec![alone]).element(a.int(1)))
         }
         json => part(a, json.element(a.int(1))),
     }
 }
 
-fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
+fn below<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
         a.stop.check()?;
-        let Some(level) = found.filter(|_| !step.is_null()).map(Json::of).transpose()? else {
-            return Ok(Value::Null);
+        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::of).transpose()? else {
+            return Ok(PgValue::Null);
         };
         found = level
             .member(step.text())
@@ -178,7 +178,7 @@ fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
 }
 
 /// Strips trailing fractional zeros from numbers, so that equal values have identical text.
-fn bare<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn bare<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
         (String::new(), false, false, false);
     for letter in a.text(0).chars().chain([' ']) {
@@ -195,7 +195,7 @@ fn bare<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 }
 
 /// Returns a byte string that sorts in `jsonb` order: null, strings, numbers, booleans.
-fn rank<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn rank<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
     ok(match (text.bytes().next(), text.parse::<f64>()) {
         (Some(b'{' | b'['), _) => {
@@ -211,38 +211,38 @@ fn rank<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     })
 }
 
-fn elements<'a>(a: &Call<'a>) -> Result<Vec<&'a str>> {
-    match Json::of(a.text(0))? {
-        Json::Array(elements) => Ok(elements),
+fn elements<'a>(a: &CallArgs<'a>) -> Result<Vec<&'a str>> {
+    match ShallowJson::of(a.text(0))? {
+        ShallowJson::Array(elements) => Ok(elements),
         _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-array", a.name()))),
     }
 }
 
-fn members<'a>(a: &Call<'a>) -> Result<Vec<(String, &'a str)>> {
-    match Json::of(a.text(0))? {
-        Json::Object(members) => Ok(members),
+fn members<'a>(a: &CallArgs<'a>) -> Result<Vec<(String, &'a str)>> {
+    match ShallowJson::of(a.text(0))? {
+        ShallowJson::Object(members) => Ok(members),
         _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-object", a.name()))),
     }
 }
 
-fn made<'a>(a: &Call<'a>, text: String) -> Result<Value<'a>> {
-    ok(if *a.gives() == Kind::Jsonb { json::normal(&text)? } else { text })
+fn made<'a>(a: &CallArgs<'a>, text: String) -> Result<PgValue<'a>> {
+    ok(if *a.gives() == PgType::Jsonb { json::normal(&text)? } else { text })
 }
 
-fn item_kind<'a>(a: &Call<'a>, at: usize) -> &'a Kind {
-    a.kind(at).item().unwrap_or(&Kind::Unknown)
+fn item_kind<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
+    a.kind(at).item().unwrap_or(&PgType::Unknown)
 }
 
 fn member(
-    a: &Call<'_>,
-    (name, of_name): (&Value<'_>, &Kind),
-    (value, kind): (&Value<'_>, &Kind),
+    a: &CallArgs<'_>,
+    (name, of_name): (&PgValue<'_>, &PgType),
+    (value, kind): (&PgValue<'_>, &PgType),
     colon: &str,
 ) -> Result<String> {
     if name.is_null() {
         return Err(fault(SqlState("22004"), "null value not allowed for object key"));
     }
-    if matches!(of_name, Kind::Json | Kind::Jsonb | Kind::List(_)) {
+    if matches!(of_name, PgType::Json | PgType::Jsonb | PgType::List(_)) {
         return Err(fault(
             INVALID_VALUE,
             "key value must be scalar, not array, composite, or json",
@@ -256,7 +256,7 @@ fn member(
     ))
 }
 
-fn built<'a>(a: &Call<'a>, comma: &str, colon: &str) -> Result<Value<'a>> {
+fn built<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
     if !a.values.len().is_multiple_of(2) {
         return Err(fault(INVALID_VALUE, "argument list must have even number of elements"));
     }
@@ -269,9 +269,9 @@ fn built<'a>(a: &Call<'a>, comma: &str, colon: &str) -> Result<Value<'a>> {
 }
 
 fn object<'a, 'j>(
-    a: &Call<'a>,
+    a: &CallArgs<'a>,
     members: impl Iterator<Item = (String, &'j str)>,
-) -> Result<Value<'a>> {
+) -> Result<PgValue<'a>> {
     made(
         a,
         format!(
@@ -284,33 +284,33 @@ fn object<'a, 'j>(
     )
 }
 
-fn array<'a, 'j>(a: &Call<'a>, elements: impl Iterator<Item = &'j str>) -> Result<Value<'a>> {
+fn array<'a, 'j>(a: &CallArgs<'a>, elements: impl Iterator<Item = &'j str>) -> Result<PgValue<'a>> {
     ok(format!("[{}]", a.joined(elements.map(Ok), ", ")?))
 }
 
-fn merged<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn merged<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let elements = |json, at| match json {
-        Json::Array(elements) => elements,
+        ShallowJson::Array(elements) => elements,
         _ => vec![a.text(at)],
     };
-    match (Json::of(a.text(0))?, Json::of(a.text(1))?) {
-        (Json::Object(first), Json::Object(then)) => object(a, first.into_iter().chain(then)),
+    match (ShallowJson::of(a.text(0))?, ShallowJson::of(a.text(1))?) {
+        (ShallowJson::Object(first), ShallowJson::Object(then)) => object(a, first.into_iter().chain(then)),
         (first, then) => array(a, elements(first, 0).into_iter().chain(elements(then, 1))),
     }
 }
 
 /// Returns true if `name` is an object key, a string element of an array, or the scalar string
 /// itself.
-fn has(json: &Json<'_>, name: &str) -> bool {
+fn has(json: &ShallowJson<'_>, name: &str) -> bool {
     match json {
-        Json::Object(_) => json.member(name).is_some(),
-        Json::Array(elements) => elements.contains(&json::string(name).as_str()),
-        Json::Scalar(text) => *text == json::string(name),
+        ShallowJson::Object(_) => json.member(name).is_some(),
+        ShallowJson::Array(elements) => elements.contains(&json::string(name).as_str()),
+        ShallowJson::Scalar(text) => *text == json::string(name),
     }
 }
 
-fn has_each<'a>(a: &Call<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
-    let json = Json::of(a.text(0))?;
+fn has_each<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
+    let json = ShallowJson::of(a.text(0))?;
     Ok(a.items(1).iter().filter(|name| !name.is_null()).map(move |name| has(&json, name.text())))
 }
 
@@ -324,8 +324,8 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             Result::<_>::Ok(is_there || contains(whole, part, false)?)
         })
     };
-    match (Json::of(whole)?, Json::of(part)?) {
-        (whole @ Json::Object(_), Json::Object(members)) => {
+    match (ShallowJson::of(whole)?, ShallowJson::of(part)?) {
+        (whole @ ShallowJson::Object(_), ShallowJson::Object(members)) => {
             members.iter().try_fold(true, |all, (name, part)| {
                 Ok(all
                     && whole
@@ -333,14 +333,14 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
                         .map_or(Ok(false), |whole| contains(whole, part, false))?)
             })
         }
-        (Json::Array(all), Json::Array(parts)) if all.len() * parts.len() > PAIRS_MAX => {
+        (ShallowJson::Array(all), ShallowJson::Array(parts)) if all.len() * parts.len() > PAIRS_MAX => {
             Err(unsupported("@> between two arrays of this length"))
         }
-        (Json::Array(all), Json::Array(parts)) => {
+        (ShallowJson::Array(all), ShallowJson::Array(parts)) => {
             parts.iter().try_fold(true, |are_there, part| Ok(are_there && among(&all, part)?))
         }
-        (Json::Array(all), Json::Scalar(part)) if is_top => among(&all, part),
-        (Json::Scalar(one), Json::Scalar(other)) => {
+        (ShallowJson::Array(all), ShallowJson::Scalar(part)) if is_top => among(&all, part),
+        (ShallowJson::Scalar(one), ShallowJson::Scalar(other)) => {
             let number = |text: &str| {
                 text.starts_with(|first: char| first.is_ascii_digit() || first == '-')
                     .then(|| Decimal::read(text).ok())

@@ -5,11 +5,11 @@
 
 mod call;
 mod json;
-mod lists;
+mod arrays;
 mod numbers;
 pub(super) mod patterns;
 mod system;
-mod texts;
+mod strings;
 mod time_parts;
 mod times;
 
@@ -18,23 +18,23 @@ use std::sync::LazyLock;
 
 use datafusion::error::Result;
 
-pub(super) use call::Call;
-pub(crate) use call::{Calls, GROWING, PLAIN, invoke, is_series};
-pub(super) use call::{Described, udf};
-pub(crate) use texts::in_quotes;
+pub(super) use call::CallArgs;
+pub(crate) use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
+pub(super) use call::{CallDescriptor, udf};
+pub(crate) use strings::in_quotes;
 
-use super::values::{Kind, Value};
+use super::values::{PgType, PgValue};
 
 /// Computes the result for one row.
-type Rows = for<'a> fn(&'a Call<'a>) -> Result<Value<'a>>;
+type RowFunction = for<'a> fn(&'a CallArgs<'a>) -> Result<PgValue<'a>>;
 
 /// The implementation of a function.
 #[derive(Clone, Copy)]
-pub(super) enum Body {
+pub(super) enum FunctionImpl {
     /// The DataFusion function with this name, which agrees with PostgreSQL for these argument
     /// types.
     Engine(&'static str),
-    Rows(Rows),
+    Rows(RowFunction),
 }
 
 /// An entry in a function table. Its signature has the form `name(type, …) type`, where:
@@ -45,24 +45,24 @@ pub(super) enum Body {
 /// - the result types `widest`, `product`, `rounded` and `field` are `numeric`, with the scale of
 ///   the widest argument, of a product, of the rounding, or of a date/time field.
 #[derive(Clone, Copy)]
-pub(super) struct Entry {
+pub(super) struct FunctionEntry {
     signature: &'static str,
-    pub(super) body: Body,
+    pub(super) body: FunctionImpl,
     /// True if a NULL argument gives NULL without calling the body.
     is_strict: bool,
     /// True if the result can be longer than the arguments.
     pub(super) grows: bool,
 }
 
-const fn rows(signature: &'static str, body: Rows) -> Entry {
-    Entry { signature, body: Body::Rows(body), is_strict: true, grows: false }
+const fn rows(signature: &'static str, body: RowFunction) -> FunctionEntry {
+    FunctionEntry { signature, body: FunctionImpl::Rows(body), is_strict: true, grows: false }
 }
 
-const fn engine(signature: &'static str, name: &'static str) -> Entry {
-    Entry { signature, body: Body::Engine(name), is_strict: true, grows: false }
+const fn engine(signature: &'static str, name: &'static str) -> FunctionEntry {
+    FunctionEntry { signature, body: FunctionImpl::Engine(name), is_strict: true, grows: false }
 }
 
-impl Entry {
+impl FunctionEntry {
     const fn with_null(self) -> Self {
         Self { is_strict: false, ..self }
     }
@@ -72,14 +72,14 @@ impl Entry {
     }
 }
 
-fn ok<'a>(value: impl Into<Value<'a>>) -> Result<Value<'a>> {
+fn ok<'a>(value: impl Into<PgValue<'a>>) -> Result<PgValue<'a>> {
     Ok(value.into())
 }
 
 /// A type in a signature.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Slot {
-    Kind(Kind),
+pub(super) enum SignatureType {
+    Kind(PgType),
     Any,
     List,
     Item,
@@ -90,7 +90,7 @@ pub(super) enum Slot {
     Field,
 }
 
-impl Slot {
+impl SignatureType {
     fn named(name: &str) -> Option<Self> {
         Some(match name {
             "any" => Self::Any,
@@ -101,19 +101,19 @@ impl Slot {
             "product" => Self::Product,
             "rounded" => Self::Rounded,
             "field" => Self::Field,
-            kind => Self::Kind(Kind::named(kind)?),
+            kind => Self::Kind(PgType::named(kind)?),
         })
     }
 }
 
 /// One overload of a function.
-pub(super) struct Function {
+pub(super) struct FunctionOverload {
     /// The name with the argument types, which identifies the overload in plans.
     pub(super) name: String,
-    takes: Vec<Slot>,
+    takes: Vec<SignatureType>,
     repeats: bool,
-    pub(super) gives: Slot,
-    pub(super) entry: Entry,
+    pub(super) gives: SignatureType,
+    pub(super) entry: FunctionEntry,
 }
 
 const FAMILIES: [(&str, &[&str]); 4] = [
@@ -122,10 +122,10 @@ const FAMILIES: [(&str, &[&str]); 4] = [
     ("STAMP", &["timestamptz", "timestamp"]),
     ("JSON", &["json", "jsonb"]),
 ];
-const TABLES: [&[Entry]; 8] = [
+const TABLES: [&[FunctionEntry]; 8] = [
     numbers::ALL,
-    lists::ALL,
-    texts::ALL,
+    arrays::ALL,
+    strings::ALL,
     patterns::ALL,
     times::ALL,
     time_parts::ALL,
@@ -133,17 +133,17 @@ const TABLES: [&[Entry]; 8] = [
     system::ALL,
 ];
 
-static FUNCTIONS: LazyLock<HashMap<String, Vec<Function>>> = LazyLock::new(|| {
-    let mut all: HashMap<String, Vec<Function>> = HashMap::new();
-    for (name, function) in TABLES.into_iter().flatten().filter_map(Entry::functions).flatten() {
+static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::new(|| {
+    let mut all: HashMap<String, Vec<FunctionOverload>> = HashMap::new();
+    for (name, function) in TABLES.into_iter().flatten().filter_map(FunctionEntry::functions).flatten() {
         all.entry(name).or_default().push(function);
     }
     all
 });
 
-impl Entry {
+impl FunctionEntry {
     /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
-    fn functions(&self) -> Option<Vec<(String, Function)>> {
+    fn functions(&self) -> Option<Vec<(String, FunctionOverload)>> {
         let signatures = match FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
             Some((family, members)) => {
                 members.iter().map(|member| self.signature.replace(family, member)).collect()
@@ -157,15 +157,15 @@ impl Entry {
             let takes = types
                 .trim_end_matches("...")
                 .split_terminator(", ")
-                .map(Slot::named)
+                .map(SignatureType::named)
                 .collect::<Option<Vec<_>>>()?;
             let is_operator = !names.starts_with(char::is_alphabetic);
             for name in names.split(if is_operator { ' ' } else { '|' }) {
                 let (takes, repeats, gives) =
-                    (takes.clone(), types.ends_with("..."), Slot::named(gives)?);
+                    (takes.clone(), types.ends_with("..."), SignatureType::named(gives)?);
                 all.push((
                     name.to_owned(),
-                    Function {
+                    FunctionOverload {
                         name: format!("{name}({types})"),
                         takes,
                         repeats,
@@ -192,16 +192,16 @@ pub(super) fn exists(name: &str) -> bool {
     FUNCTIONS.contains_key(name)
 }
 
-/// Looks up an overload by its [`Function::name`].
-fn known(name: &str) -> Option<&'static Function> {
+/// Looks up an overload by its [`FunctionOverload::name`].
+fn known(name: &str) -> Option<&'static FunctionOverload> {
     FUNCTIONS.get(name.split_once('(')?.0)?.iter().find(|function| function.name == name)
 }
 
 /// Returns the overload that PostgreSQL would choose for arguments of these types.
-pub(super) fn resolve(name: &str, given: &[Kind]) -> Option<&'static Function> {
+pub(super) fn resolve(name: &str, given: &[PgType]) -> Option<&'static FunctionOverload> {
     let all = FUNCTIONS.get(name)?;
     // An untyped literal is first assumed to have the type of the other operand.
-    if let [Kind::Unknown, other] | [other, Kind::Unknown] = given
+    if let [PgType::Unknown, other] | [other, PgType::Unknown] = given
         && !name.starts_with(char::is_alphabetic)
         && let Some(alike) = all.iter().find(|function| {
             function.fit(&[other.clone(), other.clone()]).is_some_and(|(exact, _)| exact == 2)
@@ -217,28 +217,28 @@ pub(super) fn resolve(name: &str, given: &[Kind]) -> Option<&'static Function> {
         .map(|(_, function)| function)
 }
 
-impl Function {
+impl FunctionOverload {
     /// Returns the type of the parameter at index `at`.
-    pub(super) fn slot(&self, at: usize) -> Option<&Slot> {
+    pub(super) fn slot(&self, at: usize) -> Option<&SignatureType> {
         self.takes.get(at).or(self.takes.last().filter(|_| self.repeats))
     }
 
     /// Scores this overload as (exact matches, preference score of the coerced arguments). Returns
     /// `None` if it does not accept the arguments.
-    fn fit(&self, given: &[Kind]) -> Option<(usize, usize)> {
+    fn fit(&self, given: &[PgType]) -> Option<(usize, usize)> {
         if given.len() + usize::from(self.repeats) < self.takes.len() {
             return None;
         }
         let (mut exact, mut liked) = (0, 0);
         for (at, kind) in given.iter().enumerate() {
             match self.slot(at)? {
-                Slot::Kind(wanted) if kind.is_like(wanted) => exact += 1,
-                Slot::Kind(wanted) if !kind.widens_to(wanted) => return None,
-                Slot::Kind(Kind::Text) => liked += 2,
-                Slot::Kind(Kind::Float8 | Kind::Timestamptz | Kind::Interval) => liked += 1,
-                Slot::List if kind.item().is_some() => exact += 1,
-                Slot::List if *kind != Kind::Unknown => return None,
-                Slot::Item if kind.item().is_some() => return None,
+                SignatureType::Kind(wanted) if kind.is_like(wanted) => exact += 1,
+                SignatureType::Kind(wanted) if !kind.widens_to(wanted) => return None,
+                SignatureType::Kind(PgType::Text) => liked += 2,
+                SignatureType::Kind(PgType::Float8 | PgType::Timestamptz | PgType::Interval) => liked += 1,
+                SignatureType::List if kind.item().is_some() => exact += 1,
+                SignatureType::List if *kind != PgType::Unknown => return None,
+                SignatureType::Item if kind.item().is_some() => return None,
                 _ => {}
             }
         }

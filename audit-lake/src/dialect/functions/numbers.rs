@@ -4,12 +4,12 @@
 use datafusion::error::{DataFusionError, Result};
 use writ_model::sqlstate::SqlState;
 
-use super::{Call, Entry, engine, ok, rows};
-use crate::dialect::fault::{OUT_OF_RANGE, fault, unsupported};
-use crate::dialect::values::decimal::{Rounding, by_zero};
-use crate::dialect::values::{Decimal, Kind, Value};
+use super::{CallArgs, FunctionEntry, engine, ok, rows};
+use crate::dialect::error::{OUT_OF_RANGE, fault, unsupported};
+use crate::dialect::values::decimal::{RoundingRule, by_zero};
+use crate::dialect::values::{Decimal, PgType, PgValue};
 
-pub(super) const ALL: &[Entry] = &[
+pub(super) const ALL: &[FunctionEntry] = &[
     rows("+(INT, INT) INT", |a| whole(a, a.int(0).checked_add(a.int(1)))),
     rows("-(INT, INT) INT", |a| whole(a, a.int(0).checked_sub(a.int(1)))),
     rows("*(INT, INT) INT", |a| whole(a, a.int(0).checked_mul(a.int(1)))),
@@ -41,31 +41,31 @@ pub(super) const ALL: &[Entry] = &[
         ok(a.numeric(0).times(a.numeric(1), a.gives().scale())?)
     }),
     rows("/(numeric, numeric) numeric", |a| {
-        ok(a.numeric(0).over(a.numeric(1), a.gives().scale(), Rounding::Nearest)?)
+        ok(a.numeric(0).over(a.numeric(1), a.gives().scale(), RoundingRule::Nearest)?)
     }),
     rows("% mod(numeric, numeric) widest", |a| ok(a.numeric(0).modulo(a.numeric(1))?)),
     rows("div(numeric, numeric) numeric.0", |a| {
-        ok(a.numeric(0).over(a.numeric(1), 0, Rounding::ToZero)?)
+        ok(a.numeric(0).over(a.numeric(1), 0, RoundingRule::ToZero)?)
     }),
     rows("-(numeric) same", |a| ok(a.numeric(0).negated())),
     rows("@ abs(numeric) same", |a| {
         ok(Decimal { digits: a.numeric(0).digits.abs(), ..a.numeric(0) })
     }),
     rows("sign(numeric) numeric.0", |a| ok(a.numeric(0).digits.signum() as i64)),
-    rows("round(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, Rounding::Nearest)?)),
+    rows("round(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, RoundingRule::Nearest)?)),
     rows("round(numeric, int4) rounded", |a| {
-        ok(a.numeric(0).rounded(a.int(1), Rounding::Nearest)?)
+        ok(a.numeric(0).rounded(a.int(1), RoundingRule::Nearest)?)
     }),
-    rows("trunc(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, Rounding::ToZero)?)),
+    rows("trunc(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, RoundingRule::ToZero)?)),
     rows("trunc(numeric, int4) rounded", |a| {
-        ok(a.numeric(0).rounded(a.int(1), Rounding::ToZero)?)
+        ok(a.numeric(0).rounded(a.int(1), RoundingRule::ToZero)?)
     }),
-    rows("ceil|ceiling(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, Rounding::Up)?)),
-    rows("floor(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, Rounding::Down)?)),
+    rows("ceil|ceiling(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, RoundingRule::Up)?)),
+    rows("floor(numeric) numeric.0", |a| ok(a.numeric(0).rounded(0, RoundingRule::Down)?)),
     rows("trim_scale(numeric) numeric", |a| ok(a.numeric(0))),
     rows("with precision(numeric, int4, int4) rounded", |a| {
         let (number, digits) = (
-            a.numeric(0).rounded(a.int(1), Rounding::Nearest)?.scaled(a.gives().scale())?,
+            a.numeric(0).rounded(a.int(1), RoundingRule::Nearest)?.scaled(a.gives().scale())?,
             a.int(2),
         );
         let fits = number
@@ -133,15 +133,15 @@ pub(super) const ALL: &[Entry] = &[
     rows("width_bucket(float8, float8, float8, int4) int4", bucket),
 ];
 
-fn whole<'a>(a: &Call<'a>, result: Option<i64>) -> Result<Value<'a>> {
-    result.map(Value::Int).ok_or_else(|| fault(OUT_OF_RANGE, format!("{} out of range", a.gives())))
+fn whole<'a>(a: &CallArgs<'a>, result: Option<i64>) -> Result<PgValue<'a>> {
+    result.map(PgValue::Int).ok_or_else(|| fault(OUT_OF_RANGE, format!("{} out of range", a.gives())))
 }
 
-fn divisor(a: &Call<'_>) -> Result<i64> {
+fn divisor(a: &CallArgs<'_>) -> Result<i64> {
     Some(a.int(1)).filter(|divisor| *divisor != 0).ok_or_else(by_zero)
 }
 
-fn gcd(a: &Call<'_>) -> u64 {
+fn gcd(a: &CallArgs<'_>) -> u64 {
     let (mut one, mut other) = (a.int(0).unsigned_abs(), a.int(1).unsigned_abs());
     while other != 0 {
         (one, other) = (other, one % other);
@@ -151,21 +151,21 @@ fn gcd(a: &Call<'_>) -> u64 {
 
 /// Rejects an infinite result of finite arguments. A `numeric` result keeps only the significant
 /// digits of the float.
-fn finite<'a>(a: &Call<'a>, result: f64) -> Result<Value<'a>> {
+fn finite<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
     if result.is_infinite() && a.values.iter().all(|value| value.float().is_finite()) {
         return Err(fault(OUT_OF_RANGE, "value out of range: overflow"));
     }
     match a.gives() {
-        Kind::Numeric(_) if result != 0.0 && result.abs() < 1e-12 => {
+        PgType::Numeric(_) if result != 0.0 && result.abs() < 1e-12 => {
             Err(unsupported("a numeric result this small; cast to double precision"))
         }
-        Kind::Numeric(_) => ok(Decimal::of_float(result, f64::DIGITS + 1)?),
+        PgType::Numeric(_) => ok(Decimal::of_float(result, f64::DIGITS + 1)?),
         _ => ok(result),
     }
 }
 
 /// Like [`finite`], but also rejects underflow: a zero result of finite, non-zero arguments.
-fn not_lost<'a>(a: &Call<'a>, result: f64) -> Result<Value<'a>> {
+fn not_lost<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
     if result == 0.0
         && a.values.iter().all(|value| value.float().is_finite() && value.float() != 0.0)
     {
@@ -178,7 +178,7 @@ fn no_power(text: &str) -> DataFusionError {
     fault(SqlState("2201F"), text)
 }
 
-fn power<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn power<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (base, exponent) = (a.float(0), a.float(1));
     if base == 0.0 && exponent < 0.0 {
         return Err(no_power("zero raised to a negative power is undefined"));
@@ -190,7 +190,7 @@ fn power<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     }
     match a.value(0) {
         // Small integer powers are computed in decimal, to keep all digits.
-        Value::Numeric(base) if exponent.fract() == 0.0 && (0.0..=128.0).contains(&exponent) => {
+        PgValue::Numeric(base) if exponent.fract() == 0.0 && (0.0..=128.0).contains(&exponent) => {
             ok((0..exponent as u8)
                 .try_fold(Decimal::from(1), |all, _| all.times(*base, a.gives().scale()))?)
         }
@@ -198,7 +198,7 @@ fn power<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     }
 }
 
-fn root<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn root<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     if a.float(0) < 0.0 {
         Err(no_power("cannot take square root of a negative number"))
     } else {
@@ -206,7 +206,7 @@ fn root<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     }
 }
 
-fn positive(a: &Call<'_>, at: usize) -> Result<f64> {
+fn positive(a: &CallArgs<'_>, at: usize) -> Result<f64> {
     if a.float(at) <= 0.0 {
         return Err(fault(
             SqlState("2201E"),
@@ -216,7 +216,7 @@ fn positive(a: &Call<'_>, at: usize) -> Result<f64> {
     Ok(a.float(at))
 }
 
-fn defined<'a>(a: &Call<'a>, function: fn(f64) -> f64) -> Result<Value<'a>> {
+fn defined<'a>(a: &CallArgs<'a>, function: fn(f64) -> f64) -> Result<PgValue<'a>> {
     let result = function(a.float(0));
     if result.is_nan() && !a.float(0).is_nan() {
         Err(fault(OUT_OF_RANGE, "input is out of range"))
@@ -225,7 +225,7 @@ fn defined<'a>(a: &Call<'a>, function: fn(f64) -> f64) -> Result<Value<'a>> {
     }
 }
 
-fn bucket<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn bucket<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (value, from, to, count) = (a.float(0), a.float(1), a.float(2), a.int(3));
     if count <= 0 || from == to || value.is_nan() || !(to - from).is_finite() {
         return Err(fault(

@@ -13,10 +13,10 @@ use regex_automata::util::captures::Captures;
 use regex_automata::{Anchored, Input, MatchKind};
 use writ_model::sqlstate::SqlState;
 
-use super::texts::count;
-use super::{Call, Entry, ok, rows};
-use crate::dialect::fault::{INVALID_PATTERN, INVALID_VALUE, fault, quoted, unsupported};
-use crate::dialect::values::Value;
+use super::strings::count;
+use super::{CallArgs, FunctionEntry, ok, rows};
+use crate::dialect::error::{INVALID_PATTERN, INVALID_VALUE, fault, quoted, unsupported};
+use crate::dialect::values::PgValue;
 
 /// The maximum length of a regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
@@ -40,7 +40,7 @@ const CLASSES: [(&str, &str); 13] = [
     ("word", r"\w"),
 ];
 
-pub(super) const ALL: &[Entry] = &[
+pub(super) const ALL: &[FunctionEntry] = &[
     rows("~ regexp_like(text, text) bool", |a| with(a, "", |it| ok(it.first.is_match(a.text(0))))),
     rows("~*(text, text) bool", |a| with(a, "i", |it| ok(it.first.is_match(a.text(0))))),
     rows("regexp_like(text, text, text) bool", |a| {
@@ -74,7 +74,7 @@ pub(super) const ALL: &[Entry] = &[
 ];
 
 /// A compiled regular expression.
-pub(in crate::dialect) struct Compiled {
+pub(in crate::dialect) struct CompiledRegex {
     pattern: String,
     flags: String,
     first: Regex,
@@ -86,7 +86,7 @@ fn invalid(pattern: &str) -> datafusion::error::DataFusionError {
     fault(INVALID_PATTERN, format!("invalid regular expression: {}", quoted(pattern)))
 }
 
-impl Compiled {
+impl CompiledRegex {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let written = written(pattern, flags)?;
         let build = |kind| {
@@ -114,13 +114,13 @@ impl Compiled {
         })
     }
 
-    fn all(&self, a: &Call<'_>) -> impl Iterator<Item = Captures> {
+    fn all(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
         self.all_from(a, 0)
     }
 
     /// Iterates over the matches from byte offset `from`. An empty match may directly follow
     /// another match.
-    fn all_from(&self, a: &Call<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
+    fn all_from(&self, a: &CallArgs<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
         let text = a.text(0);
         std::iter::from_fn(move || {
             a.stop.check().ok()?;
@@ -153,7 +153,7 @@ impl Compiled {
 /// Validates a regular expression and translates it to the syntax of `regex_automata` and
 /// DataFusion.
 pub(in crate::dialect) fn checked(pattern: &str, flags: &str) -> Result<String> {
-    Compiled::new(pattern, flags).and_then(|_| written(pattern, flags))
+    CompiledRegex::new(pattern, flags).and_then(|_| written(pattern, flags))
 }
 
 fn written(pattern: &str, flags: &str) -> Result<String> {
@@ -296,40 +296,40 @@ fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> 
 
 /// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
 fn with<'a>(
-    a: &'a Call<'a>,
+    a: &'a CallArgs<'a>,
     flags: &str,
-    ask: impl FnOnce(&Compiled) -> Result<Value<'a>>,
-) -> Result<Value<'a>> {
+    ask: impl FnOnce(&CompiledRegex) -> Result<PgValue<'a>>,
+) -> Result<PgValue<'a>> {
     let mut known = a.pattern.borrow_mut();
     let same = known.take().filter(|known| known.pattern == a.text(1) && known.flags == flags);
-    ask(known.insert(same.map_or_else(|| Compiled::new(a.text(1), flags), Ok)?))
+    ask(known.insert(same.map_or_else(|| CompiledRegex::new(a.text(1), flags), Ok)?))
 }
 
 /// Returns the flags argument of a function that does not accept the `g` flag.
-fn once<'a>(a: &Call<'a>, at: usize) -> Result<&'a str> {
+fn once<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
     let wrong =
         || fault(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()));
     Some(a.text(at)).filter(|flags| !flags.contains('g')).ok_or_else(wrong)
 }
 
-fn group<'a>(a: &Call<'a>, found: &Captures, number: usize) -> Option<&'a str> {
+fn group<'a>(a: &CallArgs<'a>, found: &Captures, number: usize) -> Option<&'a str> {
     found.get_group(number).map(|span| &a.text(0)[span.range()])
 }
 
 /// Returns the capture groups of a match, or the whole match if the pattern has none.
-fn groups<'a>(a: &Call<'a>, found: &Captures) -> Result<Value<'a>> {
+fn groups<'a>(a: &CallArgs<'a>, found: &Captures) -> Result<PgValue<'a>> {
     a.list(
         (found.group_len().min(2) - 1..found.group_len()).map(|number| Ok(group(a, found, number))),
     )
 }
 
-fn first_match<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(Value::Null), |found| groups(a, &found)))
+fn first_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(PgValue::Null), |found| groups(a, &found)))
 }
 
 /// Implements `regexp_matches`. Each match is returned as an array literal, because arrays cannot
 /// be nested.
-fn matches<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let most = if a.text(2).contains('g') { usize::MAX } else { 1 };
     let written = |found| {
         Ok(crate::dialect::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?
@@ -338,7 +338,7 @@ fn matches<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     with(a, a.text(2), |it| a.list(it.all(a).take(most).map(written)))
 }
 
-fn replace<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
     with(a, a.text(3), |it| {
         let (mut out, mut done) = (String::new(), 0);
@@ -366,8 +366,8 @@ fn replace<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 }
 
 /// Converts a 1-based argument to a 0-based index.
-fn place(a: &Call<'_>, at: usize) -> Result<usize> {
-    match a.given(at).map_or(1, Value::int) {
+fn place(a: &CallArgs<'_>, at: usize) -> Result<usize> {
+    match a.given(at).map_or(1, PgValue::int) {
         place @ 1.. => Ok(count(place - 1)),
         other => Err(fault(
             INVALID_VALUE,
@@ -377,7 +377,7 @@ fn place(a: &Call<'_>, at: usize) -> Result<usize> {
 }
 
 /// Returns the byte offset at which the search starts.
-fn start(a: &Call<'_>) -> Result<usize> {
+fn start(a: &CallArgs<'_>) -> Result<usize> {
     let text = a.text(0);
     Ok(text
         .char_indices()
@@ -387,11 +387,11 @@ fn start(a: &Call<'_>) -> Result<usize> {
         .unwrap_or(usize::MAX))
 }
 
-fn counted<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn counted<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     with(a, once(a, 3)?, |it| ok(it.all_from(a, start(a)?).count()))
 }
 
-fn nth<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn nth<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     with(a, "", |it| {
         let span = it.all_from(a, start(a)?).nth(place(a, 3)?).and_then(|found| found.get_match());
         match a.name() {
@@ -401,7 +401,7 @@ fn nth<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     })
 }
 
-fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
     with(a, once(a, 2)?, |it| {
         let (mut done, spans) =
@@ -417,8 +417,8 @@ fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 }
 
 /// Returns the `ESCAPE` character, or `None` if escaping is disabled.
-fn escape(a: &Call<'_>) -> Result<Option<char>> {
-    let mut letters = a.given(1).map_or("\\", Value::text).chars();
+fn escape(a: &CallArgs<'_>) -> Result<Option<char>> {
+    let mut letters = a.given(1).map_or("\\", PgValue::text).chars();
     match (letters.next(), letters.next()) {
         (letter, None) => Ok(letter),
         _ => Err(fault(
@@ -429,7 +429,7 @@ fn escape(a: &Call<'_>) -> Result<Option<char>> {
 }
 
 /// Rewrites a `LIKE` pattern to use backslash as its escape character.
-fn like_escape<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (escape, mut letters, mut out) = (escape(a)?, a.text(0).chars(), String::new());
     while let Some(letter) = letters.next() {
         match letter {
@@ -446,7 +446,7 @@ fn like_escape<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 }
 
 /// Translates a `SIMILAR TO` pattern to a regular expression.
-fn similar<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn similar<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (escape, mut letters, mut out, mut in_brackets) =
         (escape(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
     while let Some(letter) = letters.next() {

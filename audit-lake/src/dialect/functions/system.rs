@@ -2,12 +2,12 @@
 
 use datafusion::error::Result;
 
-use super::{Call, Entry, engine, ok, rows};
-use crate::dialect::catalog::Catalog;
+use super::{CallArgs, FunctionEntry, engine, ok, rows};
+use crate::dialect::catalog::PgCatalog;
 use crate::dialect::catalog::describe::{self, OWNER};
-use crate::dialect::fault::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
+use crate::dialect::error::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
 use crate::dialect::values::decimal::DIGITS_MAX;
-use crate::dialect::values::{Kind, Value};
+use crate::dialect::values::{PgType, PgValue};
 
 /// The result of `version()`. It names the PostgreSQL release whose catalog and functions the lake
 /// partly implements.
@@ -15,7 +15,7 @@ const VERSION: &str = "PostgreSQL 17.0 (the audit lake of Writ)";
 /// PostgreSQL's encoding id for UTF-8.
 const UTF8: i64 = 6;
 
-pub(super) const ALL: &[Entry] = &[
+pub(super) const ALL: &[FunctionEntry] = &[
     rows("version() text", |_| ok(VERSION)),
     rows("current_schema() text", |_| ok("public")),
     rows("current_schemas(bool) text[]", |a| {
@@ -58,18 +58,18 @@ pub(super) const ALL: &[Entry] = &[
     rows("parse_ident(text) text[]", |a| Ok(describe::parts(a.text(0))?.into_iter().collect()))
         .growing(),
     rows("number as(text, oid) oid", |a| ok(a.int(1))),
-    rows("number as(text, text) oid", |a| ok(Catalog::get()?.number(a.text(0), a.text(1))?)),
+    rows("number as(text, text) oid", |a| ok(PgCatalog::get()?.number(a.text(0), a.text(1))?)),
     rows("number as(text, text, bool) oid", |a| {
-        ok(Catalog::get()?.number(a.text(0), a.text(1)).ok())
+        ok(PgCatalog::get()?.number(a.text(0), a.text(1)).ok())
     }),
     rows("name as(text, oid) text", |a| {
-        ok(Catalog::get()?.name(a.text(0), a.int(1)).unwrap_or_else(|| a.int(1).to_string()))
+        ok(PgCatalog::get()?.name(a.text(0), a.int(1)).unwrap_or_else(|| a.int(1).to_string()))
     }),
     rows("format_type(int8, int8) text", |a| {
         ok(a.given(0)
             .map(|kind| {
-                Catalog::get()
-                    .map(|catalog| catalog.type_name(kind.int(), a.given(1).map(Value::int)))
+                PgCatalog::get()
+                    .map(|catalog| catalog.type_name(kind.int(), a.given(1).map(PgValue::int)))
             })
             .transpose()?)
     })
@@ -81,41 +81,41 @@ pub(super) const ALL: &[Entry] = &[
             format!("unknown (OID={})", a.int(0))
         })
     }),
-    rows("pg_get_indexdef(int8) text", |a| ok(Catalog::get()?.index(a.int(0), 0))),
+    rows("pg_get_indexdef(int8) text", |a| ok(PgCatalog::get()?.index(a.int(0), 0))),
     rows("pg_get_indexdef(int8, int8, bool) text", |a| {
-        ok(Catalog::get()?.index(a.int(0), a.int(1)))
+        ok(PgCatalog::get()?.index(a.int(0), a.int(1)))
     }),
-    rows("pg_get_constraintdef(int8, bool...) text", |a| ok(Catalog::get()?.constraint(a.int(0)))),
+    rows("pg_get_constraintdef(int8, bool...) text", |a| ok(PgCatalog::get()?.constraint(a.int(0)))),
     rows("pg_get_function_arguments|pg_get_function_identity_arguments(int8) text", |a| {
-        ok(Catalog::get()?.arguments(a.int(0)))
+        ok(PgCatalog::get()?.arguments(a.int(0)))
     }),
     rows("pg_get_function_result(int8) text", |a| {
-        let catalog = Catalog::get()?;
+        let catalog = PgCatalog::get()?;
         ok(catalog
             .row("pg_proc", a.int(0))
             .map(|function| catalog.type_name(function.int("prorettype"), None)))
     }),
     rows("obj_description(int8, text...) text", |a| {
-        ok(Catalog::get()?.row("pg_description", a.int(0)).map(|row| row.text("description")))
+        ok(PgCatalog::get()?.row("pg_description", a.int(0)).map(|row| row.text("description")))
     }),
     rows(
         "pg_table_is_visible(int8) bool",
-        |a| ok(Catalog::get()?.is_visible("pg_class", a.int(0))),
+        |a| ok(PgCatalog::get()?.is_visible("pg_class", a.int(0))),
     ),
     rows("pg_function_is_visible(int8) bool", |a| {
-        ok(Catalog::get()?.is_visible("pg_proc", a.int(0)))
+        ok(PgCatalog::get()?.is_visible("pg_proc", a.int(0)))
     }),
     rows(
         "pg_type_is_visible|pg_operator_is_visible|pg_collation_is_visible|pg_opclass_is_visible|pg_opfamily_is_visible(int8) bool",
-        |a| ok(Catalog::get()?.is_visible(a.name().trim_end_matches("_is_visible"), a.int(0))),
+        |a| ok(PgCatalog::get()?.is_visible(a.name().trim_end_matches("_is_visible"), a.int(0))),
     ),
     rows(
         "has_table_privilege|has_any_column_privilege|has_column_privilege(any, any, any...) bool",
         |a| {
             let is_of_column = a.name() == "has_column_privilege";
             let table = a.values.len().saturating_sub(2 + usize::from(is_of_column));
-            if *a.kind(table) == Kind::Text {
-                Catalog::get()?.number("regclass", a.text(table))?;
+            if *a.kind(table) == PgType::Text {
+                PgCatalog::get()?.number("regclass", a.text(table))?;
             }
             may(a)
         },
@@ -128,7 +128,7 @@ pub(super) const ALL: &[Entry] = &[
     rows("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
     rows("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
     rows("pg_stat_get_numscans(int8) int8", |_| ok(0)),
-    rows("pg_partition_ancestors(oid) oid[]", |_| Ok(Value::List(Vec::new()))),
+    rows("pg_partition_ancestors(oid) oid[]", |_| Ok(PgValue::List(Vec::new()))),
     // These return NULL: the lake has no such objects, or does not report them.
     rows(
         "col_description|shobj_description|pg_describe_object|pg_get_expr|pg_get_functiondef|pg_get_function_sqlbody|pg_get_partkeydef|\
@@ -146,12 +146,12 @@ pub(super) const ALL: &[Entry] = &[
     ),
 ];
 
-fn nothing<'a>(_: &'a Call<'a>) -> Result<Value<'a>> {
-    Ok(Value::Null)
+fn nothing<'a>(_: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    Ok(PgValue::Null)
 }
 
 /// Implements the `has_*_privilege` functions. Every role has read privileges and no others.
-fn may<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn may<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let reads = |right: &str| {
         ["select", "usage", "connect", "execute"]
             .iter()

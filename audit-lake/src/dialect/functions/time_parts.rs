@@ -8,18 +8,18 @@ use datafusion::arrow::compute::{max, min};
 use datafusion::arrow::datatypes::TimestampMicrosecondType;
 use datafusion::error::{DataFusionError, Result};
 
-use super::{Call, Described, Entry, ok, rows, times};
-use crate::dialect::fault::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
-use crate::dialect::values::interval::{DAYS_PER_MONTH, Unit};
+use super::{CallArgs, CallDescriptor, FunctionEntry, ok, rows, times};
+use crate::dialect::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::dialect::values::interval::{DAYS_PER_MONTH, DateTimeUnit};
 use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
+use crate::dialect::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
 
 /// The day of the week of 1970-01-01, a Thursday.
 const FIRST_WEEKDAY: i64 = 4;
 /// The length of a year in microseconds (365.25 days), for converting an interval to seconds.
 const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
 
-pub(super) const ALL: &[Entry] = &[
+pub(super) const ALL: &[FunctionEntry] = &[
     rows("extract(text, STAMP) field", of_time),
     rows("extract(text, date) field", of_time),
     rows("extract(text, time) field", of_time),
@@ -31,16 +31,16 @@ pub(super) const ALL: &[Entry] = &[
     rows("date_trunc(text, STAMP) STAMP", |a| truncated(a, a.clocks(1))),
     rows("date_trunc(text, timestamptz, text) timestamptz", |a| truncated(a, times::zone(a, 2)?)),
     rows("date_trunc(text, interval) interval", |a| {
-        let (Interval { months, days, micros }, length) = (
+        let (PgInterval { months, days, micros }, length) = (
             a.interval(1),
-            unit(a).filter(|unit| *unit != Unit::Week).ok_or_else(|| no_unit(a))?.length(),
+            unit(a).filter(|unit| *unit != DateTimeUnit::Week).ok_or_else(|| no_unit(a))?.length(),
         );
         ok(match length {
-            Interval { months: 0, days: 0, .. } => {
-                Interval { months, days, micros: micros - micros % length.micros }
+            PgInterval { months: 0, days: 0, .. } => {
+                PgInterval { months, days, micros: micros - micros % length.micros }
             }
-            Interval { months: 0, .. } => Interval { months, days, micros: 0 },
-            _ => Interval { months: months - months % length.months, days: 0, micros: 0 },
+            PgInterval { months: 0, .. } => PgInterval { months, days, micros: 0 },
+            _ => PgInterval { months: months - months % length.months, days: 0, micros: 0 },
         })
     }),
     rows("date_bin(interval, STAMP, STAMP) STAMP", |a| {
@@ -54,10 +54,10 @@ pub(super) const ALL: &[Entry] = &[
 
 /// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
 /// other call. `said` is the first argument.
-pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
+pub(super) fn of_column(call: &CallDescriptor, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
-    let clocks = if times.timezone().is_some() { call.zone } else { Zone::UTC };
-    let local = |zone: Zone| -> TimestampMicrosecondArray {
+    let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+    let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
         match zone.ahead_throughout(|| min(times).zip(max(times))) {
             Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
             None => times.unary(|moment| zone.local(moment)),
@@ -65,11 +65,11 @@ pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Optio
     };
     let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.gives.arrow()));
     Some(match (call.function.name.split('(').next()?, said, &call.gives) {
-        ("timezone", _, Kind::Timestamp) => Arc::new(local(Zone::read(said).ok()?)),
-        ("extract", "hour", Kind::Numeric(0)) => {
+        ("timezone", _, PgType::Timestamp) => Arc::new(local(PgTimeZone::read(said).ok()?)),
+        ("extract", "hour", PgType::Numeric(0)) => {
             numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
         }
-        ("extract", "dow", Kind::Numeric(0)) => {
+        ("extract", "dow", PgType::Numeric(0)) => {
             numbers(local(clocks).unary(|time| weekday(time).into()))
         }
         _ => return None,
@@ -82,11 +82,11 @@ fn weekday(local: i64) -> i64 {
 }
 
 /// Parses the field argument, which is already in lower case.
-fn unit(a: &Call<'_>) -> Option<Unit> {
-    Unit::named(a.text(0))
+fn unit(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
+    DateTimeUnit::named(a.text(0))
 }
 
-fn no_unit(a: &Call<'_>) -> DataFusionError {
+fn no_unit(a: &CallArgs<'_>) -> DataFusionError {
     let others = [
         "epoch",
         "dow",
@@ -108,40 +108,40 @@ fn no_unit(a: &Call<'_>) -> DataFusionError {
 }
 
 /// Extracts a field from a time of day, or from the time part of an interval.
-fn of_clock(unit: Unit, micros: i64) -> Option<Value<'static>> {
+fn of_clock(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>> {
     let of_minute = |scale| Decimal { digits: (micros % MINUTE).into(), scale }.into();
     Some(match unit {
-        Unit::Microsecond => of_minute(0),
-        Unit::Millisecond => of_minute(3),
-        Unit::Second => of_minute(6),
-        Unit::Minute => (micros % HOUR / MINUTE).into(),
-        Unit::Hour => (micros / HOUR).into(),
+        DateTimeUnit::Microsecond => of_minute(0),
+        DateTimeUnit::Millisecond => of_minute(3),
+        DateTimeUnit::Second => of_minute(6),
+        DateTimeUnit::Minute => (micros % HOUR / MINUTE).into(),
+        DateTimeUnit::Hour => (micros / HOUR).into(),
         _ => return None,
     })
 }
 
-fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn of_time<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (kind, unit) = (a.kind(1), unit(a));
-    let moment = if *kind == Kind::Date { a.int(1) * DAY } else { a.int(1) };
+    let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
     let local = a.clocks(1).local(moment);
-    let has_clock = *kind != Kind::Date || a.name() == "date_part";
+    let has_clock = *kind != PgType::Date || a.name() == "date_part";
     if let Some(part) =
         unit.and_then(|unit| of_clock(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
     {
         return Ok(part);
     }
-    let (date, has_zone) = (|| time::civil(local), *kind == Kind::Timestamptz);
+    let (date, has_zone) = (|| time::civil(local), *kind == PgType::Timestamptz);
     Ok(match (unit, a.text(0)) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
-        _ if *kind == Kind::Time => return Err(no_unit(a)),
-        (Some(Unit::Day), _) => date()?.day().into(),
-        (Some(Unit::Week), _) => date()?.iso_week().week().into(),
-        (Some(Unit::Month), _) => date()?.month().into(),
-        (Some(Unit::Quarter), _) => date()?.quarter().into(),
-        (Some(Unit::Year), _) => date()?.year().into(),
-        (Some(Unit::Decade), _) => (date()?.year() / 10).into(),
-        (Some(Unit::Century), _) => ((date()?.year() + 99) / 100).into(),
-        (Some(Unit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
+        _ if *kind == PgType::Time => return Err(no_unit(a)),
+        (Some(DateTimeUnit::Day), _) => date()?.day().into(),
+        (Some(DateTimeUnit::Week), _) => date()?.iso_week().week().into(),
+        (Some(DateTimeUnit::Month), _) => date()?.month().into(),
+        (Some(DateTimeUnit::Quarter), _) => date()?.quarter().into(),
+        (Some(DateTimeUnit::Year), _) => date()?.year().into(),
+        (Some(DateTimeUnit::Decade), _) => (date()?.year() / 10).into(),
+        (Some(DateTimeUnit::Century), _) => ((date()?.year() + 99) / 100).into(),
+        (Some(DateTimeUnit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
         (_, "dow") => weekday(local).into(),
         (_, "isodow") => ((weekday(local) + 6) % 7 + 1).into(),
         (_, "doy") => date()?.ordinal().into(),
@@ -153,8 +153,8 @@ fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     })
 }
 
-fn of_interval<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    let Interval { months, days, micros } = a.interval(1);
+fn of_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let PgInterval { months, days, micros } = a.interval(1);
     Ok(match (unit(a), a.text(0)) {
         (_, "epoch") => {
             let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
@@ -166,25 +166,25 @@ fn of_interval<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             }
             .into()
         }
-        (Some(Unit::Day), _) => days.into(),
-        (Some(Unit::Month), _) => (months % 12).into(),
-        (Some(Unit::Quarter), _) => (months % 12 / 3 + 1).into(),
-        (Some(unit), _) if unit >= Unit::Year => (months / unit.length().months).into(),
+        (Some(DateTimeUnit::Day), _) => days.into(),
+        (Some(DateTimeUnit::Month), _) => (months % 12).into(),
+        (Some(DateTimeUnit::Quarter), _) => (months % 12 / 3 + 1).into(),
+        (Some(unit), _) if unit >= DateTimeUnit::Year => (months / unit.length().months).into(),
         (unit, _) => unit.and_then(|unit| of_clock(unit, micros)).ok_or_else(|| no_unit(a))?,
     })
 }
 
-fn truncated<'a>(a: &Call<'a>, zone: Zone) -> Result<Value<'a>> {
+fn truncated<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
     let (unit, local) = (unit(a).ok_or_else(|| no_unit(a))?, zone.local(a.int(1)));
     let (day, length) = (local.div_euclid(DAY), unit.length());
     ok(match unit {
         // Keep the current UTC offset.
-        _ if unit < Unit::Day => a.int(1) - local.rem_euclid(length.micros),
-        Unit::Day => zone.moment(day * DAY),
-        Unit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
+        _ if unit < DateTimeUnit::Day => a.int(1) - local.rem_euclid(length.micros),
+        DateTimeUnit::Day => zone.moment(day * DAY),
+        DateTimeUnit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
         _ => {
             // Centuries and millennia begin with their year 1.
-            let (date, first) = (time::civil(local)?, if unit > Unit::Decade { 12 } else { 0 });
+            let (date, first) = (time::civil(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
             let months = date.year() * 12 + date.month0() as i32;
             let months = i64::from(months - (months - first) % length.months);
             zone.moment(time::day(months / 12, months % 12 + 1, 1)?)

@@ -3,33 +3,33 @@
 use chrono::Datelike;
 use datafusion::error::Result;
 
-use super::{Call, Entry, ok, rows};
-use crate::dialect::fault::{INVALID_TIME, fault, quoted, unsupported};
+use super::{CallArgs, FunctionEntry, ok, rows};
+use crate::dialect::error::{INVALID_TIME, fault, quoted, unsupported};
 use crate::dialect::values::decimal::by_zero;
 use crate::dialect::values::interval::DAYS_PER_MONTH;
 use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, MONTHS, SECOND};
-use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
+use crate::dialect::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
 
-pub(super) const ALL: &[Entry] = &[
+pub(super) const ALL: &[FunctionEntry] = &[
     rows("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
     rows("+(int4, date) date", |a| ok(a.int(0) + a.int(1))),
     rows("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
     rows("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
     rows("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
-    rows("+(date, interval) timestamp", |a| ok(a.interval(1).after(a.int(0) * DAY, Zone::UTC)?)),
-    rows("+(interval, date) timestamp", |a| ok(a.interval(0).after(a.int(1) * DAY, Zone::UTC)?)),
+    rows("+(date, interval) timestamp", |a| ok(a.interval(1).after(a.int(0) * DAY, PgTimeZone::UTC)?)),
+    rows("+(interval, date) timestamp", |a| ok(a.interval(0).after(a.int(1) * DAY, PgTimeZone::UTC)?)),
     rows("-(date, interval) timestamp", |a| {
-        ok(a.interval(1).negated()?.after(a.int(0) * DAY, Zone::UTC)?)
+        ok(a.interval(1).negated()?.after(a.int(0) * DAY, PgTimeZone::UTC)?)
     }),
     rows("+(STAMP, interval) STAMP", |a| ok(a.interval(1).after(a.int(0), a.clocks(0))?)),
     rows("+(interval, STAMP) STAMP", |a| ok(a.interval(0).after(a.int(1), a.clocks(1))?)),
     rows("-(STAMP, interval) STAMP", |a| {
         ok(a.interval(1).negated()?.after(a.int(0), a.clocks(0))?)
     }),
-    rows("-(STAMP, STAMP) interval", |a| ok(Interval::between(a.int(0).saturating_sub(a.int(1)))?)),
+    rows("-(STAMP, STAMP) interval", |a| ok(PgInterval::between(a.int(0).saturating_sub(a.int(1)))?)),
     rows("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
     rows("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
-    rows("-(time, time) interval", |a| ok(Interval::new(0, 0, a.int(0) - a.int(1))?)),
+    rows("-(time, time) interval", |a| ok(PgInterval::new(0, 0, a.int(0) - a.int(1))?)),
     rows("+(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1))?)),
     rows("-(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1).negated()?)?)),
     rows("-(interval) interval", |a| ok(a.interval(0).negated()?)),
@@ -50,40 +50,40 @@ pub(super) const ALL: &[Entry] = &[
     rows("least of(interval...) interval", |a| ok(known(a).min_by_key(|interval| interval.span())))
         .with_null(),
     rows("interval of(float8) interval", |a| {
-        ok(Interval::between(a.float(0).round_ties_even() as i64)?)
+        ok(PgInterval::between(a.float(0).round_ties_even() as i64)?)
     }),
     rows("months of(interval) int8", |a| ok(a.interval(0).months)),
     rows("days of(interval) int8", |a| ok(a.interval(0).days)),
     rows("microseconds of(interval) numeric.0", |a| ok(a.interval(0).micros)),
     rows("interval of(int8, int8, int8) interval", |a| {
-        ok(Interval::new(a.int(0), a.int(1), a.int(2))?)
+        ok(PgInterval::new(a.int(0), a.int(1), a.int(2))?)
     }),
     rows("with precision(STAMP, int4) STAMP", |a| {
         let unit = 10_i64.pow(6 - a.int(1).clamp(0, 6) as u32);
         ok((a.int(0) + unit / 2).div_euclid(unit) * unit)
     }),
     rows("justify_hours(interval) interval", |a| {
-        let Interval { months, days, micros } = a.interval(0);
+        let PgInterval { months, days, micros } = a.interval(0);
         let (days, micros) = justified(days.into(), micros, DAY);
-        ok(Interval::new(months.into(), days, micros)?)
+        ok(PgInterval::new(months.into(), days, micros)?)
     }),
     rows("justify_days(interval) interval", |a| {
-        let Interval { months, days, micros } = a.interval(0);
+        let PgInterval { months, days, micros } = a.interval(0);
         let (months, days) = justified(months.into(), days.into(), DAYS_PER_MONTH.into());
-        ok(Interval::new(months, days, micros)?)
+        ok(PgInterval::new(months, days, micros)?)
     }),
     rows("justify_interval(interval) interval", |a| {
         let (span, month) = (a.interval(0).span(), i64::from(DAYS_PER_MONTH));
         let days = (span / i128::from(DAY)) as i64;
-        ok(Interval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
+        ok(PgInterval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
     }),
     rows("timezone(text, timestamptz) timestamp", |a| ok(zone(a, 0)?.local(a.int(1)))),
     rows("timezone(text, timestamp) timestamptz", |a| ok(zone(a, 0)?.moment(a.int(1)))),
     rows("timezone(interval, timestamptz) timestamp", |a| {
-        ok(Zone::Fixed(a.interval(0).micros).local(a.int(1)))
+        ok(PgTimeZone::Fixed(a.interval(0).micros).local(a.int(1)))
     }),
     rows("timezone(interval, timestamp) timestamptz", |a| {
-        ok(Zone::Fixed(a.interval(0).micros).moment(a.int(1)))
+        ok(PgTimeZone::Fixed(a.interval(0).micros).moment(a.int(1)))
     }),
     rows("age(STAMP, STAMP) interval", age),
     rows("isfinite(timestamptz) bool", |_| ok(true)),
@@ -100,13 +100,13 @@ pub(super) const ALL: &[Entry] = &[
         ok(a.zone().moment(made(a)?))
     }),
     rows("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
-        ok(Zone::of_name(a.text(6)).map_or_else(|| Zone::read(a.text(6)), Ok)?.moment(made(a)?))
+        ok(PgTimeZone::of_name(a.text(6)).map_or_else(|| PgTimeZone::read(a.text(6)), Ok)?.moment(made(a)?))
     }),
     rows("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
         let micros = (a.int(4) * HOUR)
             .saturating_add(a.int(5) * MINUTE)
             .saturating_add((a.float(6) * SECOND as f64).round_ties_even() as i64);
-        ok(Interval::new(a.int(0) * 12 + a.int(1), a.int(2) * 7 + a.int(3), micros)?)
+        ok(PgInterval::new(a.int(0) * 12 + a.int(1), a.int(2) * 7 + a.int(3), micros)?)
     }),
     rows("to_timestamp(float8) timestamptz", |a| match a.float(0) {
         seconds if seconds.is_finite() => ok((seconds.trunc() as i64)
@@ -121,18 +121,18 @@ pub(super) const ALL: &[Entry] = &[
 
 /// Returns the time zone that an argument names. The last zone is cached, because it rarely changes
 /// between rows.
-pub(super) fn zone(a: &Call<'_>, at: usize) -> Result<Zone> {
+pub(super) fn zone(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
     thread_local! {
-        static LAST: std::cell::RefCell<Option<(String, Zone)>> = const { std::cell::RefCell::new(None) };
+        static LAST: std::cell::RefCell<Option<(String, PgTimeZone)>> = const { std::cell::RefCell::new(None) };
     }
     LAST.with_borrow_mut(|last| match last {
         Some((name, zone)) if name == a.text(at) => Ok(*zone),
-        _ => Ok(last.insert((a.text(at).to_owned(), Zone::read(a.text(at))?)).1),
+        _ => Ok(last.insert((a.text(at).to_owned(), PgTimeZone::read(a.text(at))?)).1),
     })
 }
 
-fn known<'a>(a: &Call<'a>) -> impl Iterator<Item = Interval> + use<'a> {
-    a.values.iter().filter(|value| !value.is_null()).map(Value::interval)
+fn known<'a>(a: &CallArgs<'a>) -> impl Iterator<Item = PgInterval> + use<'a> {
+    a.values.iter().filter(|value| !value.is_null()).map(PgValue::interval)
 }
 
 /// Carries as many small units into large units as possible, and gives both the same sign.
@@ -141,13 +141,13 @@ fn justified(large: i64, small: i64, per_large: i64) -> (i64, i64) {
     ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
 }
 
-fn made(a: &Call<'_>) -> Result<i64> {
+fn made(a: &CallArgs<'_>) -> Result<i64> {
     Ok(time::day(a.int(0), a.int(1), a.int(2))? + time::clock(a.int(3), a.int(4), a.float(5))?)
 }
 
 /// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
 /// timestamp.
-fn age<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (late, early) =
         (a.clocks(0).local(a.int(0).max(a.int(1))), a.clocks(0).local(a.int(0).min(a.int(1))));
     let (to, from) = (time::civil(late)?, time::civil(early)?);
@@ -156,7 +156,7 @@ fn age<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let months = i64::from(to.year() - from.year()) * 12 + i64::from(to.month())
         - i64::from(from.month())
         - i64::from(days < 0);
-    let age = Interval::new(
+    let age = PgInterval::new(
         months,
         days + if days < 0 { from.num_days_in_month().into() } else { 0 },
         micros.rem_euclid(DAY),
@@ -180,7 +180,7 @@ const WORDS: [(&str, usize, usize); 10] = [
 
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
-fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+fn by_pattern<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, pattern) = (
         a.text(0).to_ascii_lowercase(),
         a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
@@ -244,13 +244,13 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let day = time::day(year, month, day)?;
     let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
     let clock = time::clock(hour, minute, second as f64)? + micros;
-    ok(if *a.gives() == Kind::Date { day / DAY } else { a.zone().moment(day + clock) })
+    ok(if *a.gives() == PgType::Date { day / DAY } else { a.zone().moment(day + clock) })
 }
 
 /// Implements `to_char` for the days and time of an interval. Patterns for other fields are
 /// rejected.
-fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    let (Interval { days, micros, .. }, mut rest, mut out) =
+fn written<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (PgInterval { days, micros, .. }, mut rest, mut out) =
         (a.interval(0), a.text(1), String::new());
     let words = [
         ("HH24", micros / HOUR, 2),

@@ -17,14 +17,14 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
-type Rewritten = Result<Transformed<LogicalPlan>>;
-type AnyRule = Arc<dyn OptimizerRule + Send + Sync>;
+type RewriteResult = Result<Transformed<LogicalPlan>>;
+type LogicalRuleRef = Arc<dyn OptimizerRule + Send + Sync>;
 
 /// An optimizer rule, given as its name and a function that rewrites each plan node.
 #[derive(Debug)]
-struct Rule<P>(&'static str, fn(P) -> Result<Transformed<P>>);
+struct RewriteRule<P>(&'static str, fn(P) -> Result<Transformed<P>>);
 
-impl OptimizerRule for Rule<LogicalPlan> {
+impl OptimizerRule for RewriteRule<LogicalPlan> {
     fn name(&self) -> &str {
         self.0
     }
@@ -33,14 +33,14 @@ impl OptimizerRule for Rule<LogicalPlan> {
         Some(ApplyOrder::BottomUp)
     }
 
-    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> RewriteResult {
         self.1(plan)
     }
 }
 
 /// Returns the rules for one optimizer pass.
-pub(crate) fn rules() -> Vec<AnyRule> {
-    let own = |name, rewrite| -> AnyRule { Arc::new(Rule(name, rewrite)) };
+pub(crate) fn rules() -> Vec<LogicalRuleRef> {
+    let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let spell = || own("spell_out_null_keys", spell_out_null_keys as fn(_) -> _);
     let mut rules = vec![spell()];
     for rule in Optimizer::new().rules {
@@ -48,7 +48,7 @@ pub(crate) fn rules() -> Vec<AnyRule> {
             "extract_equijoin_predicate" => rules.extend([rule, spell()]),
             "push_down_filter" => rules.extend([
                 own("fence", fence),
-                Arc::new(PushDown(rule)),
+                Arc::new(NormalizingPushdown(rule)),
                 own("unfence", unfence),
             ]),
             "replace_distinct_aggregate"
@@ -67,7 +67,7 @@ pub(crate) fn rules() -> Vec<AnyRule> {
 ///
 /// DataFusion still treats grouping keys as unique after joins, `unnest` or further grouping have
 /// made that false. It would then drop other keys from a sort or a grouping.
-pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
+pub(super) fn forget_keys(mut plan: LogicalPlan) -> RewriteResult {
     if plan.schema().functional_dependencies().is_empty() {
         return Ok(Transformed::no(plan));
     }
@@ -94,9 +94,9 @@ pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
 /// Wraps DataFusion's filter pushdown rule. Columns can become constants during pushdown, so
 /// comparisons are normalized at every node.
 #[derive(Debug)]
-struct PushDown(AnyRule);
+struct NormalizingPushdown(LogicalRuleRef);
 
-impl OptimizerRule for PushDown {
+impl OptimizerRule for NormalizingPushdown {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -105,7 +105,7 @@ impl OptimizerRule for PushDown {
         self.0.apply_order()
     }
 
-    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> RewriteResult {
         turn_comparisons(plan)?.transform_data(|plan| self.0.rewrite(plan, config))
     }
 }
@@ -115,7 +115,7 @@ impl OptimizerRule for PushDown {
 ///
 /// DataFusion keeps only the strictest comparison on each column, and identifies it correctly only
 /// in that form. It would simplify `x = 1 AND 1 = x` to false.
-fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
+fn turn_comparisons(plan: LogicalPlan) -> RewriteResult {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let turned = |part: &Expr| {
@@ -158,7 +158,7 @@ fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
 /// DataFusion pushes a predicate that references no column below any node but a limit. That is
 /// wrong for rows that are shared with other readers, and for an aggregate that returns a row for
 /// empty input.
-fn fence(plan: LogicalPlan) -> Rewritten {
+fn fence(plan: LogicalPlan) -> RewriteResult {
     let is_fenced = match &plan {
         LogicalPlan::Aggregate(it) => matches!(it.group_expr[..], [] | [Expr::GroupingSet(_)]),
         other => matches!(other, LogicalPlan::Extension(_)),
@@ -173,7 +173,7 @@ fn fence(plan: LogicalPlan) -> Rewritten {
     })
 }
 
-fn unfence(plan: LogicalPlan) -> Rewritten {
+fn unfence(plan: LogicalPlan) -> RewriteResult {
     Ok(match plan {
         LogicalPlan::Limit(Limit { skip: None, fetch: None, input }) => {
             Transformed::yes(Arc::unwrap_or_clone(input))
@@ -186,7 +186,7 @@ fn unfence(plan: LogicalPlan) -> Rewritten {
 ///
 /// A join has one null-equality setting for all its keys, and DataFusion ignores it when moving
 /// keys between joins. The filters become keys again at the end of each pass.
-pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> Rewritten {
+pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> RewriteResult {
     match plan {
         LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
             let alike = |(left, right)| binary_expr(left, Operator::IsNotDistinctFrom, right);
@@ -200,7 +200,7 @@ pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> Rewritten {
 
 /// Removes duplicate `ORDER BY` keys from aggregates. DataFusion fails on duplicates, and `DISTINCT
 /// ON` is implemented with such aggregates.
-fn order_by_each_key_once(plan: LogicalPlan) -> Rewritten {
+fn order_by_each_key_once(plan: LogicalPlan) -> RewriteResult {
     if !matches!(plan, LogicalPlan::Aggregate(_)) {
         return Ok(Transformed::no(plan));
     }

@@ -25,19 +25,19 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 
-use super::Rule;
-use crate::around::Way;
-use crate::thinned::Thinned;
+use super::RewriteRule;
+use crate::passthrough_exec::ExecutionStrategy;
+use crate::semi_join_dedup::SemiJoinDedup;
 
-type Plan = Arc<dyn ExecutionPlan>;
-type AnyRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+type PhysicalPlanRef = Arc<dyn ExecutionPlan>;
+type PhysicalRuleRef = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-impl PhysicalOptimizerRule for Rule<Plan> {
+impl PhysicalOptimizerRule for RewriteRule<PhysicalPlanRef> {
     fn name(&self) -> &str {
         self.0
     }
 
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+    fn optimize(&self, plan: PhysicalPlanRef, _: &ConfigOptions) -> Result<PhysicalPlanRef> {
         Ok(plan.transform_up(self.1)?.data)
     }
 
@@ -47,44 +47,44 @@ impl PhysicalOptimizerRule for Rule<Plan> {
 }
 
 /// Returns DataFusion's physical rules, interleaved with the workarounds.
-pub(crate) fn rules() -> Vec<AnyRule> {
-    let mut rules: Vec<AnyRule> = vec![
-        Arc::new(Rule("pad", pad)),
-        Arc::new(Rule("hide_labels", hide_labels)),
-        Arc::new(Rule("hide_running_orders", hide_running_orders)),
+pub(crate) fn rules() -> Vec<PhysicalRuleRef> {
+    let mut rules: Vec<PhysicalRuleRef> = vec![
+        Arc::new(RewriteRule("pad", pad)),
+        Arc::new(RewriteRule("hide_labels", hide_labels)),
+        Arc::new(RewriteRule("hide_running_orders", hide_running_orders)),
     ];
     // This rule computes results from unreliable statistics, such as that exactly one value remains
     // after `x = 1`.
-    let reads_rows = |rule: &AnyRule| rule.name() != "aggregate_statistics";
+    let reads_rows = |rule: &PhysicalRuleRef| rule.name() != "aggregate_statistics";
     for rule in PhysicalOptimizer::new().rules.into_iter().filter(reads_rows) {
         if rule.name().starts_with("FilterPushdown") {
             rules.extend(fenced(rule));
         } else if rule.name() == "SanityCheckPlan" {
-            rules.extend([Arc::new(Rule("sort_again", sort_again)), rule]);
+            rules.extend([Arc::new(RewriteRule("sort_again", sort_again)), rule]);
         } else {
             rules.push(rule);
         }
     }
-    rules.push(Arc::new(Rule("thin", thin)));
+    rules.push(Arc::new(RewriteRule("thin", thin)));
     rules
 }
 
 /// Surrounds DataFusion's filter pushdown rule with barriers at the nodes where pushdown is
 /// incorrect.
-fn fenced(rule: AnyRule) -> [AnyRule; 4] {
+fn fenced(rule: PhysicalRuleRef) -> [PhysicalRuleRef; 4] {
     [
-        Arc::new(Rule("fence", fence)),
-        Arc::new(Rule("fence_waiting_joins", fence_waiting_joins)),
+        Arc::new(RewriteRule("fence", fence)),
+        Arc::new(RewriteRule("fence_waiting_joins", fence_waiting_joins)),
         rule,
-        Arc::new(Rule("unfence", unfence)),
+        Arc::new(RewriteRule("unfence", unfence)),
     ]
 }
 
 /// Supplies the filters of the sorts and joins above a plan that was optimized separately.
 #[derive(Debug, Clone)]
-struct Hints(Vec<Arc<dyn PhysicalExpr>>);
+struct FilterHints(Vec<Arc<dyn PhysicalExpr>>);
 
-impl Way for Hints {
+impl ExecutionStrategy for FilterHints {
     const NAME: &'static str = "HintsExec";
 
     fn filters(&self) -> Vec<Arc<dyn PhysicalExpr>> {
@@ -95,30 +95,30 @@ impl Way for Hints {
 /// Pushes `hints`, which are filters over the plan's columns, down to the file scans of an already
 /// optimized plan.
 pub(crate) fn hinted(
-    plan: Plan,
+    plan: PhysicalPlanRef,
     hints: Vec<Arc<dyn PhysicalExpr>>,
     config: &ConfigOptions,
-) -> Result<Plan> {
+) -> Result<PhysicalPlanRef> {
     let rules = fenced(Arc::new(FilterPushdown::new_post_optimization()));
     let plan = rules
         .iter()
-        .try_fold(Hints(hints).around(plan), |plan, rule| rule.optimize(plan, config))?;
+        .try_fold(FilterHints(hints).around(plan), |plan, rule| rule.optimize(plan, config))?;
     Ok(plan.children().pop().cloned().unwrap_or(plan))
 }
 
 /// Hides the ordering and constants of its input from DataFusion, which would draw false
 /// conclusions from them.
 #[derive(Debug, Clone)]
-pub(crate) struct Opaque;
+pub(crate) struct PropertyBarrier;
 
-impl Way for Opaque {
+impl ExecutionStrategy for PropertyBarrier {
     const NAME: &'static str = "OpaqueExec";
     const IS_OPAQUE: bool = true;
 }
 
 /// Hides the properties of inputs that an outer join or a grouping set pads with NULL. DataFusion
 /// assumes that a constant input column stays constant, and would not sort by it.
-fn pad(plan: Plan) -> Result<Transformed<Plan>> {
+fn pad(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let kind = (plan.downcast_ref().map(HashJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(NestedLoopJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(SortMergeJoinExec::join_type));
@@ -129,7 +129,7 @@ fn pad(plan: Plan) -> Result<Transformed<Plan>> {
     }
     let sides = plan.children().into_iter().map(Arc::clone).zip([JoinType::Left, JoinType::Right]);
     let sides =
-        sides.map(|(side, whole)| if kind == Some(whole) { side } else { Opaque.around(side) });
+        sides.map(|(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.around(side) });
     let (sides, anew) =
         (sides.collect(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
     plan.replace_children(sides, anew).map(Transformed::yes)
@@ -138,14 +138,14 @@ fn pad(plan: Plan) -> Result<Transformed<Plan>> {
 /// Hides union columns that are constant within each input but differ between inputs. DataFusion
 /// would sort the inputs without such a column, and then let the first rows of one input displace
 /// those of the others.
-fn hide_labels(plan: Plan) -> Result<Transformed<Plan>> {
+fn hide_labels(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let is_label =
         |it: &ConstExpr| !matches!(it.across_partitions, AcrossPartitions::Uniform(Some(_)));
     Ok(
         match plan.is::<UnionExec>()
             && plan.properties().eq_properties.constants().iter().any(is_label)
         {
-            true => Transformed::yes(Opaque.around(plan)),
+            true => Transformed::yes(PropertyBarrier.around(plan)),
             false => Transformed::no(plan),
         },
     )
@@ -155,7 +155,7 @@ fn hide_labels(plan: Plan) -> Result<Transformed<Plan>> {
 ///
 /// DataFusion evaluates a window aggregate in reverse if that saves a sort, which reverses arrays.
 /// It also treats a running `max`, `min` or `count` as sorted, regardless of NULLs and partitions.
-fn hide_running_orders(plan: Plan) -> Result<Transformed<Plan>> {
+fn hide_running_orders(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let calls = (plan.downcast_ref().map(BoundedWindowAggExec::window_expr))
         .or(plan.downcast_ref().map(WindowAggExec::window_expr));
     let (mut is_ordered, mut runs) = (false, false);
@@ -166,16 +166,16 @@ fn hide_running_orders(plan: Plan) -> Result<Transformed<Plan>> {
     }
     let hidden = |plan, is_hidden| {
         Ok(Transformed::new_transformed(
-            if is_hidden { Opaque.around(plan) } else { plan },
+            if is_hidden { PropertyBarrier.around(plan) } else { plan },
             is_hidden,
         ))
     };
     plan.map_children(|input| hidden(input, is_ordered))?.transform_data(|plan| hidden(plan, runs))
 }
 
-fn thin(plan: Plan) -> Result<Transformed<Plan>> {
+fn thin(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(plan)) };
-    let read = |side, _: &Plan| {
+    let read = |side, _: &PhysicalPlanRef| {
         let keys =
             join.on().iter().map(|(left, right)| if side == JoinSide::Left { left } else { right });
         let others = join
@@ -189,7 +189,7 @@ fn thin(plan: Plan) -> Result<Transformed<Plan>> {
             .collect()
     };
     let sides =
-        Thinned::sides(*join.join_type(), [join.left(), join.right()].map(Arc::clone), read);
+        SemiJoinDedup::sides(*join.join_type(), [join.left(), join.right()].map(Arc::clone), read);
     plan.replace_children(sides.into(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
         .map(Transformed::yes)
 }
@@ -200,14 +200,14 @@ fn thin(plan: Plan) -> Result<Transformed<Plan>> {
 /// name and could pick the wrong column. It also protects aggregates that return a row for empty
 /// input.
 #[derive(Debug, Clone)]
-struct Fence;
+struct FilterBarrier;
 
-impl Way for Fence {
+impl ExecutionStrategy for FilterBarrier {
     const NAME: &'static str = "FenceExec";
     const PASSES_FILTERS: bool = false;
 }
 
-fn fence(plan: Plan) -> Result<Transformed<Plan>> {
+fn fence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let repeats = |all: &[SchemaRef]| {
         let mut known = HashSet::new();
         !all.iter().flat_map(|schema| schema.fields()).all(|field| known.insert(field.name()))
@@ -219,7 +219,7 @@ fn fence(plan: Plan) -> Result<Transformed<Plan>> {
         .map(AggregateExec::group_expr)
         .is_some_and(|keys| keys.is_empty() || !keys.is_single());
     Ok(match has_total || repeats(&[plan.schema()]) || inputs.chunks(side_by_side).any(repeats) {
-        true => Transformed::yes(Fence.around(plan)),
+        true => Transformed::yes(FilterBarrier.around(plan)),
         false => Transformed::no(plan),
     })
 }
@@ -230,8 +230,8 @@ fn fence(plan: Plan) -> Result<Transformed<Plan>> {
 /// have started. A partitioned join above it never starts a partition that it has no rows for, so
 /// the others would wait forever. The barrier keeps the filter from reaching the scans, and so the
 /// filter is not built.
-fn fence_waiting_joins(plan: Plan) -> Result<Transformed<Plan>> {
-    let mode = |plan: &Plan| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
+fn fence_waiting_joins(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+    let mode = |plan: &PhysicalPlanRef| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
     if mode(&plan) != Some(PartitionMode::Partitioned) && !plan.is::<SortMergeJoinExec>() {
         return Ok(Transformed::no(plan));
     }
@@ -241,7 +241,7 @@ fn fence_waiting_joins(plan: Plan) -> Result<Transformed<Plan>> {
             Ok(Transformed::new(below, false, TreeNodeRecursion::Jump))
         }
         [gathered, streamed] if mode(&below) == Some(PartitionMode::CollectLeft) => {
-            let sides = vec![Arc::clone(gathered), Fence.around(Arc::clone(streamed))];
+            let sides = vec![Arc::clone(gathered), FilterBarrier.around(Arc::clone(streamed))];
             below
                 .replace_children(sides, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
                 .map(Transformed::yes)
@@ -250,14 +250,14 @@ fn fence_waiting_joins(plan: Plan) -> Result<Transformed<Plan>> {
     })
 }
 
-fn unfence(plan: Plan) -> Result<Transformed<Plan>> {
-    let inside = plan.children().pop().filter(|_| plan.name() == Fence::NAME).cloned();
+fn unfence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+    let inside = plan.children().pop().filter(|_| plan.name() == FilterBarrier::NAME).cloned();
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
 }
 
 /// Sorts any input that lacks its required ordering. DataFusion removes a sort by a constant, later
 /// forgets that the key is constant, and would then reject its own plan.
-fn sort_again(plan: Plan) -> Result<Transformed<Plan>> {
+fn sort_again(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let mut needed = plan.required_input_ordering().into_iter();
     plan.map_children(|input| match needed.next().flatten().map(|order| order.into_single()) {
         Some(order)
@@ -268,7 +268,7 @@ fn sort_again(plan: Plan) -> Result<Transformed<Plan>> {
         {
             Ok(Transformed::yes(Arc::new(
                 SortExec::new(order.into(), input).with_preserve_partitioning(true),
-            ) as Plan))
+            ) as PhysicalPlanRef))
         }
         _ => Ok(Transformed::no(input)),
     })

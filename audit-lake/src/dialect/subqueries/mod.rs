@@ -1,8 +1,8 @@
 //! Rewrites correlated subqueries and `LATERAL` as joins. DataFusion handles only the simplest
 //! cases itself.
 
-mod domain;
-mod steps;
+mod decorrelate;
+mod plan_fixups;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use datafusion::logical_expr::{
     build_join_schema, lit, not, scalar_subquery, when,
 };
 
-use super::fault::unsupported;
-use super::typing::{Typing, fields};
+use super::error::unsupported;
+use super::typing::{TypeResolver, fields};
 use super::{MARK, has};
-use crate::once::Once;
+use crate::materialize::MaterializedRows;
 
 /// The maximum number of subqueries in a plan that may be duplicated. Nested subqueries double at
 /// each level.
@@ -40,9 +40,9 @@ pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
-/// Replaces subqueries with joins and applies the corrections in [`steps`].
-pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> {
-    let mut joiner = Joiner { typing, names: 0, uses: HashMap::new() };
+/// Replaces subqueries with joins and applies the corrections in [`plan_fixups`].
+pub(super) fn joined(plan: LogicalPlan, typing: &TypeResolver) -> Result<LogicalPlan> {
+    let mut joiner = Decorrelator { typing, names: 0, uses: HashMap::new() };
     let mut later = vec![(plan.clone(), true)];
     while let Some((part, is_all)) = later.pop() {
         part.apply_with_subqueries(|node| {
@@ -64,12 +64,12 @@ pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> 
     Ok(plan.transform_up_with_subqueries(|node| joiner.node(node).map(Transformed::yes))?.data)
 }
 
-struct Joiner<'t> {
-    typing: &'t Typing,
+struct Decorrelator<'t> {
+    typing: &'t TypeResolver,
     /// The number of column names generated so far.
     names: usize,
     /// The reference count and the shared rows of each `WITH` query.
-    uses: HashMap<String, (usize, Once)>,
+    uses: HashMap<String, (usize, MaterializedRows)>,
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {
@@ -132,10 +132,10 @@ fn is_for_engine(
     expr: &Expr,
     subquery: &Subquery,
     around: &DFSchema,
-    place: Place,
+    place: SubqueryPosition,
 ) -> Result<bool> {
     let read = outer(&subquery.subquery)?;
-    let is_near = place != Place::Value
+    let is_near = place != SubqueryPosition::Value
         && read.iter().all(|column| around.has_column(column))
         && is_simple(&subquery.subquery)?;
     Ok(match expr {
@@ -148,7 +148,7 @@ fn is_for_engine(
     })
 }
 
-impl Joiner<'_> {
+impl Decorrelator<'_> {
     fn name(&mut self) -> Column {
         self.names += 1;
         Column::new_unqualified(format!("{MARK}{}", self.names))
@@ -175,7 +175,7 @@ impl Joiner<'_> {
         if !node.expressions().iter().any(|expr| has(expr, |part| of(part).is_some())) {
             return Ok(node);
         }
-        let rows = steps::settled(rows, Once::default())?;
+        let rows = plan_fixups::settled(rows, MaterializedRows::default())?;
         let (mut wider, names, is_filter) =
             (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
         let mut exprs = Vec::new();
@@ -185,7 +185,7 @@ impl Joiner<'_> {
                 expr,
                 &rows,
                 &mut wider,
-                if is_filter { Place::Condition } else { Place::Value },
+                if is_filter { SubqueryPosition::Condition } else { SubqueryPosition::Value },
             )?));
         }
         if wider.schema().fields().len() == rows.schema().fields().len() {
@@ -202,14 +202,14 @@ impl Joiner<'_> {
         expr: Expr,
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
-        place: Place,
+        place: SubqueryPosition,
     ) -> Result<Expr> {
         if !has(&expr, |part| of(part).is_some()) {
             return Ok(expr);
         }
         let inner = match &expr {
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => place,
-            _ => Place::Value,
+            _ => SubqueryPosition::Value,
         };
         let expr = expr
             .map_children(|part| self.expr(part, rows, wider, inner).map(Transformed::yes))?
@@ -246,7 +246,7 @@ impl Joiner<'_> {
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
         let (own, found, any_null) = (self.name(), self.name(), self.name());
-        let rows = Builder::from(steps::settled(plan, Once::default())?);
+        let rows = Builder::from(plan_fixups::settled(plan, MaterializedRows::default())?);
         let item = columns(rows.plan()).into_iter().next().unwrap_or_default();
         let any_null = [bool_or(item.clone().is_null()).alias(any_null.name)];
         // NULL where there is no row.
@@ -309,7 +309,7 @@ impl Joiner<'_> {
             .build()?;
         // The compared value may contain the result of another subquery.
         let from = if outer(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
-            *wider = steps::settled(wider.clone(), Once::default())?;
+            *wider = plan_fixups::settled(wider.clone(), MaterializedRows::default())?;
             wider.clone()
         } else {
             rows.clone()
@@ -386,8 +386,8 @@ impl Joiner<'_> {
                 is_left_over = true;
                 return Ok(Transformed::no(part));
             };
-            *side = steps::settled(side.clone(), Once::default())?;
-            self.expr(part, &side.clone(), side, Place::Value).map(Transformed::yes)
+            *side = plan_fixups::settled(side.clone(), MaterializedRows::default())?;
+            self.expr(part, &side.clone(), side, SubqueryPosition::Value).map(Transformed::yes)
         };
         let filter = filter.transform_up(answered)?.data;
         if is_left_over && join.join_type != JoinType::Inner {
@@ -411,7 +411,7 @@ impl Joiner<'_> {
         if !outer(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
             return Ok(LogicalPlan::Join(join));
         }
-        let left = steps::settled(LogicalPlan::clone(&join.left), Once::default())?;
+        let left = plan_fixups::settled(LogicalPlan::clone(&join.left), MaterializedRows::default())?;
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }
@@ -436,7 +436,7 @@ impl Joiner<'_> {
 
 /// The position of a subquery in its statement.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Place {
+enum SubqueryPosition {
     /// In a filter predicate, nested only in `AND` and `OR`.
     Condition,
     Value,

@@ -9,9 +9,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::{builtin, call, exact, function, names, null, number, relations, take, text};
-use crate::dialect::fault::{WRONG_STATEMENT, fault, quoted, unsupported};
-use crate::dialect::values::Kind;
+use super::{builtin, call, exact, function, column_names, null, number, relations, take, text};
+use crate::dialect::error::{WRONG_STATEMENT, fault, quoted, unsupported};
+use crate::dialect::values::PgType;
 use crate::dialect::{MARK, typing};
 
 /// Set-returning functions, each paired with the function that returns the same values as an array.
@@ -50,7 +50,7 @@ pub(super) fn name_of_type(kind: &DataType) -> String {
         "character varying" | "varchar" => "varchar",
         "character" | "char" => "bpchar",
         own if own.starts_with("reg") || ["oid", "name", "bpchar"].contains(&own) => own,
-        other => Kind::named(other).map_or(other, |kind| kind.name()),
+        other => PgType::named(other).map_or(other, |kind| kind.name()),
     }
     .to_owned()
 }
@@ -183,7 +183,7 @@ fn with_keywords(expr: Expr) -> Result<Expr> {
             )
         }
         Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
-            names::trim(trim_where.as_ref()),
+            column_names::trim(trim_where.as_ref()),
             all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
         ),
         Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {

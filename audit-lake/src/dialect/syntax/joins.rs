@@ -13,10 +13,10 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
-use super::scope::{self, Column, Origin, Scope};
-use super::select::Items;
-use super::{Rewriter, and, call, exact, folded, relations};
-use crate::dialect::fault::{fault, quoted, unsupported};
+use super::scope::{self, ScopeColumn, TableOrigin, NameScope};
+use super::select::SelectList;
+use super::{SyntaxRewriter, and, call, exact, folded, relations};
+use crate::dialect::error::{fault, quoted, unsupported};
 use crate::dialect::{MARK, catalog};
 
 fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint)> {
@@ -39,7 +39,7 @@ fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint
 
 /// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
 /// `NATURAL`.
-fn merged_by(how: &JoinConstraint, left: &Scope, right: &Scope) -> Result<Option<Vec<String>>> {
+fn merged_by(how: &JoinConstraint, left: &NameScope, right: &NameScope) -> Result<Option<Vec<String>>> {
     let plain = |said: &ObjectName| {
         let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
         own.map(scope::name)
@@ -55,10 +55,10 @@ fn merged_by(how: &JoinConstraint, left: &Scope, right: &Scope) -> Result<Option
     }
 }
 
-impl Rewriter {
+impl SyntaxRewriter {
     /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
     /// their left, which `LATERAL` may reference.
-    pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &Scope) -> Result<Scope> {
+    pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &NameScope) -> Result<NameScope> {
         let mut left = self.table(&mut all.relation, before)?;
         for join in &mut all.joins {
             let right = self.table(&mut join.relation, &before.beside(&left))?;
@@ -87,14 +87,14 @@ impl Rewriter {
         &mut self,
         kind: JoinType,
         names: &[String],
-        left: &Scope,
-        right: &Scope,
-    ) -> Result<(Vec<Rc<Column>>, Expr)> {
+        left: &NameScope,
+        right: &NameScope,
+    ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
         let (mut merged, mut keys) = (Vec::new(), Vec::new());
         for (at, name) in names.iter().enumerate() {
             let wrong =
                 |state, how: &str| fault(state, format!("column {} in USING {how}", quoted(name)));
-            let of = |scope: &Scope, side| {
+            let of = |scope: &NameScope, side| {
                 let found = scope::only(&scope.columns, name)?.map(|column| column.value.clone());
                 found.ok_or_else(|| {
                     wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
@@ -111,18 +111,18 @@ impl Rewriter {
                 JoinType::Full => "coalesce",
                 _ => "either of",
             };
-            merged.push(Rc::new(Column { name: name.clone(), value: call(choice, pair) }));
+            merged.push(Rc::new(ScopeColumn { name: name.clone(), value: call(choice, pair) }));
         }
         Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
     }
 
-    fn table(&mut self, table: &mut TableFactor, before: &Scope) -> Result<Scope> {
+    fn table(&mut self, table: &mut TableFactor, before: &NameScope) -> Result<NameScope> {
         let mut origin = match table {
-            TableFactor::Table { args: None, alias: None, .. } => Origin::Stored,
+            TableFactor::Table { args: None, alias: None, .. } => TableOrigin::Stored,
             TableFactor::Table { args: Some(_), .. }
             | TableFactor::Function { .. }
-            | TableFactor::UNNEST { .. } => Origin::Function,
-            _ => Origin::Other,
+            | TableFactor::UNNEST { .. } => TableOrigin::Function,
+            _ => TableOrigin::Other,
         };
         relations::table(table)?;
         let (columns, alias) = match table {
@@ -135,7 +135,7 @@ impl Rewriter {
                 return Ok(scope);
             }
             TableFactor::Derived { lateral, subquery, alias, .. } => {
-                let seen = if *lateral { before.clone() } else { Scope::default() };
+                let seen = if *lateral { before.clone() } else { NameScope::default() };
                 let columns = self.within(seen, |this| this.query(subquery, None))?;
                 if columns.len() != 1 && *alias == Some(relations::of_array()) {
                     return Err(fault(SYNTAX_ERROR, "subquery must return only one column"));
@@ -148,7 +148,7 @@ impl Rewriter {
             other => return Err(unsupported(format!("{other} in FROM"))),
         };
         let unnamed = || relations::alias(&format!("subquery{MARK}{}", before.tables()), &[]);
-        Scope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
+        NameScope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
     }
 
     /// Rewrites an aliased join as a subquery that selects all its columns.
@@ -156,14 +156,14 @@ impl Rewriter {
         &mut self,
         mut all: Box<TableWithJoins>,
         mut alias: TableAlias,
-        before: &Scope,
-    ) -> Result<(TableFactor, Scope)> {
+        before: &NameScope,
+    ) -> Result<(TableFactor, NameScope)> {
         self.depth += 1;
         let inside = self.joined(&mut all, before)?;
         self.depth -= 1;
         let (lateral, items) = (
             relations::has_lateral(&all),
-            Items::new(self.sizes.columns(&inside.columns)?, &inside),
+            SelectList::new(self.sizes.columns(&inside.columns)?, &inside),
         );
         let mut subquery = relations::over(
             "SELECT * FROM t",
@@ -172,7 +172,7 @@ impl Rewriter {
         if let SetExpr::Select(select) = subquery.body.as_mut() {
             select.projection = items.list(&inside, false);
         }
-        let scope = Scope::of(&mut alias, items.fields, Origin::Other, self.depth)?;
+        let scope = NameScope::of(&mut alias, items.fields, TableOrigin::Other, self.depth)?;
         Ok((
             TableFactor::Derived {
                 lateral,
@@ -186,12 +186,12 @@ impl Rewriter {
 
     /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
     /// name.
-    fn stored(&self, name: &mut ObjectName, origin: &mut Origin) -> Result<Vec<String>> {
+    fn stored(&self, name: &mut ObjectName, origin: &mut TableOrigin) -> Result<Vec<String>> {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
         let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
         if let Some(named) = self.with.find(&own).filter(|_| schema.is_none()) {
             *name = ObjectName::from(vec![named.alias.name.clone()]);
-            *origin = Origin::Other;
+            *origin = TableOrigin::Other;
             return named.columns();
         }
         let said = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));

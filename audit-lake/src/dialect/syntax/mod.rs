@@ -3,14 +3,14 @@
 
 mod expressions;
 mod joins;
-mod names;
-mod parsed;
+mod column_names;
+mod parser_fixups;
 mod relations;
 mod scope;
 mod select;
-mod sizes;
+mod size_limits;
 mod windows;
-mod with;
+mod cte;
 
 use std::ops::ControlFlow;
 
@@ -24,10 +24,10 @@ use writ_model::sqlstate::REFUSED;
 
 pub(super) use relations::{derived, of_body};
 
-use scope::{Scope, Scopes};
-use sizes::Sizes;
+use scope::{NameScope, ScopeStack};
+use size_limits::TreeBudget;
 
-use super::fault::{fault, unsupported};
+use super::error::{fault, unsupported};
 use super::{tokens, typing};
 
 /// Returns the error for a statement that writes.
@@ -39,23 +39,23 @@ pub(crate) fn read_only() -> DataFusionError {
 }
 
 pub(super) fn rewrite(query: &mut Query) -> Result<()> {
-    Rewriter::default().query(query, None).map(drop)
+    SyntaxRewriter::default().query(query, None).map(drop)
 }
 
 /// Rewrites a query. It processes clauses in the order in which names come into scope, and
 /// expressions as a visitor.
 #[derive(Default)]
-struct Rewriter {
-    scopes: Scopes,
-    with: with::Queries,
+struct SyntaxRewriter {
+    scopes: ScopeStack,
+    with: cte::CteScope,
     /// The current query nesting depth.
     depth: usize,
-    sizes: Sizes,
+    sizes: TreeBudget,
     /// An already rewritten subquery, held here while the visitor traverses an empty placeholder.
     done: Option<Query>,
 }
 
-impl Rewriter {
+impl SyntaxRewriter {
     /// Rewrites a query and returns its columns' names in the plan. `recursion` is the query's
     /// index among the `WITH` queries, if it may refer to itself.
     fn query(&mut self, query: &mut Query, recursion: Option<usize>) -> Result<Vec<String>> {
@@ -115,7 +115,7 @@ impl Rewriter {
     }
 
     /// Runs `work` with `scope` as the innermost scope.
-    fn within<T>(&mut self, scope: Scope, work: impl FnOnce(&mut Self) -> T) -> T {
+    fn within<T>(&mut self, scope: NameScope, work: impl FnOnce(&mut Self) -> T) -> T {
         self.scopes.0.push(scope);
         let done = work(self);
         self.scopes.0.pop();
@@ -143,7 +143,7 @@ fn joins_conditions(expr: &Expr) -> bool {
     matches!(expr, Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. })
 }
 
-impl VisitorMut for Rewriter {
+impl VisitorMut for SyntaxRewriter {
     type Break = DataFusionError;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
@@ -160,7 +160,7 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        flow(parsed::correct(expr))?;
+        flow(parser_fixups::correct(expr))?;
         flow(self.sizes.enter(expr))
     }
 

@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::{builtin, exact, expressions, folded, function, number, read_only, template};
-use crate::dialect::fault::{fault, unsupported};
+use crate::dialect::error::{fault, unsupported};
 use crate::dialect::{MARK, catalog, tokens};
 
 pub(in crate::dialect) fn of_body(body: SetExpr) -> Query {

@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, TableAlias, TableAliasColumnD
 use writ_model::sqlstate::{SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
 use super::{call, exact, folded, null, number, text};
-use crate::dialect::fault::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted};
+use crate::dialect::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted};
 use crate::dialect::typing::WHOLE_ROW;
 use crate::dialect::{MARK, shown};
 
@@ -20,7 +20,7 @@ use crate::dialect::{MARK, shown};
 const SLIP_LETTERS_MAX: usize = 2;
 
 /// A column of a table, or a column merged by `USING`.
-pub(super) struct Column {
+pub(super) struct ScopeColumn {
     /// The name that the statement uses.
     pub(super) name: String,
     /// The expression that DataFusion evaluates.
@@ -28,17 +28,17 @@ pub(super) struct Column {
 }
 
 /// A table, a subquery or a function in `FROM`.
-pub(super) struct Table {
+pub(super) struct ScopeTable {
     name: String,
-    pub(super) columns: Vec<Rc<Column>>,
-    origin: Origin,
+    pub(super) columns: Vec<Rc<ScopeColumn>>,
+    origin: TableOrigin,
     /// True if the table is on the nullable side of an outer join.
     is_optional: Cell<bool>,
 }
 
 /// The kind of a `FROM` item, which determines how its name may be used.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Origin {
+pub(super) enum TableOrigin {
     /// A stored table without an alias. Its name may be schema-qualified.
     Stored,
     /// A function. If it has one column, the table name also refers to that column.
@@ -48,15 +48,15 @@ pub(super) enum Origin {
 
 /// The tables and columns that a `FROM` clause, or a part of one, makes visible.
 #[derive(Clone, Default)]
-pub(super) struct Scope {
-    tables: Vec<Rc<Table>>,
+pub(super) struct NameScope {
+    tables: Vec<Rc<ScopeTable>>,
     /// The columns that `*` expands to and that an unqualified name can refer to.
-    pub(super) columns: Vec<Rc<Column>>,
+    pub(super) columns: Vec<Rc<ScopeColumn>>,
 }
 
 /// The scopes that enclose a part of a statement, innermost last.
 #[derive(Default)]
-pub(super) struct Scopes(pub(super) Vec<Scope>);
+pub(super) struct ScopeStack(pub(super) Vec<NameScope>);
 
 /// Normalizes an identifier for comparison: folds its case and truncates it, as PostgreSQL does.
 pub(super) fn name(said: &Ident) -> String {
@@ -100,7 +100,7 @@ pub(super) fn field(value: &Expr) -> Option<&String> {
 }
 
 /// Finds the column with this name. Fails if there are several.
-pub(super) fn only<'c>(columns: &'c [Rc<Column>], name: &str) -> Result<Option<&'c Rc<Column>>> {
+pub(super) fn only<'c>(columns: &'c [Rc<ScopeColumn>], name: &str) -> Result<Option<&'c Rc<ScopeColumn>>> {
     let mut named = columns.iter().filter(|column| column.name == name);
     match (named.next(), named.next()) {
         (found, None) => Ok(found),
@@ -110,7 +110,7 @@ pub(super) fn only<'c>(columns: &'c [Rc<Column>], name: &str) -> Result<Option<&
     }
 }
 
-fn no_column<'c>(name: &str, among: impl Iterator<Item = &'c Rc<Column>>) -> DataFusionError {
+fn no_column<'c>(name: &str, among: impl Iterator<Item = &'c Rc<ScopeColumn>>) -> DataFusionError {
     let nearest = among.map(|column| (levenshtein(name, &column.name), &column.name)).min();
     let hint = nearest
         .filter(|(letters, _)| *letters <= SLIP_LETTERS_MAX.min(name.len() / 2))
@@ -121,10 +121,10 @@ fn no_column<'c>(name: &str, among: impl Iterator<Item = &'c Rc<Column>>) -> Dat
     fault(UNDEFINED_COLUMN, format!("column {} does not exist; {hint}", quoted(name)))
 }
 
-impl Table {
+impl ScopeTable {
     /// Returns the expression that the bare table name refers to.
     pub(super) fn row(&self) -> Expr {
-        if let (Origin::Function, [one]) = (self.origin, &self.columns[..]) {
+        if let (TableOrigin::Function, [one]) = (self.origin, &self.columns[..]) {
             return one.value.clone();
         }
         let members = self.columns.iter().flat_map(|it| [text(&it.name), it.value.clone()]);
@@ -137,23 +137,23 @@ impl Table {
     }
 }
 
-impl Scope {
+impl NameScope {
     /// Creates the scope of one table at query nesting level `depth`, and replaces its alias with
     /// the name used in the plan.
     pub(super) fn of(
         alias: &mut TableAlias,
         columns: Vec<String>,
-        origin: Origin,
+        origin: TableOrigin,
         depth: usize,
     ) -> Result<Self> {
         let (columns, name) = (renamed(alias, columns)?, folded(&alias.name));
         alias.name = exact(format!("{name}{MARK}t{depth}"));
         let column = |own: String| {
             let value = Expr::CompoundIdentifier(vec![alias.name.clone(), exact(&own)]);
-            Rc::new(Column { name: shown(&own).to_owned(), value })
+            Rc::new(ScopeColumn { name: shown(&own).to_owned(), value })
         };
         let columns: Vec<_> = columns.into_iter().map(column).collect();
-        let table = Table { name, columns: columns.clone(), origin, is_optional: Cell::default() };
+        let table = ScopeTable { name, columns: columns.clone(), origin, is_optional: Cell::default() };
         Ok(Self { tables: vec![Rc::new(table)], columns })
     }
 
@@ -170,7 +170,7 @@ impl Scope {
 
     /// Concatenates two scopes of the same `FROM` clause. Fails on a duplicate table name.
     pub(super) fn and(&self, right: &Self) -> Result<Self> {
-        let is_known = |table: &&Rc<Table>| self.tables.iter().any(|own| own.name == table.name);
+        let is_known = |table: &&Rc<ScopeTable>| self.tables.iter().any(|own| own.name == table.name);
         if let Some(twice) = right.tables.iter().find(is_known) {
             let text = format!("table name {} specified more than once", quoted(&twice.name));
             return Err(fault(SqlState("42712"), text));
@@ -189,14 +189,14 @@ impl Scope {
     }
 }
 
-impl Scopes {
+impl ScopeStack {
     /// Resolves `t` or `schema.t`. A database name is ignored, because a client may choose it
     /// freely.
-    pub(super) fn table(&self, path: &[Ident]) -> Result<&Table> {
+    pub(super) fn table(&self, path: &[Ident]) -> Result<&ScopeTable> {
         let own = path.last().map(folded).unwrap_or_default();
         let mut all = self.0.iter().rev().flat_map(|scope| &scope.tables);
         let found =
-            all.find(|it| it.name == own && (path.len() == 1 || it.origin == Origin::Stored));
+            all.find(|it| it.name == own && (path.len() == 1 || it.origin == TableOrigin::Stored));
         found.map(Rc::as_ref).ok_or_else(|| {
             fault(UNDEFINED_TABLE, format!("missing FROM-clause entry for table {}", quoted(&own)))
         })
@@ -218,6 +218,6 @@ impl Scopes {
             }
         }
         let all = self.0.iter().flat_map(|scope| &scope.columns);
-        self.table(path).map(Table::row).map_err(|_| no_column(&own, all))
+        self.table(path).map(ScopeTable::row).map_err(|_| no_column(&own, all))
     }
 }

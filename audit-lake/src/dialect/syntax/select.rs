@@ -10,26 +10,27 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::SYNTAX_ERROR;
 
-use super::scope::{self, Column, Scope};
-use super::sizes::{self, ITEMS_MAX, within};
-use super::{Rewriter, and, call, exact, function, names, number, path, read_only, take, windows};
-use crate::dialect::fault::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted, unsupported};
+use super::scope::{self, ScopeColumn, NameScope};
+use super::size_limits;
+use super::size_limits::{ITEMS_MAX, within};
+use super::{SyntaxRewriter, and, call, exact, function, column_names, number, path, read_only, take, windows};
+use crate::dialect::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted, unsupported};
 use crate::dialect::shown;
 
 /// A select list.
-pub(super) struct Items {
-    columns: Vec<Column>,
+pub(super) struct SelectList {
+    columns: Vec<ScopeColumn>,
     /// The plan's name for each item. DataFusion rejects duplicate names, and would confuse an item
     /// with an input column of the same name.
     pub(super) fields: Vec<String>,
 }
 
-impl Items {
-    pub(super) fn new(columns: Vec<Column>, from: &Scope) -> Self {
+impl SelectList {
+    pub(super) fn new(columns: Vec<ScopeColumn>, from: &NameScope) -> Self {
         let read: HashSet<&Expr> = from.values().collect();
         let taken: Vec<String> = from.values().filter_map(scope::field).cloned().collect();
         let mut fields = Vec::new();
-        for (at, Column { name, value }) in columns.iter().enumerate() {
+        for (at, ScopeColumn { name, value }) in columns.iter().enumerate() {
             let kept = scope::field(value)
                 .filter(|own| shown(own) == name && read.contains(value) && !fields.contains(*own));
             fields.push(kept.cloned().unwrap_or_else(|| scope::unused(name, at, &taken)));
@@ -38,15 +39,15 @@ impl Items {
     }
 
     /// Returns the alias for item `at`, or `None` if it is an input column that keeps its name.
-    fn alias(&self, at: usize, from: &Scope) -> Option<Ident> {
+    fn alias(&self, at: usize, from: &NameScope) -> Option<Ident> {
         let is_taken = from.values().any(|value| scope::field(value) == Some(&self.fields[at]));
         (!is_taken).then(|| exact(&self.fields[at]))
     }
 
     /// Builds the select list for DataFusion. `is_answer` is true if the columns are sent to the
     /// client.
-    pub(super) fn list(&self, from: &Scope, is_answer: bool) -> Vec<SelectItem> {
-        let item = |(at, column): (usize, &Column)| {
+    pub(super) fn list(&self, from: &NameScope, is_answer: bool) -> Vec<SelectItem> {
+        let item = |(at, column): (usize, &ScopeColumn)| {
             let value = column.value.clone();
             let expr = if is_answer { call("shown", [value]) } else { value };
             match self.alias(at, from) {
@@ -59,7 +60,7 @@ impl Items {
 
     /// Returns the index of the item that a key of `clause` refers to, by position or by name.
     fn meant(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
-        if let Some(at) = names::place(key) {
+        if let Some(at) = column_names::place(key) {
             let text = || format!("{clause} position {} is not in select list", at + 1);
             return self
                 .columns
@@ -85,7 +86,7 @@ fn unwrap(key: &mut Expr) {
     }
 }
 
-impl Rewriter {
+impl SyntaxRewriter {
     /// Rewrites a `SELECT` and returns its columns' names in the plan.
     pub(super) fn select(
         &mut self,
@@ -95,12 +96,12 @@ impl Rewriter {
         if select.into.is_some() {
             return Err(read_only());
         }
-        sizes::select(select)?;
+        size_limits::select(select)?;
         let named = std::mem::take(&mut select.named_window);
         windows::write_out(&named, &mut select.projection, &mut self.sizes)?;
         windows::write_out(&named, &mut select.distinct, &mut self.sizes)?;
         windows::write_out(&named, order, &mut self.sizes)?;
-        let (mut tables, mut from) = (std::mem::take(&mut select.from), Scope::default());
+        let (mut tables, mut from) = (std::mem::take(&mut select.from), NameScope::default());
         for all in &mut tables {
             from = from.and(&self.joined(all, &from)?)?;
         }
@@ -115,14 +116,14 @@ impl Rewriter {
         &mut self,
         select: &mut Select,
         order: &mut Option<OrderBy>,
-        from: &Scope,
-    ) -> Result<Items> {
+        from: &NameScope,
+    ) -> Result<SelectList> {
         let mut columns = Vec::new();
         for item in std::mem::take(&mut select.projection) {
             columns.extend(self.item(item, from)?);
             within(columns.len(), ITEMS_MAX, "columns in a select list")?;
         }
-        let (items, mut distinct) = (Items::new(columns, from), select.distinct.take());
+        let (items, mut distinct) = (SelectList::new(columns, from), select.distinct.take());
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
             return Err(fault(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
@@ -158,8 +159,8 @@ impl Rewriter {
     fn order_by(
         &mut self,
         order: &mut Option<OrderBy>,
-        items: &Items,
-        from: &Scope,
+        items: &SelectList,
+        from: &NameScope,
     ) -> Result<Vec<Expr>> {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
             return Ok(Vec::new());
@@ -175,8 +176,8 @@ impl Rewriter {
     }
 
     /// Expands a select list item into its columns.
-    fn item(&mut self, item: SelectItem, from: &Scope) -> Result<Vec<Column>> {
-        let name = names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
+    fn item(&mut self, item: SelectItem, from: &NameScope) -> Result<Vec<ScopeColumn>> {
+        let name = column_names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
@@ -184,7 +185,7 @@ impl Rewriter {
                 // DataFusion would type a bare integer literal as `bigint`.
                 let value =
                     if let Expr::Value(_) = value { call("itself", [value]) } else { value };
-                return Ok(vec![Column { name, value }]);
+                return Ok(vec![ScopeColumn { name, value }]);
             }
             SelectItem::Wildcard(_) if from.tables() == 0 => {
                 return Err(fault(SYNTAX_ERROR, "SELECT * with no tables specified is not valid"));
@@ -201,7 +202,7 @@ impl Rewriter {
 
     /// Returns the index of the item that a key refers to or repeats. A bare name prefers an output
     /// column; a name inside an expression is an input column.
-    fn key(&mut self, key: &mut Expr, items: &Items, clause: &str) -> Result<Option<usize>> {
+    fn key(&mut self, key: &mut Expr, items: &SelectList, clause: &str) -> Result<Option<usize>> {
         unwrap(key);
         if let Some(at) = items.meant(key, clause)? {
             return Ok(Some(at));
@@ -212,7 +213,7 @@ impl Rewriter {
 
     /// Resolves a `GROUP BY` key, where an input column takes precedence over an output column with
     /// the same name.
-    fn group_key(&mut self, key: &mut Expr, items: &Items, from: &Scope) -> Result<Option<usize>> {
+    fn group_key(&mut self, key: &mut Expr, items: &SelectList, from: &NameScope) -> Result<Option<usize>> {
         unwrap(key);
         let is_read = matches!(key, Expr::Identifier(said) if scope::only(&from.columns, &scope::name(said))?.is_some());
         let meant = if is_read { None } else { items.meant(key, "GROUP BY")? };
@@ -222,7 +223,7 @@ impl Rewriter {
         Ok(meant)
     }
 
-    fn group_by(&mut self, keys: Vec<Expr>, items: &Items, from: &Scope) -> Result<Vec<Expr>> {
+    fn group_by(&mut self, keys: Vec<Expr>, items: &SelectList, from: &NameScope) -> Result<Vec<Expr>> {
         let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
         let mut keys: Vec<Expr> = keys.into_iter().flat_map(flat).collect();
         for key in &mut keys {

@@ -10,9 +10,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::SqlState;
 
-use super::sizes::{Sizes, within};
+use super::size_limits::{TreeBudget, within};
 use super::{flow, folded};
-use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted};
+use crate::dialect::error::{UNDEFINED_OBJECT, fault, quoted};
 
 /// The maximum number of windows in one `WINDOW` clause.
 const NAMED_MAX: usize = 64;
@@ -21,20 +21,20 @@ const NAMED_MAX: usize = 64;
 pub(super) fn write_out(
     named: &[NamedWindowDefinition],
     part: &mut impl VisitMut,
-    sizes: &mut Sizes,
+    sizes: &mut TreeBudget,
 ) -> Result<()> {
     within(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
-    part.visit(&mut Writer { named, sizes, subqueries: 0 }).break_value().map_or(Ok(()), Err)
+    part.visit(&mut WindowInliner { named, sizes, subqueries: 0 }).break_value().map_or(Ok(()), Err)
 }
 
-struct Writer<'w> {
+struct WindowInliner<'w> {
     named: &'w [NamedWindowDefinition],
-    sizes: &'w mut Sizes,
+    sizes: &'w mut TreeBudget,
     /// The current subquery nesting depth.
     subqueries: usize,
 }
 
-impl Writer<'_> {
+impl WindowInliner<'_> {
     /// Resolves a window name among the first `known` definitions.
     fn find(&mut self, name: &Ident, known: usize) -> Result<WindowSpec> {
         let found = self.named[..known].iter().position(|window| folded(&window.0) == folded(name));
@@ -66,7 +66,7 @@ impl Writer<'_> {
     }
 }
 
-impl VisitorMut for Writer<'_> {
+impl VisitorMut for WindowInliner<'_> {
     type Break = DataFusionError;
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<Self::Break> {

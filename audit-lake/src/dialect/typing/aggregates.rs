@@ -8,11 +8,11 @@ use datafusion::logical_expr::{
     Expr, SortExpr, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition, cast, lit,
 };
 
-use super::Place;
+use super::ExprContext;
 use super::conditions::may_fail;
-use crate::dialect::fault::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault, unsupported};
+use crate::dialect::error::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault, unsupported};
 use crate::dialect::functions::GROWING;
-use crate::dialect::values::Kind;
+use crate::dialect::values::PgType;
 
 /// Aggregates of two numbers, for which DataFusion's implementation is used directly.
 const OF_PAIRS: [&str; 12] = [
@@ -77,15 +77,15 @@ pub(in crate::dialect) fn is_aggregate(name: &str) -> bool {
 /// The input rows of an aggregate or window call, as its `DISTINCT`, `FILTER`, `ORDER BY` and
 /// `OVER` clauses define them.
 #[derive(Clone)]
-struct Rows<'t> {
-    place: Place<'t>,
+struct AggregateInput<'t> {
+    place: ExprContext<'t>,
     is_distinct: bool,
     filter: Option<Expr>,
     order: Vec<SortExpr>,
     window: Option<WindowFunctionParams>,
 }
 
-impl Place<'_> {
+impl ExprContext<'_> {
     pub(super) fn aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
         let (arguments, is_distinct, filter, order, mut window) = match carrier {
             Expr::AggregateFunction(AggregateFunction { params, .. }) => {
@@ -128,10 +128,10 @@ impl Place<'_> {
         let filter = filter.map(|filter| self.truth(*filter)).transpose()?;
         let typed = |argument| {
             let argument = self.argument(argument);
-            if self.kind(&argument)? == Kind::Unknown
+            if self.kind(&argument)? == PgType::Unknown
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {
-                self.convert(argument, &Kind::Text)
+                self.convert(argument, &PgType::Text)
             } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
                 // DataFusion would also evaluate the argument for rows that the filter excludes.
                 self.case(vec![self.typing.again(filter)?, argument, Expr::default()], false)
@@ -140,7 +140,7 @@ impl Place<'_> {
             }
         };
         let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
-        let rows = Rows { place: self, is_distinct, filter, order, window };
+        let rows = AggregateInput { place: self, is_distinct, filter, order, window };
         match (OF_WINDOWS.contains(&name), &rows.window) {
             (true, None) => Err(fault(
                 WRONG_STATEMENT,
@@ -152,7 +152,7 @@ impl Place<'_> {
     }
 }
 
-impl Rows<'_> {
+impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
     fn engine(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let typing = self.place.typing;
@@ -163,7 +163,7 @@ impl Rows<'_> {
         let args =
             arguments.iter().map(|argument| typing.again(argument)).collect::<Result<_>>()?;
         let Some(window) = &self.window else {
-            let by = if self.is_distinct { Place::key } else { Place::rank };
+            let by = if self.is_distinct { ExprContext::key } else { ExprContext::rank };
             let key = |key: &SortExpr| Ok(key.with_expr(by(self.place, typing.again(&key.expr)?)?));
             let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
             let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
@@ -189,7 +189,7 @@ impl Rows<'_> {
     fn of_window(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let place = self.place;
         let count = |count: &Expr| match place
-            .constant(&place.convert(count.clone(), &Kind::Int4)?)?
+            .constant(&place.convert(count.clone(), &PgType::Int4)?)?
         {
             Some(count) if !count.is_null() && (count.int() > 0 || name.starts_with('l')) => {
                 Ok(lit(count.int()))
@@ -201,13 +201,13 @@ impl Rows<'_> {
         };
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
-                Ok(cast(self.engine(name, &[])?, Kind::Int8.arrow()))
+                Ok(cast(self.engine(name, &[])?, PgType::Int8.arrow()))
             }
             ("percent_rank" | "cume_dist", []) | ("lag" | "lead", [_]) => {
                 self.engine(name, &arguments)
             }
             ("ntile", [parts]) => {
-                Ok(cast(self.engine(name, &[count(parts)?])?, Kind::Int4.arrow()))
+                Ok(cast(self.engine(name, &[count(parts)?])?, PgType::Int4.arrow()))
             }
             ("lag" | "lead" | "nth_value", [value, rows]) => {
                 self.engine(name, &[value.clone(), count(rows)?])
@@ -254,42 +254,42 @@ impl Rows<'_> {
         let floats = || {
             arguments
                 .iter()
-                .map(|number| place.convert(number.clone(), &Kind::Float8))
+                .map(|number| place.convert(number.clone(), &PgType::Float8))
                 .collect::<Result<Vec<_>>>()
         };
-        let are_numbers = kinds.iter().all(Kind::is_number);
+        let are_numbers = kinds.iter().all(PgType::is_number);
         match (name, &arguments[..], &kinds[..]) {
             ("count", [], _) => self.engine(name, &[lit(1_i64)]),
             ("count" | "first_value" | "last_value", [_], _) | ("grouping", [_, ..], _) => {
                 self.engine(name, &arguments)
             }
-            ("sum", [value], [kind]) if are_numbers || *kind == Kind::Interval => {
+            ("sum", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 self.sum(value, kind)
             }
-            ("avg", _, [Kind::Float4 | Kind::Float8]) => self.engine(name, &floats()?),
-            ("avg", [value], [kind]) if are_numbers || *kind == Kind::Interval => {
+            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.engine(name, &floats()?),
+            ("avg", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 let sum = self.sum(value, kind)?;
-                let sum = if are_numbers { place.convert(sum, &Kind::NUMERIC)? } else { sum };
+                let sum = if are_numbers { place.convert(sum, &PgType::NUMERIC)? } else { sum };
                 place.call("/", vec![sum, self.engine("count", &arguments)?])
             }
-            ("min" | "max", [value], [Kind::Interval]) if self.window.is_none() => {
+            ("min" | "max", [value], [PgType::Interval]) if self.window.is_none() => {
                 Self { is_distinct: false, ..self.sorted_by(value, name == "min") }
                     .engine("first_value", &arguments)
             }
-            ("min" | "max", _, [Kind::Interval]) => {
+            ("min" | "max", _, [PgType::Interval]) => {
                 let span = self.engine(name, &[place.key(arguments[0].clone())?])?;
                 place.call("interval of", vec![span])
             }
             ("min" | "max", _, [kind])
-                if !matches!(kind, Kind::Json | Kind::Jsonb | Kind::Record) =>
+                if !matches!(kind, PgType::Json | PgType::Jsonb | PgType::Record) =>
             {
                 self.engine(name, &arguments)
             }
             // DataFusion's versions cannot retract rows that leave the frame.
-            ("bool_and" | "every" | "bool_or", _, [Kind::Bool]) if self.window.is_some() => {
+            ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) if self.window.is_some() => {
                 self.engine(if name == "bool_or" { "max" } else { "min" }, &arguments)
             }
-            ("bool_and" | "every" | "bool_or", _, [Kind::Bool]) => {
+            ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
                 self.engine(&name.replace("every", "bool_and"), &arguments)
             }
             ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
@@ -298,12 +298,12 @@ impl Rows<'_> {
             _ if name.ends_with("_agg") => self.of_all(name, &arguments, &kinds),
             (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
                 let answer = self.engine(name, &floats()?)?;
-                Ok(if name == "regr_count" { cast(answer, Kind::Int8.arrow()) } else { answer })
+                Ok(if name == "regr_count" { cast(answer, PgType::Int8.arrow()) } else { answer })
             }
             (_, [_], [kind]) if SPREADS.contains(&name) && are_numbers => {
                 let answer = self.engine(&name.replace("variance", "var_samp"), &floats()?)?;
-                if kind.widens_to(&Kind::NUMERIC) {
-                    place.convert(answer, &Kind::NUMERIC)
+                if kind.widens_to(&PgType::NUMERIC) {
+                    place.convert(answer, &PgType::NUMERIC)
                 } else {
                     Ok(answer)
                 }
@@ -318,20 +318,20 @@ impl Rows<'_> {
     }
 
     /// Builds the aggregates that collect every value, such as `array_agg`.
-    fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[Kind]) -> Result<Expr> {
+    fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[PgType]) -> Result<Expr> {
         let place = self.place;
         match (name, arguments, kinds) {
-            ("array_agg", _, [Kind::List(_)]) => Err(unsupported("arrays of several dimensions")),
+            ("array_agg", _, [PgType::List(_)]) => Err(unsupported("arrays of several dimensions")),
             ("array_agg", [_], _) => self.gathered(name, arguments),
             ("string_agg", [value, between], _)
-                if kinds.iter().all(|kind| kind.widens_to(&Kind::Text)) =>
+                if kinds.iter().all(|kind| kind.widens_to(&PgType::Text)) =>
             {
-                let between = place.convert(between.clone(), &Kind::Text)?;
+                let between = place.convert(between.clone(), &PgType::Text)?;
                 let between = place.constant(&between)?.ok_or_else(|| {
                     unsupported("string_agg with a non-constant delimiter")
                 })?;
-                let value = if kinds[0] == Kind::Unknown {
-                    place.convert(value.clone(), &Kind::Text)?
+                let value = if kinds[0] == PgType::Unknown {
+                    place.convert(value.clone(), &PgType::Text)?
                 } else {
                     value.clone()
                 };
@@ -348,12 +348,12 @@ impl Rows<'_> {
         }
     }
 
-    fn sum(&self, value: &Expr, kind: &Kind) -> Result<Expr> {
+    fn sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
         let place = self.place;
         match kind {
             // DataFusion's sum would wrap around on overflow.
-            Kind::Numeric(_) => {
-                let sums = [value.clone(), place.convert(value.clone(), &Kind::Float8)?];
+            PgType::Numeric(_) => {
+                let sums = [value.clone(), place.convert(value.clone(), &PgType::Float8)?];
                 place.function(
                     "sum of",
                     sums.map(|value| self.engine("sum", &[value]))
@@ -361,17 +361,17 @@ impl Rows<'_> {
                         .collect::<Result<_>>()?,
                 )
             }
-            Kind::Int2 | Kind::Int4 | Kind::Float8 => {
+            PgType::Int2 | PgType::Int4 | PgType::Float8 => {
                 self.engine("sum", std::slice::from_ref(value))
             }
-            Kind::Int8 => self.engine("sum", &[cast(value.clone(), Kind::Numeric(0).arrow())]),
-            Kind::Float4 => place.convert(self.engine("sum", std::slice::from_ref(value))?, kind),
+            PgType::Int8 => self.engine("sum", &[cast(value.clone(), PgType::Numeric(0).arrow())]),
+            PgType::Float4 => place.convert(self.engine("sum", std::slice::from_ref(value))?, kind),
             _ if self.is_distinct => Err(unsupported("DISTINCT in a sum of intervals")),
             _ => {
                 let part = |name: &str| {
                     place.convert(
                         self.engine("sum", &[place.function(name, vec![value.clone()])?])?,
-                        &Kind::Int8,
+                        &PgType::Int8,
                     )
                 };
                 place.function(
@@ -388,7 +388,7 @@ impl Rows<'_> {
     /// Builds an array with one percentile for each element of an array of fractions.
     fn of_fractions(&self, name: &str, fraction: Expr) -> Result<Expr> {
         let place = self.place;
-        let fractions = place.convert(fraction, &Kind::Float8.list())?;
+        let fractions = place.convert(fraction, &PgType::Float8.list())?;
         let fractions = match (place.constant(&fractions)?, super::coercion::own_call(&fractions)) {
             (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
             (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
@@ -424,7 +424,7 @@ impl Rows<'_> {
             )
         };
         let back = |answer| {
-            if kind == Kind::Interval {
+            if kind == PgType::Interval {
                 place.function("interval of", vec![answer])
             } else {
                 Ok(answer)
@@ -436,7 +436,7 @@ impl Rows<'_> {
         if place.kind(&fraction)?.item().is_some() {
             return self.of_fractions(name, fraction);
         }
-        let fraction = place.constant(&place.convert(fraction, &Kind::Float8)?)?;
+        let fraction = place.constant(&place.convert(fraction, &PgType::Float8)?)?;
         let fraction = fraction
             .ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
         if !(0.0..=1.0).contains(&fraction.float()) {
@@ -446,15 +446,15 @@ impl Rows<'_> {
             ));
         }
         let (count, part) = (
-            cast(known.engine("count", std::slice::from_ref(&value))?, Kind::Float8.arrow()),
+            cast(known.engine("count", std::slice::from_ref(&value))?, PgType::Float8.arrow()),
             lit(fraction.float()),
         );
         let at =
-            |at: Expr| place.engine("array_element", vec![all()?, cast(at, Kind::Int8.arrow())]);
+            |at: Expr| place.engine("array_element", vec![all()?, cast(at, PgType::Int8.arrow())]);
         let answer = if name == "percentile_disc" {
             at(place
                 .engine("greatest", vec![place.engine("ceil", vec![count * part])?, lit(1.0)])?)?
-        } else if kind.is_number() || kind == Kind::Interval {
+        } else if kind.is_number() || kind == PgType::Interval {
             // DataFusion's own function interpolates to only six digits.
             let between = part * (count - lit(1.0));
             let (below, above) = (
@@ -462,7 +462,7 @@ impl Rows<'_> {
                 place.engine("ceil", vec![between.clone()])?,
             );
             let [low, high] = [below.clone(), above]
-                .map(|place_from_0| place.convert(at(place_from_0 + lit(1.0))?, &Kind::Float8));
+                .map(|place_from_0| place.convert(at(place_from_0 + lit(1.0))?, &PgType::Float8));
             let low = low?;
             low.clone() + (between - below) * (high? - low)
         } else {

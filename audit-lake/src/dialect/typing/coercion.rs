@@ -6,13 +6,11 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
 use writ_model::sqlstate::SqlState;
 
-use super::Place;
-use crate::dialect::fault::{
-    INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, fault, quoted, unsupported,
-};
-use crate::dialect::functions::{self, Described};
+use super::ExprContext;
+use crate::dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, fault, quoted, unsupported};
+use crate::dialect::functions::{self, CallDescriptor};
 use crate::dialect::values::decimal::DIGITS_MAX;
-use crate::dialect::values::{Kind, Reader, Value, Writer, casts};
+use crate::dialect::values::{PgType, ValueReader, PgValue, ValueWriter, casts};
 
 /// Splits a type such as `numeric(5,2)[]` into its name, `numeric[]`, and its modifiers, 5 and 2.
 pub(in crate::dialect) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
@@ -30,9 +28,9 @@ pub(in crate::dialect) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
 }
 
 /// Returns the common type of `all`, or `text` if all of them are unknown.
-pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
-    let wider = |one: Kind, other: Kind| match (one.widens_to(&other), other.widens_to(&one)) {
-        (true, true) if one.scale() >= other.scale() && one != Kind::Unknown => Ok(one),
+pub(super) fn common(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
+    let wider = |one: PgType, other: PgType| match (one.widens_to(&other), other.widens_to(&one)) {
+        (true, true) if one.scale() >= other.scale() && one != PgType::Unknown => Ok(one),
         (true, _) => Ok(other),
         (_, true) => Ok(one),
         _ => Err(fault(
@@ -40,16 +38,16 @@ pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
             format!("types {one} and {other} cannot be matched; write a cast"),
         )),
     };
-    let kind = all.into_iter().try_fold(Kind::Unknown, wider)?;
-    Ok(if kind == Kind::Unknown { Kind::Text } else { kind })
+    let kind = all.into_iter().try_fold(PgType::Unknown, wider)?;
+    Ok(if kind == PgType::Unknown { PgType::Text } else { kind })
 }
 
 /// Returns the common type of an operator's operands. PostgreSQL combines `real` with other numeric
 /// types only as `double precision`.
-pub(super) fn of_operands(all: &[Kind]) -> Result<Kind> {
+pub(super) fn of_operands(all: &[PgType]) -> Result<PgType> {
     let kind = common(all.iter().cloned())?;
-    let is_mixed = all.iter().any(|it| ![Kind::Float4, Kind::Unknown].contains(it));
-    Ok(if kind == Kind::Float4 && is_mixed { Kind::Float8 } else { kind })
+    let is_mixed = all.iter().any(|it| ![PgType::Float4, PgType::Unknown].contains(it));
+    Ok(if kind == PgType::Float4 && is_mixed { PgType::Float8 } else { kind })
 }
 
 /// If `expr` calls a function from the [`functions`] tables, returns its descriptor argument and
@@ -70,35 +68,35 @@ pub(super) fn name_of_call(expr: &Expr) -> &str {
 
 /// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
 /// untyped literal and from an `integer`.
-pub(super) fn literal(value: &Value<'_>, kind: &Kind) -> Result<Expr> {
+pub(super) fn literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
     let decimals =
         value.items().iter().chain([value]).map(|number| number.numeric().scale).max().unwrap_or(0);
     let kind = match kind {
-        Kind::Numeric(_) => Kind::Numeric(decimals),
-        Kind::List(item) if matches!(**item, Kind::Numeric(_)) => Kind::Numeric(decimals).list(),
+        PgType::Numeric(_) => PgType::Numeric(decimals),
+        PgType::List(item) if matches!(**item, PgType::Numeric(_)) => PgType::Numeric(decimals).list(),
         other => other.clone(),
     };
-    let mut column = Writer::new(&kind, 1);
+    let mut column = ValueWriter::new(&kind, 1);
     column.push(value)?;
     let literal = lit(ScalarValue::try_from_array(&column.finish()?, 0)?);
-    Ok(if matches!(kind, Kind::Text | Kind::Int8) { cast(literal, kind.arrow()) } else { literal })
+    Ok(if matches!(kind, PgType::Text | PgType::Int8) { cast(literal, kind.arrow()) } else { literal })
 }
 
-impl Place<'_> {
-    pub(in crate::dialect) fn kind(self, expr: &Expr) -> Result<Kind> {
+impl ExprContext<'_> {
+    pub(in crate::dialect) fn kind(self, expr: &Expr) -> Result<PgType> {
         // DataFusion would traverse the whole expression on every call.
         Ok(match expr {
-            Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => Kind::Unknown,
-            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => Kind::Bool,
-            _ => match own_call(expr).and_then(|(said, _)| Described::gives(said)) {
+            Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => PgType::Unknown,
+            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => PgType::Bool,
+            _ => match own_call(expr).and_then(|(said, _)| CallDescriptor::gives(said)) {
                 Some(kind) => kind,
-                None => Kind::of(&expr.get_type(self.schema)?),
+                None => PgType::of(&expr.get_type(self.schema)?),
             },
         })
     }
 
     /// Returns the value of `expr`, or `None` if it is not a constant.
-    pub(super) fn constant(self, expr: &Expr) -> Result<Option<Value<'static>>> {
+    pub(super) fn constant(self, expr: &Expr) -> Result<Option<PgValue<'static>>> {
         let value = match expr {
             Expr::Cast(cast) => {
                 cast.expr.as_literal().filter(|value| value.data_type() == *cast.field.data_type())
@@ -106,14 +104,14 @@ impl Place<'_> {
             other => other.as_literal(),
         };
         value
-            .filter(|value| Kind::of(&value.data_type()) != Kind::Record)
-            .map(|value| Ok(Reader::of(&value.to_array()?, self.zone())?.get(0)?.owned()))
+            .filter(|value| PgType::of(&value.data_type()) != PgType::Record)
+            .map(|value| Ok(ValueReader::of(&value.to_array()?, self.zone())?.get(0)?.owned()))
             .transpose()
     }
 
     /// Returns the value of `expr` if it is a string constant.
     pub(super) fn text(self, expr: &Expr) -> Result<Option<String>> {
-        Ok(if let Some(Value::Text(text)) = self.constant(expr)? {
+        Ok(if let Some(PgValue::Text(text)) = self.constant(expr)? {
             Some(text.into_owned())
         } else {
             None
@@ -131,12 +129,12 @@ impl Place<'_> {
 
     /// Converts `expr` to the type `to`. Fails if there is no such cast. A `numeric` keeps its
     /// scale.
-    pub(in crate::dialect) fn convert(self, expr: Expr, to: &Kind) -> Result<Expr> {
-        let expr = if *to == Kind::Text { self.named(expr)? } else { expr };
+    pub(in crate::dialect) fn convert(self, expr: Expr, to: &PgType) -> Result<Expr> {
+        let expr = if *to == PgType::Text { self.named(expr)? } else { expr };
         let from = self.kind(&expr)?;
         if let Expr::Placeholder(parameter) = &expr {
             self.expect(&parameter.id, to)?;
-            return literal(&Value::Null, to);
+            return literal(&PgValue::Null, to);
         }
         if from.is_like(to) {
             return Ok(expr);
@@ -150,20 +148,20 @@ impl Place<'_> {
                 to,
             );
         }
-        let whole = |kind: &Kind| kind.item().unwrap_or(kind).is_integer();
+        let whole = |kind: &PgType| kind.item().unwrap_or(kind).is_integer();
         let to = match to {
-            Kind::Numeric(_) if whole(&from) => Kind::Numeric(0),
-            Kind::Numeric(_) => Kind::NUMERIC,
-            Kind::List(item) if matches!(**item, Kind::Numeric(_)) => {
-                if whole(&from) { Kind::Numeric(0) } else { Kind::NUMERIC }.list()
+            PgType::Numeric(_) if whole(&from) => PgType::Numeric(0),
+            PgType::Numeric(_) => PgType::NUMERIC,
+            PgType::List(item) if matches!(**item, PgType::Numeric(_)) => {
+                if whole(&from) { PgType::Numeric(0) } else { PgType::NUMERIC }.list()
             }
             other => other.clone(),
         };
-        if from == Kind::Unknown {
+        if from == PgType::Unknown {
             return Ok(cast(expr, to.arrow()));
         }
         let has_length =
-            |kind: &Kind| matches!(kind, Kind::Bytea | Kind::Jsonb | Kind::Record | Kind::List(_));
+            |kind: &PgType| matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_));
         let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
         let function =
             functions::resolve(name, &[from]).ok_or_else(|| self.undefined(name, &[]))?;
@@ -175,12 +173,12 @@ impl Place<'_> {
     pub(super) fn unify(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.kinds(&all)?;
         let to = common(kinds.iter().cloned())?;
-        let converted = |(expr, kind): (Expr, &Kind)| match kind.is_integer()
-            && (to.is_integer() || matches!(to, Kind::Numeric(_)))
+        let converted = |(expr, kind): (Expr, &PgType)| match kind.is_integer()
+            && (to.is_integer() || matches!(to, PgType::Numeric(_)))
             && *kind != to
         {
             true if self.constant(&expr)?.is_none() => {
-                Ok(cast(expr, if to.is_integer() { to.arrow() } else { Kind::Numeric(0).arrow() }))
+                Ok(cast(expr, if to.is_integer() { to.arrow() } else { PgType::Numeric(0).arrow() }))
             }
             _ => self.convert(expr, &to),
         };
@@ -198,12 +196,12 @@ impl Place<'_> {
     /// `real`. Untyped literals first take the type of the first operand.
     pub(super) fn operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.kinds(&all)?;
-        if !kinds.contains(&Kind::Float4) || of_operands(&kinds).ok() != Some(Kind::Float8) {
+        if !kinds.contains(&PgType::Float4) || of_operands(&kinds).ok() != Some(PgType::Float8) {
             return Ok(all);
         }
-        let wide = |(expr, kind): (Expr, &Kind)| {
-            let is_open = *kind == Kind::Unknown && kinds[0] == Kind::Float4;
-            self.convert(if is_open { self.convert(expr, &kinds[0])? } else { expr }, &Kind::Float8)
+        let wide = |(expr, kind): (Expr, &PgType)| {
+            let is_open = *kind == PgType::Unknown && kinds[0] == PgType::Float4;
+            self.convert(if is_open { self.convert(expr, &kinds[0])? } else { expr }, &PgType::Float8)
         };
         all.into_iter().zip(&kinds).map(wide).collect()
     }
@@ -211,7 +209,7 @@ impl Place<'_> {
     /// Converts `expr` to `boolean`, for use as a condition.
     pub(super) fn truth(self, expr: Expr) -> Result<Expr> {
         match self.kind(&expr)? {
-            Kind::Bool | Kind::Unknown => self.convert(expr, &Kind::Bool),
+            PgType::Bool | PgType::Unknown => self.convert(expr, &PgType::Bool),
             other => Err(fault(
                 WRONG_TYPE,
                 format!("a condition must be type boolean, not type {other}"),
@@ -233,12 +231,12 @@ impl Place<'_> {
                 format!("type {} does not exist, or the lake does not have it", quoted(said)),
             )
         };
-        let to = Kind::named(name)
-            .filter(|kind| *kind != Kind::Unknown && !name.contains('.'))
+        let to = PgType::named(name)
+            .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
             .ok_or_else(unknown)?;
-        if name.starts_with("reg") && to == Kind::Oid {
+        if name.starts_with("reg") && to == PgType::Oid {
             let expr =
-                if self.kind(&expr)?.is_integer() { self.convert(expr, &Kind::Oid)? } else { expr };
+                if self.kind(&expr)?.is_integer() { self.convert(expr, &PgType::Oid)? } else { expr };
             return self.function("number as", vec![lit(name), expr]);
         }
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
@@ -252,12 +250,12 @@ impl Place<'_> {
                     .map(|item| self.convert(item.clone(), to.item().unwrap_or(&to)))
                     .collect::<Result<Vec<_>>>()?;
                 if items.is_empty() {
-                    literal(&Value::List(Vec::new()), &to)?
+                    literal(&PgValue::List(Vec::new()), &to)?
                 } else {
                     self.function("array", items)?
                 }
             }
-            Some(_) if name_of_call(&expr).starts_with("number as(") && to == Kind::Oid => {
+            Some(_) if name_of_call(&expr).starts_with("number as(") && to == PgType::Oid => {
                 cast(expr, to.arrow())
             }
             _ => expr,
@@ -272,7 +270,7 @@ impl Place<'_> {
                 self.function("left", vec![expr, lit(length)])
             }
             (_, &[digits] | &[digits, _])
-                if to == Kind::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
+                if to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
             {
                 self.function(
                     "with precision",
@@ -280,11 +278,11 @@ impl Place<'_> {
                 )
             }
             (_, &[decimals @ 0..=i32::MAX])
-                if matches!(to, Kind::Timestamp | Kind::Timestamptz) =>
+                if matches!(to, PgType::Timestamp | PgType::Timestamptz) =>
             {
                 self.function("with precision", vec![expr, lit(decimals)])
             }
-            _ if modifiers.iter().any(|number| *number < 1) && to == Kind::Text => {
+            _ if modifiers.iter().any(|number| *number < 1) && to == PgType::Text => {
                 Err(fault(INVALID_VALUE, format!("invalid length in {}", quoted(said))))
             }
             _ => Err(unsupported(format!("the type {}", quoted(said)))),

@@ -13,10 +13,10 @@ use datafusion::logical_expr::{
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState};
 
 use super::coercion::{self, literal, name_of_call, own_call};
-use super::{Place, said};
-use crate::dialect::fault::{fault, unsupported};
+use super::{ExprContext, said};
+use crate::dialect::error::{fault, unsupported};
 use crate::dialect::functions::patterns;
-use crate::dialect::values::{Kind, Value};
+use crate::dialect::values::{PgType, PgValue};
 use crate::dialect::{MARK, has, subqueries};
 
 /// The maximum number of preceding conditions that are considered as guards for a condition that
@@ -91,7 +91,7 @@ fn apart(truth: Expr) -> Expr {
     cast(cast(truth, DataType::Int8), DataType::Boolean)
 }
 
-impl Place<'_> {
+impl ExprContext<'_> {
     pub(super) fn condition(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let take = std::mem::take;
         match (name, &mut arguments[..]) {
@@ -115,7 +115,7 @@ impl Place<'_> {
 
     /// Converts all expressions to one type that DataFusion orders as PostgreSQL does.
     pub(super) fn comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
-        let kind = coercion::common(self.kinds(&all)?).ok().filter(|kind| *kind != Kind::Json);
+        let kind = coercion::common(self.kinds(&all)?).ok().filter(|kind| *kind != PgType::Json);
         if kind.is_none() {
             return Err(self.undefined("=", &all[..all.len().min(2)]));
         }
@@ -124,7 +124,7 @@ impl Place<'_> {
 
     /// Returns the expression by which a value is compared.
     fn compared(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == Kind::Jsonb {
+        if self.kind(&value)? == PgType::Jsonb {
             self.function("bare of", vec![value])
         } else {
             self.key(value)
@@ -133,7 +133,7 @@ impl Place<'_> {
 
     /// Returns the sort key of a value. An interval sorts by its length.
     pub(in crate::dialect) fn key(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == Kind::Interval {
+        if self.kind(&value)? == PgType::Interval {
             self.function("span of", vec![value])
         } else {
             Ok(value)
@@ -143,7 +143,7 @@ impl Place<'_> {
     /// Like [`Self::key`], but also handles `jsonb`. Use it only where nothing but the order
     /// matters.
     pub(in crate::dialect) fn rank(self, value: Expr) -> Result<Expr> {
-        if self.kind(&value)? == Kind::Jsonb {
+        if self.kind(&value)? == PgType::Jsonb {
             self.function("rank of", vec![value])
         } else {
             self.key(value)
@@ -159,7 +159,7 @@ impl Place<'_> {
         let kinds = self.kinds(&both)?;
         let is_equality =
             matches!(operator, Operator::Eq | Operator::NotEq | Operator::IsDistinctFrom);
-        if kinds.contains(&Kind::Record) || kinds.contains(&Kind::Jsonb) && !is_equality {
+        if kinds.contains(&PgType::Record) || kinds.contains(&PgType::Jsonb) && !is_equality {
             return Err(unsupported(format!("{} {name} {}", kinds[0], kinds[1])));
         }
         if coercion::common(kinds).is_err() {
@@ -200,7 +200,7 @@ impl Place<'_> {
         let (read, mut fixed): (Vec<_>, Vec<_>) =
             items.into_iter().partition(Expr::any_column_refs);
         let kinds = self.kinds(&fixed)?.into_iter().chain([self.kind(&value)?]);
-        if let (Ok(real @ Kind::Float4), 2..) = (coercion::common(kinds), fixed.len()) {
+        if let (Ok(real @ PgType::Float4), 2..) = (coercion::common(kinds), fixed.len()) {
             fixed =
                 fixed.into_iter().map(|item| self.convert(item, &real)).collect::<Result<_>>()?;
         }
@@ -215,7 +215,7 @@ impl Place<'_> {
         {
             let mut all = self.comparable([value].into_iter().chain(items).collect())?;
             let (value, count) = (all.remove(0), all.len());
-            all.retain(|item| !matches!(self.constant(item), Ok(Some(Value::Null))));
+            all.retain(|item| !matches!(self.constant(item), Ok(Some(PgValue::Null))));
             let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
             let is_open = all.iter().any(|item| item.any_column_refs() || item.contains_outer());
             let within = (!all.is_empty()).then(|| value.in_list(all, !is_any));
@@ -228,7 +228,7 @@ impl Place<'_> {
 
     fn in_array(self, operator: &str, value: Expr, list: Expr, is_any: bool) -> Result<Expr> {
         let list = match self.kind(&list)? {
-            Kind::Unknown => self.convert(list, &coercion::common([self.kind(&value)?])?.list())?,
+            PgType::Unknown => self.convert(list, &coercion::common([self.kind(&value)?])?.list())?,
             _ => list,
         };
         let kind = self.kind(&list)?;
@@ -236,12 +236,12 @@ impl Place<'_> {
             fault(SqlState("42809"), "ANY and ALL need an array on their right side")
         })?;
         let value = match coercion::of_operands(&[self.kind(&value)?, item.clone()]) {
-            Ok(wide @ Kind::Float8) => self.convert(value, &wide)?,
+            Ok(wide @ PgType::Float8) => self.convert(value, &wide)?,
             _ => value,
         };
         match (self.constant(&list)?, own_call(&list)) {
-            (Some(Value::Null), _) => {
-                self.condition(operator, vec![value, literal(&Value::Null, item)?])
+            (Some(PgValue::Null), _) => {
+                self.condition(operator, vec![value, literal(&PgValue::Null, item)?])
             }
             (Some(all), _) => self.among(
                 operator,
@@ -281,7 +281,7 @@ impl Place<'_> {
             let kind = coercion::of_operands(&kinds).map_err(|_| {
                 self.undefined(
                     operator,
-                    &kinds.map(|kind| literal(&Value::Null, &kind).unwrap_or_default()),
+                    &kinds.map(|kind| literal(&PgValue::Null, &kind).unwrap_or_default()),
                 )
             })?;
             ours.push(self.compared(self.convert(value, &kind)?)?);
@@ -310,10 +310,10 @@ impl Place<'_> {
 
     fn matches(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
         let both = [text, pattern];
-        if self.kinds(&both)?.iter().any(|kind| !kind.widens_to(&Kind::Text)) {
+        if self.kinds(&both)?.iter().any(|kind| !kind.widens_to(&PgType::Text)) {
             return Err(self.undefined(operator, &both));
         }
-        let [text, pattern] = both.map(|expr| self.convert(expr, &Kind::Text));
+        let [text, pattern] = both.map(|expr| self.convert(expr, &PgType::Text));
         let (text, pattern, is_negated, any_case) =
             (text?, pattern?, operator.starts_with('!'), operator.ends_with('*'));
         let constant = self.text(&pattern)?;

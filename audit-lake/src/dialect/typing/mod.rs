@@ -4,7 +4,7 @@ mod aggregates;
 mod coercion;
 mod conditions;
 mod session;
-mod sets;
+mod set_operations;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,12 +27,12 @@ pub(super) use aggregates::is_aggregate;
 pub(super) use coercion::type_and_modifiers;
 pub(super) use conditions::fields;
 
-use super::fault::{fault, unsupported};
-use super::functions::{self, Body, Described, Function, Slot};
+use super::error::{fault, unsupported};
+use super::functions::{self, FunctionImpl, CallDescriptor, FunctionOverload, SignatureType};
 use super::values::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
-use super::values::interval::Unit;
-use super::values::{Kind, Zone};
-use super::{Change, Parameter, Planned, Scene, Stop};
+use super::values::interval::DateTimeUnit;
+use super::values::{PgType, PgTimeZone};
+use super::{SettingChange, QueryParameter, PlannedQuery, StatementContext, CancelFlag};
 
 /// The placeholder function that holds a call's arguments until the call is resolved.
 pub(super) const ARGUMENTS: &str = "arguments";
@@ -54,12 +54,12 @@ pub(super) fn arguments() -> Arc<ScalarUDF> {
 
 /// The type resolution state of one statement.
 #[derive(Debug)]
-pub(super) struct Typing {
+pub(super) struct TypeResolver {
     /// Provides DataFusion's functions.
     engine: SessionState,
-    scene: Scene,
-    parameters: Mutex<Vec<Parameter>>,
-    changes: Mutex<Vec<Change>>,
+    scene: StatementContext,
+    parameters: Mutex<Vec<QueryParameter>>,
+    changes: Mutex<Vec<SettingChange>>,
     /// The settings that the statement has read.
     settings: Mutex<BTreeMap<String, String>>,
     copies: AtomicUsize,
@@ -67,14 +67,14 @@ pub(super) struct Typing {
 
 /// The context in which an expression is resolved.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'t> {
-    typing: &'t Typing,
+pub(super) struct ExprContext<'t> {
+    typing: &'t TypeResolver,
     /// The columns that the expression may reference.
     schema: &'t DFSchema,
 }
 
-impl Typing {
-    pub(super) fn new(engine: SessionState, scene: Scene, parameters: Vec<Parameter>) -> Self {
+impl TypeResolver {
+    pub(super) fn new(engine: SessionState, scene: StatementContext, parameters: Vec<QueryParameter>) -> Self {
         Self {
             engine,
             scene,
@@ -85,15 +85,15 @@ impl Typing {
         }
     }
 
-    pub(super) fn at<'t>(&'t self, schema: &'t DFSchema) -> Place<'t> {
-        Place { typing: self, schema }
+    pub(super) fn at<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
+        ExprContext { typing: self, schema }
     }
 
     /// Combines the plan with the parameter types and settings that were collected during planning.
-    pub(super) fn planned(&self, plan: LogicalPlan) -> Planned {
+    pub(super) fn planned(&self, plan: LogicalPlan) -> PlannedQuery {
         let parameters =
             self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
-        Planned {
+        PlannedQuery {
             plan,
             parameters,
             changes: self.changes.lock().clone(),
@@ -131,13 +131,13 @@ impl Typing {
     }
 }
 
-impl ExprPlanner for Typing {
+impl ExprPlanner for TypeResolver {
     fn plan_binary_op(
         &self,
         said: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
-        Stop::within(self.engine.config_options()).check()?;
+        CancelFlag::within(self.engine.config_options()).check()?;
         let place = self.at(schema);
         Ok(PlannerResult::Planned(match (said.op, said.left) {
             (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.call(
@@ -178,7 +178,7 @@ fn is_vector(expr: &Expr) -> bool {
     matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if VECTORS.contains(&column.name.as_str()))
 }
 
-impl Place<'_> {
+impl ExprContext<'_> {
     /// Types an integer literal as `integer` if it fits.
     fn argument(self, expr: Expr) -> Expr {
         match &expr {
@@ -207,7 +207,7 @@ impl Place<'_> {
                 Some(count) if count.float() < 0.0 => {
                     Err(fault(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
                 }
-                _ => self.convert(std::mem::take(count), &Kind::Int8),
+                _ => self.convert(std::mem::take(count), &PgType::Int8),
             },
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
                 self.cast(std::mem::take(value), name)
@@ -235,7 +235,7 @@ impl Place<'_> {
             }
             ("row", _) => self.engine("struct", arguments),
             ("extract" | "date_part" | "date_trunc", [field, ..])
-                if self.kind(field)?.widens_to(&Kind::Text) =>
+                if self.kind(field)?.widens_to(&PgType::Text) =>
             {
                 *field = match self.text(field)? {
                     Some(name) => lit(name.to_lowercase()),
@@ -261,12 +261,12 @@ impl Place<'_> {
                 );
                 self.engine("named_struct", vec![lit("x"), items, lit("n"), places])
             }
-            ("[]", [record, _]) if self.kind(record)? == Kind::Record => {
+            ("[]", [record, _]) if self.kind(record)? == PgType::Record => {
                 self.engine("get_field", arguments)
             }
-            ("[]", [json, _]) if self.kind(json)? == Kind::Jsonb => self.function("->", arguments),
+            ("[]", [json, _]) if self.kind(json)? == PgType::Jsonb => self.function("->", arguments),
             ("[]", [list, place]) => {
-                let place = self.convert(std::mem::take(place), &Kind::Int4)?;
+                let place = self.convert(std::mem::take(place), &PgType::Int4)?;
                 let place =
                     if is_vector(list) { self.call("+", vec![place, lit(1)])? } else { place };
                 self.function(name, vec![std::mem::take(list), place])
@@ -295,13 +295,13 @@ impl Place<'_> {
         Ok(self.typing.engine.udf(name)?.call(arguments))
     }
 
-    fn kinds(self, all: &[Expr]) -> Result<Vec<Kind>> {
+    fn kinds(self, all: &[Expr]) -> Result<Vec<PgType>> {
         all.iter().map(|expr| self.kind(expr)).collect()
     }
 
     fn undefined(self, name: &str, arguments: &[Expr]) -> DataFusionError {
         let kinds: Vec<String> =
-            self.kinds(arguments).unwrap_or_default().iter().map(Kind::to_string).collect();
+            self.kinds(arguments).unwrap_or_default().iter().map(PgType::to_string).collect();
         let text = match &kinds[..] {
             [left, right] if !name.starts_with(char::is_alphabetic) => {
                 format!("operator does not exist: {left} {name} {right}; a cast may be missing")
@@ -319,18 +319,18 @@ impl Place<'_> {
         let kinds = self.kinds(&arguments)?;
         let function =
             functions::resolve(name, &kinds).ok_or_else(|| self.undefined(name, &arguments))?;
-        let of_items = |(at, kind): (usize, &Kind)| match function.slot(at) {
-            Some(Slot::List) => kind.item().cloned(),
-            Some(Slot::Item) => Some(kind.clone()),
+        let of_items = |(at, kind): (usize, &PgType)| match function.slot(at) {
+            Some(SignatureType::List) => kind.item().cloned(),
+            Some(SignatureType::Item) => Some(kind.clone()),
             _ => None,
         };
         let item = coercion::common(kinds.iter().enumerate().filter_map(of_items))
             .map_err(|_| self.undefined(name, &arguments))?;
-        let converted = |(at, (argument, kind)): (usize, (Expr, Kind))| match function.slot(at) {
-            Some(Slot::Kind(wanted)) => self.convert(argument, wanted),
-            Some(Slot::List) => self.convert(argument, &item.clone().list()),
-            Some(Slot::Item) => self.convert(argument, &item),
-            _ if kind == Kind::Unknown => self.convert(argument, &Kind::Text),
+        let converted = |(at, (argument, kind)): (usize, (Expr, PgType))| match function.slot(at) {
+            Some(SignatureType::Kind(wanted)) => self.convert(argument, wanted),
+            Some(SignatureType::List) => self.convert(argument, &item.clone().list()),
+            Some(SignatureType::Item) => self.convert(argument, &item),
+            _ if kind == PgType::Unknown => self.convert(argument, &PgType::Text),
             _ if name.starts_with("has_") => Ok(argument),
             _ => self.named(argument),
         };
@@ -342,12 +342,12 @@ impl Place<'_> {
             .collect::<Result<Vec<_>>>()?;
         let gives = self.result(function, &arguments, item)?;
         match function.entry.body {
-            Body::Rows(_) => Ok(self.own(function, gives, arguments)),
-            Body::Engine(name @ "to_char") => self.engine(
+            FunctionImpl::Rows(_) => Ok(self.own(function, gives, arguments)),
+            FunctionImpl::Engine(name @ "to_char") => self.engine(
                 name,
                 arguments.into_iter().map(|it| self.in_zone(it)).collect::<Result<_>>()?,
             ),
-            Body::Engine(name) => self.engine(name, arguments),
+            FunctionImpl::Engine(name) => self.engine(name, arguments),
         }
     }
 
@@ -362,60 +362,60 @@ impl Place<'_> {
         })
     }
 
-    fn zone(self) -> Zone {
+    fn zone(self) -> PgTimeZone {
         self.typing.scene.zone
     }
 
-    fn own(self, function: &'static Function, gives: Kind, arguments: Vec<Expr>) -> Expr {
-        let described = Described { function, gives, zone: self.zone() };
+    fn own(self, function: &'static FunctionOverload, gives: PgType, arguments: Vec<Expr>) -> Expr {
+        let described = CallDescriptor { function, gives, zone: self.zone() };
         functions::udf(function.entry.grows)
             .call([lit(described.write())].into_iter().chain(arguments).collect())
     }
 
     /// Returns a function's result type for these arguments.
-    fn result(self, function: &Function, arguments: &[Expr], item: Kind) -> Result<Kind> {
+    fn result(self, function: &FunctionOverload, arguments: &[Expr], item: PgType) -> Result<PgType> {
         let kinds = self.kinds(arguments)?;
         let (first, widest) = (
-            kinds.first().cloned().unwrap_or(Kind::Unknown),
-            kinds.iter().map(Kind::scale).max().unwrap_or(0),
+            kinds.first().cloned().unwrap_or(PgType::Unknown),
+            kinds.iter().map(PgType::scale).max().unwrap_or(0),
         );
         Ok(match &function.gives {
-            Slot::Kind(kind) if *kind == Kind::NUMERIC => Kind::Numeric(widest.max(QUOTIENT_SCALE)),
-            Slot::Kind(kind) if *kind == Kind::NUMERIC.list() => Kind::Numeric(widest).list(),
-            Slot::Kind(kind) => kind.clone(),
-            Slot::Any | Slot::Same => first,
-            Slot::Item | Slot::List => {
+            SignatureType::Kind(kind) if *kind == PgType::NUMERIC => PgType::Numeric(widest.max(QUOTIENT_SCALE)),
+            SignatureType::Kind(kind) if *kind == PgType::NUMERIC.list() => PgType::Numeric(widest).list(),
+            SignatureType::Kind(kind) => kind.clone(),
+            SignatureType::Any | SignatureType::Same => first,
+            SignatureType::Item | SignatureType::List => {
                 let item =
-                    if matches!(item, Kind::Numeric(_)) { Kind::Numeric(widest) } else { item };
-                if function.gives == Slot::List { item.list() } else { item }
+                    if matches!(item, PgType::Numeric(_)) { PgType::Numeric(widest) } else { item };
+                if function.gives == SignatureType::List { item.list() } else { item }
             }
-            Slot::Product if !kinds.contains(&Kind::NUMERIC) => {
-                let scale: u8 = kinds.iter().map(Kind::scale).sum();
-                Kind::Numeric(if scale > QUOTIENT_SCALE {
+            SignatureType::Product if !kinds.contains(&PgType::NUMERIC) => {
+                let scale: u8 = kinds.iter().map(PgType::scale).sum();
+                PgType::Numeric(if scale > QUOTIENT_SCALE {
                     widest.max(QUOTIENT_SCALE).max(scale.min(DIGITS_MAX - 8))
                 } else {
                     scale
                 })
             }
-            Slot::Widest | Slot::Product => Kind::Numeric(widest),
-            Slot::Rounded => match arguments
+            SignatureType::Widest | SignatureType::Product => PgType::Numeric(widest),
+            SignatureType::Rounded => match arguments
                 .get(1)
                 .map(|decimals| self.constant(decimals))
                 .transpose()?
                 .flatten()
             {
-                Some(decimals) => Kind::Numeric(decimals.int().clamp(0, DIGITS_MAX.into()) as u8),
-                None => Kind::Numeric(widest.max(QUOTIENT_SCALE)),
+                Some(decimals) => PgType::Numeric(decimals.int().clamp(0, DIGITS_MAX.into()) as u8),
+                None => PgType::Numeric(widest.max(QUOTIENT_SCALE)),
             },
-            Slot::Field => Kind::Numeric(
+            SignatureType::Field => PgType::Numeric(
                 match arguments.first().map(|field| self.text(field)).transpose()?.flatten() {
                     Some(field)
-                        if field == "epoch" && kinds.get(1) != Some(&Kind::Date)
-                            || Unit::named(&field) == Some(Unit::Second) =>
+                        if field == "epoch" && kinds.get(1) != Some(&PgType::Date)
+                            || DateTimeUnit::named(&field) == Some(DateTimeUnit::Second) =>
                     {
                         6
                     }
-                    Some(field) if Unit::named(&field) == Some(Unit::Millisecond) => 3,
+                    Some(field) if DateTimeUnit::named(&field) == Some(DateTimeUnit::Millisecond) => 3,
                     Some(_) => 0,
                     None => QUOTIENT_SCALE,
                 },
@@ -436,7 +436,7 @@ impl Place<'_> {
         };
         // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
         // branches.
-        let is_hidden = self.kinds(&results)?.contains(&Kind::Bool)
+        let is_hidden = self.kinds(&results)?.contains(&PgType::Bool)
             && results.iter().chain(&whens).any(conditions::may_fail);
         if is_hidden {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
@@ -450,7 +450,7 @@ impl Place<'_> {
 
     fn one_of(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         let arguments = self.unify(arguments)?;
-        if name != "coalesce" && self.kinds(&arguments)?.contains(&Kind::Interval) {
+        if name != "coalesce" && self.kinds(&arguments)?.contains(&PgType::Interval) {
             return self.function(&format!("{name} of"), arguments);
         }
         // Flatten nested calls. DataFusion duplicates every argument but the last, so 40 nested

@@ -7,34 +7,34 @@ use datafusion::logical_expr::{Expr, lit};
 use writ_model::sqlstate::SqlState;
 
 use super::coercion::literal;
-use super::{Place, said};
-use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted, unsupported};
-use crate::dialect::values::{Kind, Value};
-use crate::dialect::{Change, Parameter};
+use super::{ExprContext, said};
+use crate::dialect::error::{UNDEFINED_OBJECT, fault, quoted, unsupported};
+use crate::dialect::values::{PgType, PgValue};
+use crate::dialect::{SettingChange, QueryParameter};
 use crate::dialect::DATABASE;
 
 /// The maximum number of parameters that the wire protocol allows.
 const PARAMETERS_MAX: usize = u16::MAX as usize;
 
-impl Place<'_> {
+impl ExprContext<'_> {
     /// Resolves a session function. Returns `None` if `name` is not one.
     pub(super) fn of_session(self, name: &str, arguments: &[Expr]) -> Result<Option<Expr>> {
         let (scene, who) = (&self.typing.scene, &self.typing.scene.who);
-        let text = |text: Option<&str>| literal(&text.into(), &Kind::Text);
+        let text = |text: Option<&str>| literal(&text.into(), &PgType::Text);
         let now =
-            |kind: Kind| self.convert(literal(&scene.began.0.into(), &Kind::Timestamptz)?, &kind);
+            |kind: PgType| self.convert(literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind);
         let answer = match (name, arguments) {
-            ("now" | "current_timestamp" | "transaction_timestamp", []) => now(Kind::Timestamptz),
+            ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {
-                literal(&scene.began.1.into(), &Kind::Timestamptz)
+                literal(&scene.began.1.into(), &PgType::Timestamptz)
             }
             ("current_timestamp", [decimals]) => {
-                self.function("with precision", vec![now(Kind::Timestamptz)?, decimals.clone()])
+                self.function("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()])
             }
-            ("localtimestamp", []) => now(Kind::Timestamp),
-            ("current_date", []) => now(Kind::Date),
-            ("localtime", []) => now(Kind::Time),
-            ("age", [then]) => self.function(name, vec![now(Kind::Date)?, then.clone()]),
+            ("localtimestamp", []) => now(PgType::Timestamp),
+            ("current_date", []) => now(PgType::Date),
+            ("localtime", []) => now(PgType::Time),
+            ("age", [then]) => self.function(name, vec![now(PgType::Date)?, then.clone()]),
             ("session_user" | "current_user" | "current_role" | "user", []) => {
                 text(Some(&who.user))
             }
@@ -49,7 +49,7 @@ impl Place<'_> {
             ("pg_typeof", [value]) => text(Some(&self.kind(value)?.to_string())),
             ("pg_setting_names", []) => literal(
                 &scene.settings.iter().map(|(name, _)| name.as_str()).collect(),
-                &Kind::Text.list(),
+                &PgType::Text.list(),
             ),
             ("current_setting", [name]) => self.setting(name, false),
             ("current_setting", [name, may_miss]) => self.setting(
@@ -71,7 +71,7 @@ impl Place<'_> {
     }
 
     fn setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
-        let (all, name) = (&self.typing.scene.settings, self.convert(name.clone(), &Kind::Text)?);
+        let (all, name) = (&self.typing.scene.settings, self.convert(name.clone(), &PgType::Text)?);
         let Some(name) = self.text(&name)? else {
             all.iter().for_each(|(name, value)| self.note(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
@@ -90,7 +90,7 @@ impl Place<'_> {
                 UNDEFINED_OBJECT,
                 format!("unrecognized configuration parameter {}", quoted(&name)),
             )),
-            found => literal(&found.map(|(_, value)| value.as_str()).into(), &Kind::Text),
+            found => literal(&found.map(|(_, value)| value.as_str()).into(), &PgType::Text),
         }
     }
 
@@ -106,29 +106,29 @@ impl Place<'_> {
             })
         };
         let (name, value, is_local) = (
-            constant(name, Kind::Text)?,
-            constant(value, Kind::Text)?,
-            constant(is_local, Kind::Bool)?,
+            constant(name, PgType::Text)?,
+            constant(value, PgType::Text)?,
+            constant(is_local, PgType::Bool)?,
         );
-        let change = Change {
+        let change = SettingChange {
             name: name.text().to_owned(),
             value: (!value.is_null()).then(|| value.text().to_owned()),
             is_local: is_local.int() != 0,
         };
         self.typing.changes.lock().push(change);
-        literal(&value, &Kind::Text)
+        literal(&value, &PgType::Text)
     }
 
     fn parameter(self, name: &str) -> Result<Expr> {
         let (at, mut all) = (place_of(name)?, self.typing.parameters.lock());
         if all.len() <= at {
-            all.resize(at + 1, Parameter { kind: Kind::Unknown, value: Value::Null });
+            all.resize(at + 1, QueryParameter { kind: PgType::Unknown, value: PgValue::Null });
         }
         match &all[at] {
-            Parameter { kind: Kind::Unknown, .. } => {
+            QueryParameter { kind: PgType::Unknown, .. } => {
                 Ok(Expr::Placeholder(Placeholder::new_with_field(name.to_owned(), None)))
             }
-            Parameter { kind, value } => {
+            QueryParameter { kind, value } => {
                 // A long value counts by its size, because each use duplicates it.
                 (0..value.items().len() + value.bytes().len() / 64)
                     .try_for_each(|_| self.typing.count().map(drop))?;
@@ -138,13 +138,13 @@ impl Place<'_> {
     }
 
     /// Sets a parameter's type from its context, unless the type is already known.
-    pub(super) fn expect(self, name: &str, kind: &Kind) -> Result<()> {
+    pub(super) fn expect(self, name: &str, kind: &PgType) -> Result<()> {
         if let Some(parameter) = self
             .typing
             .parameters
             .lock()
             .get_mut(place_of(name)?)
-            .filter(|it| it.kind == Kind::Unknown)
+            .filter(|it| it.kind == PgType::Unknown)
         {
             parameter.kind = kind.clone();
         }

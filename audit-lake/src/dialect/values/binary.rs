@@ -4,8 +4,8 @@ use bytes::{Buf, BufMut, BytesMut};
 use datafusion::error::Result;
 
 use super::time::DAY;
-use super::{Decimal, Interval, Kind, Value, Zone, text};
-use crate::dialect::fault::{INVALID_BINARY, fault, unsupported};
+use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text};
+use crate::dialect::error::{INVALID_BINARY, fault, unsupported};
 
 /// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
 const EPOCH_DAYS: i64 = 10_957;
@@ -18,7 +18,7 @@ const NULL: i32 = -1;
 
 /// Appends a length-prefixed value, as used in rows and arrays. `body` writes the value itself.
 pub(crate) fn framed(
-    value: &Value<'_>,
+    value: &PgValue<'_>,
     out: &mut BytesMut,
     body: impl FnOnce(&mut BytesMut) -> Result<()>,
 ) -> Result<()> {
@@ -32,32 +32,32 @@ pub(crate) fn framed(
     Ok(())
 }
 
-pub(crate) fn write(value: &Value<'_>, kind: &Kind, out: &mut BytesMut) -> Result<()> {
+pub(crate) fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
     match kind {
-        Kind::Bool => out.put_u8(value.int() as u8),
-        Kind::Int2 => out.put_i16(value.int() as i16),
-        Kind::Int4 | Kind::Oid => out.put_i32(value.int() as i32),
-        Kind::Int8 | Kind::Time => out.put_i64(value.int()),
-        Kind::Numeric(_) => write_numeric(text::shown(value.numeric()), out),
-        Kind::Float4 => out.put_f32(value.float() as f32),
-        Kind::Float8 => out.put_f64(value.float()),
-        Kind::Unknown | Kind::Text | Kind::Json | Kind::Bytea => out.put_slice(value.bytes()),
-        Kind::Jsonb => out.extend([&[JSONB_VERSION], value.bytes()].concat()),
-        Kind::Date => out.put_i32((value.int() - EPOCH_DAYS) as i32),
-        Kind::Timestamp | Kind::Timestamptz => {
+        PgType::Bool => out.put_u8(value.int() as u8),
+        PgType::Int2 => out.put_i16(value.int() as i16),
+        PgType::Int4 | PgType::Oid => out.put_i32(value.int() as i32),
+        PgType::Int8 | PgType::Time => out.put_i64(value.int()),
+        PgType::Numeric(_) => write_numeric(text::shown(value.numeric()), out),
+        PgType::Float4 => out.put_f32(value.float() as f32),
+        PgType::Float8 => out.put_f64(value.float()),
+        PgType::Unknown | PgType::Text | PgType::Json | PgType::Bytea => out.put_slice(value.bytes()),
+        PgType::Jsonb => out.extend([&[JSONB_VERSION], value.bytes()].concat()),
+        PgType::Date => out.put_i32((value.int() - EPOCH_DAYS) as i32),
+        PgType::Timestamp | PgType::Timestamptz => {
             out.put_i64(value.int().saturating_sub(EPOCH_DAYS * DAY))
         }
-        Kind::Interval => {
-            let Interval { months, days, micros } = value.interval();
+        PgType::Interval => {
+            let PgInterval { months, days, micros } = value.interval();
             out.put_i64(micros);
             out.put_i32(days);
             out.put_i32(months);
         }
-        Kind::List(of) if **of == Kind::Record => write(value, &Kind::Text.list(), out)?,
-        Kind::List(of) if of.item().is_none() => {
+        PgType::List(of) if **of == PgType::Record => write(value, &PgType::Text.list(), out)?,
+        PgType::List(of) if of.item().is_none() => {
             let items = value.items();
             out.put_i32((!items.is_empty()).into());
-            out.put_i32(items.iter().any(Value::is_null).into());
+            out.put_i32(items.iter().any(PgValue::is_null).into());
             out.put_u32(of.wire().oid());
             if !items.is_empty() {
                 // The element count and the lower bound.
@@ -66,7 +66,7 @@ pub(crate) fn write(value: &Value<'_>, kind: &Kind, out: &mut BytesMut) -> Resul
             }
             items.iter().try_for_each(|item| framed(item, out, |out| write(item, of, out)))?;
         }
-        Kind::Record | Kind::List(_) => {
+        PgType::Record | PgType::List(_) => {
             return Err(unsupported(format!("{kind} in the binary format; cast it to text")));
         }
     }
@@ -90,17 +90,17 @@ fn write_numeric(number: Decimal, out: &mut BytesMut) {
     groups.into_iter().for_each(|group| out.put_i16(group));
 }
 
-pub(crate) fn read<'b>(mut bytes: &'b [u8], kind: &Kind) -> Result<Value<'b>> {
+pub(crate) fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
     let value = match kind {
-        Kind::Bytea => return Ok(bytes.into()),
-        Kind::Unknown | Kind::Text | Kind::Json => {
-            return text::read(utf8(bytes)?, kind, Zone::UTC, None);
+        PgType::Bytea => return Ok(bytes.into()),
+        PgType::Unknown | PgType::Text | PgType::Json => {
+            return text::read(utf8(bytes)?, kind, PgTimeZone::UTC, None);
         }
-        Kind::Jsonb if bytes.first() == Some(&JSONB_VERSION) => {
-            return text::read(utf8(&bytes[1..])?, kind, Zone::UTC, None);
+        PgType::Jsonb if bytes.first() == Some(&JSONB_VERSION) => {
+            return text::read(utf8(&bytes[1..])?, kind, PgTimeZone::UTC, None);
         }
-        Kind::Numeric(_) => numeric(&mut bytes).transpose()?.map(Value::from),
-        Kind::List(of) => list(&mut bytes, of).transpose()?,
+        PgType::Numeric(_) => numeric(&mut bytes).transpose()?.map(PgValue::from),
+        PgType::List(of) => list(&mut bytes, of).transpose()?,
         _ => fixed(&mut bytes, kind),
     };
     value.filter(|_| bytes.is_empty()).ok_or_else(|| {
@@ -119,21 +119,21 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     })
 }
 
-fn fixed(bytes: &mut &[u8], kind: &Kind) -> Option<Value<'static>> {
+fn fixed(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
     Some(match kind {
-        Kind::Bool => (bytes.try_get_u8().ok()? != 0).into(),
-        Kind::Int2 => i32::from(bytes.try_get_i16().ok()?).into(),
-        Kind::Int4 => bytes.try_get_i32().ok()?.into(),
-        Kind::Oid => bytes.try_get_u32().ok()?.into(),
-        Kind::Int8 => bytes.try_get_i64().ok()?.into(),
-        Kind::Time => bytes.try_get_i64().ok().filter(|micros| (0..=DAY).contains(micros))?.into(),
-        Kind::Float4 => f64::from(bytes.try_get_f32().ok()?).into(),
-        Kind::Float8 => bytes.try_get_f64().ok()?.into(),
-        Kind::Date => (i64::from(bytes.try_get_i32().ok()?) + EPOCH_DAYS).into(),
-        Kind::Timestamp | Kind::Timestamptz => {
+        PgType::Bool => (bytes.try_get_u8().ok()? != 0).into(),
+        PgType::Int2 => i32::from(bytes.try_get_i16().ok()?).into(),
+        PgType::Int4 => bytes.try_get_i32().ok()?.into(),
+        PgType::Oid => bytes.try_get_u32().ok()?.into(),
+        PgType::Int8 => bytes.try_get_i64().ok()?.into(),
+        PgType::Time => bytes.try_get_i64().ok().filter(|micros| (0..=DAY).contains(micros))?.into(),
+        PgType::Float4 => f64::from(bytes.try_get_f32().ok()?).into(),
+        PgType::Float8 => bytes.try_get_f64().ok()?.into(),
+        PgType::Date => (i64::from(bytes.try_get_i32().ok()?) + EPOCH_DAYS).into(),
+        PgType::Timestamp | PgType::Timestamptz => {
             bytes.try_get_i64().ok()?.saturating_add(EPOCH_DAYS * DAY).into()
         }
-        Kind::Interval => Interval {
+        PgType::Interval => PgInterval {
             micros: bytes.try_get_i64().ok()?,
             days: bytes.try_get_i32().ok()?,
             months: bytes.try_get_i32().ok()?,
@@ -159,7 +159,7 @@ fn numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
     Some(read.and_then(|number| number.scaled(scale)))
 }
 
-fn list<'b>(bytes: &mut &'b [u8], of: &Kind) -> Option<Result<Value<'b>>> {
+fn list<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b>>> {
     let (dimensions, _has_null, _oid) =
         (bytes.try_get_i32().ok()?, bytes.try_get_i32().ok()?, bytes.try_get_u32().ok()?);
     let count = match dimensions {
@@ -168,7 +168,7 @@ fn list<'b>(bytes: &mut &'b [u8], of: &Kind) -> Option<Result<Value<'b>>> {
         _ => return Some(Err(unsupported("arrays of several dimensions"))),
     };
     let item = |_| match bytes.try_get_i32().ok()? {
-        NULL => Some(Ok(Value::Null)),
+        NULL => Some(Ok(PgValue::Null)),
         length => Some(read(bytes.split_off(..usize::try_from(length).ok()?)?, of)),
     };
     (0..count).map(item).collect()

@@ -13,8 +13,8 @@ use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNano};
 use datafusion::error::Result;
 
-use super::{Decimal, Interval, Kind, Value, Zone, text, time};
-use crate::dialect::fault::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
+use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text, time};
+use crate::dialect::error::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
 
 /// The maximum number of elements in an array value that is read.
 const ITEMS_MAX: usize = 1_000_000;
@@ -26,12 +26,12 @@ fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 }
 
 /// Reads values from an Arrow array.
-pub(crate) struct Reader {
+pub(crate) struct ValueReader {
     nulls: Option<NullBuffer>,
-    values: Values,
+    values: TypedColumn,
 }
 
-enum Values {
+enum TypedColumn {
     Bool(BooleanArray),
     Int(Int64Array),
     Numeric(Decimal128Array, u8),
@@ -39,28 +39,28 @@ enum Values {
     Text(StringArray),
     Bytes(BinaryArray),
     Interval(IntervalMonthDayNanoArray),
-    List(OffsetBuffer<i32>, Box<Reader>),
-    Record(Vec<(Kind, Reader)>, Zone),
+    List(OffsetBuffer<i32>, Box<ValueReader>),
+    Record(Vec<(PgType, ValueReader)>, PgTimeZone),
 }
 
-impl Reader {
+impl ValueReader {
     /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
     /// in them.
-    pub(crate) fn of(array: &ArrayRef, zone: Zone) -> Result<Self> {
-        let kind = Kind::of(array.data_type());
+    pub(crate) fn of(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
+        let kind = PgType::of(array.data_type());
         let own = || cast(array, &kind.arrow());
         let values = match &kind {
-            Kind::Bool => Values::Bool(own()?.as_boolean().clone()),
-            Kind::Numeric(scale) => Values::Numeric(own()?.as_primitive().clone(), *scale),
-            Kind::Float4 | Kind::Float8 => {
-                Values::Float(cast(array, &DataType::Float64)?.as_primitive().clone())
+            PgType::Bool => TypedColumn::Bool(own()?.as_boolean().clone()),
+            PgType::Numeric(scale) => TypedColumn::Numeric(own()?.as_primitive().clone(), *scale),
+            PgType::Float4 | PgType::Float8 => {
+                TypedColumn::Float(cast(array, &DataType::Float64)?.as_primitive().clone())
             }
-            Kind::Unknown | Kind::Text | Kind::Json | Kind::Jsonb => {
-                Values::Text(cast(array, &DataType::Utf8)?.as_string().clone())
+            PgType::Unknown | PgType::Text | PgType::Json | PgType::Jsonb => {
+                TypedColumn::Text(cast(array, &DataType::Utf8)?.as_string().clone())
             }
-            Kind::Bytea => Values::Bytes(own()?.as_binary().clone()),
-            Kind::Interval => Values::Interval(own()?.as_primitive().clone()),
-            Kind::List(_) => {
+            PgType::Bytea => TypedColumn::Bytes(own()?.as_binary().clone()),
+            PgType::Interval => TypedColumn::Interval(own()?.as_primitive().clone()),
+            PgType::List(_) => {
                 let list = match array.data_type() {
                     DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                         cast(array, &DataType::List(Arc::clone(item)))?
@@ -68,37 +68,37 @@ impl Reader {
                     _ => Arc::clone(array),
                 };
                 let list = list.as_list::<i32>();
-                Values::List(list.offsets().clone(), Box::new(Self::of(list.values(), zone)?))
+                TypedColumn::List(list.offsets().clone(), Box::new(Self::of(list.values(), zone)?))
             }
-            Kind::Record => {
+            PgType::Record => {
                 let field =
-                    |field: &ArrayRef| Ok((Kind::of(field.data_type()), Self::of(field, zone)?));
-                Values::Record(
+                    |field: &ArrayRef| Ok((PgType::of(field.data_type()), Self::of(field, zone)?));
+                TypedColumn::Record(
                     array.as_struct().columns().iter().map(field).collect::<Result<_>>()?,
                     zone,
                 )
             }
-            _ => Values::Int(cast(&own()?, &DataType::Int64)?.as_primitive().clone()),
+            _ => TypedColumn::Int(cast(&own()?, &DataType::Int64)?.as_primitive().clone()),
         };
         Ok(Self { nulls: array.logical_nulls(), values })
     }
 
-    pub(crate) fn get(&self, row: usize) -> Result<Value<'_>> {
+    pub(crate) fn get(&self, row: usize) -> Result<PgValue<'_>> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-            return Ok(Value::Null);
+            return Ok(PgValue::Null);
         }
         Ok(match &self.values {
-            Values::Bool(all) => all.value(row).into(),
-            Values::Int(all) => all.value(row).into(),
-            Values::Numeric(all, scale) => Decimal { digits: all.value(row), scale: *scale }.into(),
-            Values::Float(all) => all.value(row).into(),
-            Values::Text(all) => all.value(row).into(),
-            Values::Bytes(all) => all.value(row).into(),
-            Values::Interval(all) => {
+            TypedColumn::Bool(all) => all.value(row).into(),
+            TypedColumn::Int(all) => all.value(row).into(),
+            TypedColumn::Numeric(all, scale) => Decimal { digits: all.value(row), scale: *scale }.into(),
+            TypedColumn::Float(all) => all.value(row).into(),
+            TypedColumn::Text(all) => all.value(row).into(),
+            TypedColumn::Bytes(all) => all.value(row).into(),
+            TypedColumn::Interval(all) => {
                 let IntervalMonthDayNano { months, days, nanoseconds } = all.value(row);
-                Interval { months, days, micros: nanoseconds / NANOS_PER_MICRO }.into()
+                PgInterval { months, days, micros: nanoseconds / NANOS_PER_MICRO }.into()
             }
-            Values::List(offsets, items) => {
+            TypedColumn::List(offsets, items) => {
                 let rows = offsets[row] as usize..offsets[row + 1] as usize;
                 if rows.len() > ITEMS_MAX {
                     let text = format!(
@@ -109,7 +109,7 @@ impl Reader {
                 }
                 rows.map(|row| items.get(row)).collect::<Result<_>>()?
             }
-            Values::Record(fields, zone) => {
+            TypedColumn::Record(fields, zone) => {
                 let fields = fields.iter().map(|(kind, field)| Ok((kind, field.get(row)?)));
                 text::record(&fields.collect::<Result<Vec<_>>>()?, *zone)?.into()
             }
@@ -118,12 +118,12 @@ impl Reader {
 }
 
 /// Builds an Arrow array from values.
-pub(crate) struct Writer {
-    kind: Kind,
-    values: Written,
+pub(crate) struct ValueWriter {
+    kind: PgType,
+    values: TypedBuilder,
 }
 
-enum Written {
+enum TypedBuilder {
     Null(usize),
     Bool(BooleanBuilder),
     Int(Int64Builder),
@@ -133,61 +133,61 @@ enum Written {
     Bytes(BinaryBuilder),
     Interval(IntervalMonthDayNanoBuilder),
     /// The length of each array value, and the writer for the elements.
-    List(Vec<Option<usize>>, Box<Writer>),
+    List(Vec<Option<usize>>, Box<ValueWriter>),
 }
 
-impl Writer {
-    pub(crate) fn new(kind: &Kind, rows: usize) -> Self {
+impl ValueWriter {
+    pub(crate) fn new(kind: &PgType, rows: usize) -> Self {
         let values = match kind {
-            Kind::Unknown => Written::Null(0),
-            Kind::Bool => Written::Bool(BooleanBuilder::with_capacity(rows)),
-            Kind::Numeric(_) => Written::Numeric(
+            PgType::Unknown => TypedBuilder::Null(0),
+            PgType::Bool => TypedBuilder::Bool(BooleanBuilder::with_capacity(rows)),
+            PgType::Numeric(_) => TypedBuilder::Numeric(
                 Decimal128Builder::with_capacity(rows).with_data_type(kind.arrow()),
             ),
-            Kind::Float4 | Kind::Float8 => Written::Float(Float64Builder::with_capacity(rows)),
-            Kind::Text | Kind::Record => Written::Text(StringBuilder::with_capacity(rows, 0)),
-            Kind::Bytea | Kind::Json | Kind::Jsonb => {
-                Written::Bytes(BinaryBuilder::with_capacity(rows, 0))
+            PgType::Float4 | PgType::Float8 => TypedBuilder::Float(Float64Builder::with_capacity(rows)),
+            PgType::Text | PgType::Record => TypedBuilder::Text(StringBuilder::with_capacity(rows, 0)),
+            PgType::Bytea | PgType::Json | PgType::Jsonb => {
+                TypedBuilder::Bytes(BinaryBuilder::with_capacity(rows, 0))
             }
-            Kind::Interval => Written::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
-            Kind::List(item) => {
-                Written::List(Vec::with_capacity(rows), Box::new(Self::new(item, rows)))
+            PgType::Interval => TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
+            PgType::List(item) => {
+                TypedBuilder::List(Vec::with_capacity(rows), Box::new(Self::new(item, rows)))
             }
-            _ => Written::Int(Int64Builder::with_capacity(rows)),
+            _ => TypedBuilder::Int(Int64Builder::with_capacity(rows)),
         };
         Self { kind: kind.clone(), values }
     }
 
     /// Appends a value and returns its approximate size in bytes. Fails if it is out of range for
     /// the column's type.
-    pub(crate) fn push(&mut self, value: &Value<'_>) -> Result<usize> {
+    pub(crate) fn push(&mut self, value: &PgValue<'_>) -> Result<usize> {
         let (kind, given) = (&self.kind, Some(value).filter(|value| !value.is_null()));
         match &mut self.values {
-            Written::Null(rows) => *rows += 1,
-            Written::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
-            Written::Int(all) => {
+            TypedBuilder::Null(rows) => *rows += 1,
+            TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
+            TypedBuilder::Int(all) => {
                 all.append_option(given.map(|value| whole(value.int(), kind)).transpose()?)
             }
-            Written::Numeric(all) => {
+            TypedBuilder::Numeric(all) => {
                 let scaled = given.map(|value| value.numeric().scaled(kind.scale())).transpose()?;
                 all.append_option(scaled.map(|number| number.digits));
             }
-            Written::Float(all) => {
+            TypedBuilder::Float(all) => {
                 all.append_option(given.map(|value| float(value.float(), kind)).transpose()?)
             }
-            Written::Text(all) => all.append_option(given.map(Value::text)),
-            Written::Bytes(all) => all.append_option(given.map(Value::bytes)),
-            Written::Interval(all) => {
-                let Interval { months, days, micros } = value.interval();
+            TypedBuilder::Text(all) => all.append_option(given.map(PgValue::text)),
+            TypedBuilder::Bytes(all) => all.append_option(given.map(PgValue::bytes)),
+            TypedBuilder::Interval(all) => {
+                let PgInterval { months, days, micros } = value.interval();
                 let nanoseconds =
-                    micros.checked_mul(NANOS_PER_MICRO).ok_or_else(Interval::out_of_range)?;
+                    micros.checked_mul(NANOS_PER_MICRO).ok_or_else(PgInterval::out_of_range)?;
                 all.append_option(given.map(|_| IntervalMonthDayNano {
                     months,
                     days,
                     nanoseconds,
                 }));
             }
-            Written::List(lengths, items) => {
+            TypedBuilder::List(lengths, items) => {
                 lengths.push(given.map(|list| list.items().len()));
                 return value.items().iter().map(|item| items.push(item)).sum();
             }
@@ -197,15 +197,15 @@ impl Writer {
 
     pub(crate) fn finish(self) -> Result<ArrayRef> {
         let array: ArrayRef = match self.values {
-            Written::Null(rows) => Arc::new(NullArray::new(rows)),
-            Written::Bool(mut all) => Arc::new(all.finish()),
-            Written::Int(mut all) => Arc::new(all.finish()),
-            Written::Numeric(mut all) => Arc::new(all.finish()),
-            Written::Float(mut all) => Arc::new(all.finish()),
-            Written::Text(mut all) => Arc::new(all.finish()),
-            Written::Bytes(mut all) => Arc::new(all.finish()),
-            Written::Interval(mut all) => Arc::new(all.finish()),
-            Written::List(lengths, items) => {
+            TypedBuilder::Null(rows) => Arc::new(NullArray::new(rows)),
+            TypedBuilder::Bool(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Int(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Numeric(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Float(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Text(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Bytes(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Interval(mut all) => Arc::new(all.finish()),
+            TypedBuilder::List(lengths, items) => {
                 let items = items.finish()?;
                 let field = Arc::new(Field::new_list_field(items.data_type().clone(), true));
                 let offsets =
@@ -218,22 +218,22 @@ impl Writer {
     }
 }
 
-fn whole(number: i64, kind: &Kind) -> Result<i64> {
+fn whole(number: i64, kind: &PgType) -> Result<i64> {
     let fits = match kind {
-        Kind::Int2 => i16::try_from(number).is_ok(),
-        Kind::Int4 => i32::try_from(number).is_ok(),
-        Kind::Oid => u32::try_from(number).is_ok(),
-        Kind::Date => return time::checked(number.saturating_mul(time::DAY)).map(|_| number),
-        Kind::Timestamp | Kind::Timestamptz => return time::checked(number),
+        PgType::Int2 => i16::try_from(number).is_ok(),
+        PgType::Int4 => i32::try_from(number).is_ok(),
+        PgType::Oid => u32::try_from(number).is_ok(),
+        PgType::Date => return time::checked(number.saturating_mul(time::DAY)).map(|_| number),
+        PgType::Timestamp | PgType::Timestamptz => return time::checked(number),
         _ => true,
     };
     if fits { Ok(number) } else { Err(fault(OUT_OF_RANGE, format!("{kind} out of range"))) }
 }
 
-fn float(number: f64, kind: &Kind) -> Result<f64> {
+fn float(number: f64, kind: &PgType) -> Result<f64> {
     let short = number as f32;
     let is_lost = short.is_infinite() != number.is_infinite() || (short == 0.0) != (number == 0.0);
-    if *kind == Kind::Float4 && is_lost {
+    if *kind == PgType::Float4 && is_lost {
         return Err(fault(OUT_OF_RANGE, "value out of range for type real"));
     }
     Ok(number)

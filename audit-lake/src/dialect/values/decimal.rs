@@ -6,9 +6,7 @@ use std::fmt;
 use datafusion::arrow::datatypes::i256;
 use datafusion::error::{DataFusionError, Result};
 
-use crate::dialect::fault::{
-    DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported,
-};
+use crate::dialect::error::{DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// The maximum number of digits, before and after the decimal point together.
 pub(crate) const DIGITS_MAX: u8 = 38;
@@ -25,7 +23,7 @@ pub(crate) struct Decimal {
 
 /// A rounding mode.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Rounding {
+pub(crate) enum RoundingRule {
     /// Rounds to the nearest value, and halves away from zero.
     Nearest,
     ToZero,
@@ -50,23 +48,23 @@ fn ten(power: u32) -> Result<i256> {
     i256::from_i128(10).checked_pow(power).ok_or_else(overflow)
 }
 
-fn divided(number: i256, by: i256, rounding: Rounding) -> Result<i256> {
+fn divided(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
     let (whole, rest) = (number.checked_div(by).ok_or_else(by_zero)?, number.wrapping_rem(by));
     let sign = number.signum().wrapping_mul(by.signum());
     let is_away = match rounding {
-        Rounding::Nearest => {
+        RoundingRule::Nearest => {
             rest.wrapping_abs() >= by.wrapping_abs().wrapping_sub(rest.wrapping_abs())
         }
-        Rounding::ToZero => false,
-        Rounding::Up => sign.is_positive(),
-        Rounding::Down => sign.is_negative(),
+        RoundingRule::ToZero => false,
+        RoundingRule::Up => sign.is_positive(),
+        RoundingRule::Down => sign.is_negative(),
     };
     Ok(if is_away && rest != i256::ZERO { whole.wrapping_add(sign) } else { whole })
 }
 
 impl Decimal {
     /// Rounds `digits` from the scale `scale`, which may be negative, to the scale `to`.
-    fn of(digits: i256, scale: i64, to: u8, rounding: Rounding) -> Result<Self> {
+    fn of(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
         let shift = i64::from(to) - scale;
         let power = u32::try_from(shift.unsigned_abs()).unwrap_or(u32::MAX);
         let digits = match shift.cmp(&0) {
@@ -90,11 +88,11 @@ impl Decimal {
         if to == self.scale {
             return Ok(self);
         }
-        Self::of(i256::from_i128(self.digits), self.scale.into(), to, Rounding::Nearest)
+        Self::of(i256::from_i128(self.digits), self.scale.into(), to, RoundingRule::Nearest)
     }
 
     /// Rounds to `decimals` places. A negative count rounds to tens, hundreds and so on.
-    pub(crate) fn rounded(self, decimals: i64, rounding: Rounding) -> Result<Self> {
+    pub(crate) fn rounded(self, decimals: i64, rounding: RoundingRule) -> Result<Self> {
         let decimals = decimals.clamp(-i64::from(DIGITS_MAX), self.scale.into());
         let kept =
             Self::of(i256::from_i128(self.digits), i64::from(self.scale) - decimals, 0, rounding)?;
@@ -124,16 +122,16 @@ impl Decimal {
             self.wide(scale).wrapping_add(other.wide(scale)),
             scale.into(),
             scale,
-            Rounding::Nearest,
+            RoundingRule::Nearest,
         )
     }
 
     pub(crate) fn times(self, other: Self, scale: u8) -> Result<Self> {
         let product = self.wide(0).wrapping_mul(other.wide(0));
-        Self::of(product, (self.scale + other.scale).into(), scale, Rounding::Nearest)
+        Self::of(product, (self.scale + other.scale).into(), scale, RoundingRule::Nearest)
     }
 
-    pub(crate) fn over(self, other: Self, scale: u8, rounding: Rounding) -> Result<Self> {
+    pub(crate) fn over(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
         let (one, other) = (self.trimmed(), other.trimmed());
         let both = one.scale.max(other.scale);
         let number = one.wide(both).checked_mul(ten(scale.into())?).ok_or_else(overflow)?;
@@ -143,7 +141,7 @@ impl Decimal {
     pub(crate) fn modulo(self, other: Self) -> Result<Self> {
         let scale = self.scale.max(other.scale);
         let rest = self.wide(scale).checked_rem(other.wide(scale)).ok_or_else(by_zero)?;
-        Self::of(rest, scale.into(), scale, Rounding::Nearest)
+        Self::of(rest, scale.into(), scale, RoundingRule::Nearest)
     }
 
     pub(crate) fn compare(self, other: Self) -> Ordering {
@@ -197,7 +195,7 @@ impl Decimal {
         let kept = scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
         let kept =
             u8::try_from(kept).ok().filter(|kept| *kept <= DIGITS_MAX).ok_or_else(overflow)?;
-        let read = Self::of(digits, scale, kept, Rounding::Nearest)?;
+        let read = Self::of(digits, scale, kept, RoundingRule::Nearest)?;
         Ok(if number.starts_with('-') { read.negated() } else { read })
     }
 }

@@ -6,16 +6,16 @@ use std::fmt;
 use chrono::Months;
 use datafusion::error::{DataFusionError, Result};
 
-use super::Zone;
+use super::PgTimeZone;
 use super::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::dialect::fault::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted};
+use crate::dialect::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted};
 
 /// The length of a month when it must be converted to days.
 pub(crate) const DAYS_PER_MONTH: i32 = 30;
 
 /// An `interval`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Interval {
+pub(crate) struct PgInterval {
     pub(crate) months: i32,
     pub(crate) days: i32,
     pub(crate) micros: i64,
@@ -23,7 +23,7 @@ pub(crate) struct Interval {
 
 /// A unit of an interval, or a field of a date or time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Unit {
+pub(crate) enum DateTimeUnit {
     Microsecond,
     Millisecond,
     Second,
@@ -39,7 +39,7 @@ pub(crate) enum Unit {
     Millennium,
 }
 
-impl Unit {
+impl DateTimeUnit {
     /// Looks up a unit by its lower-case name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Some(match name {
@@ -61,7 +61,7 @@ impl Unit {
     }
 
     /// Returns one unit as an interval.
-    pub(crate) fn length(self) -> Interval {
+    pub(crate) fn length(self) -> PgInterval {
         let (months, days, micros) = match self {
             Self::Microsecond => (0, 0, 1),
             Self::Millisecond => (0, 0, 1_000),
@@ -77,11 +77,11 @@ impl Unit {
             Self::Century => (1_200, 0, 0),
             Self::Millennium => (12_000, 0, 0),
         };
-        Interval { months, days, micros }
+        PgInterval { months, days, micros }
     }
 
     /// Returns `count` units as an interval. Fractions of a year are rounded to whole months.
-    pub(crate) fn times(self, count: f64) -> Result<Interval> {
+    pub(crate) fn times(self, count: f64) -> Result<PgInterval> {
         let length = self.length();
         match self >= Self::Year {
             true => Self::Month.times((count * f64::from(length.months)).round_ties_even()),
@@ -90,7 +90,7 @@ impl Unit {
     }
 }
 
-impl Interval {
+impl PgInterval {
     pub(crate) fn out_of_range() -> DataFusionError {
         fault(TIME_OUT_OF_RANGE, "interval out of range")
     }
@@ -148,7 +148,7 @@ impl Interval {
 
     /// Adds the interval to a timestamp. Months and days follow the calendar in `zone`; the rest is
     /// elapsed time.
-    pub(crate) fn after(self, mut moment: i64, zone: Zone) -> Result<i64> {
+    pub(crate) fn after(self, mut moment: i64, zone: PgTimeZone) -> Result<i64> {
         if self.months != 0 {
             let (local, months) =
                 (time::civil(zone.local(moment))?, Months::new(self.months.unsigned_abs()));
@@ -181,7 +181,7 @@ impl Interval {
         let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
         let mut all = Self::default();
         for (at, (count, unit)) in parts.iter().enumerate() {
-            if *unit == Unit::Quarter || parts[..at].iter().any(|(_, before)| before == unit) {
+            if *unit == DateTimeUnit::Quarter || parts[..at].iter().any(|(_, before)| before == unit) {
                 return Err(invalid());
             }
             all = all.plus(unit.times(*count)?)?;
@@ -198,7 +198,7 @@ fn counted(text: &str) -> (&str, &str) {
     (&text[..text.len() - rest.len()], rest)
 }
 
-fn of_words(text: &str) -> Option<Vec<(f64, Unit)>> {
+fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     let (mut rest, mut parts) = (text.trim_end_matches("ago").trim_ascii(), Vec::new());
     while !rest.is_empty() {
         let (count, after) = counted(rest);
@@ -210,7 +210,7 @@ fn of_words(text: &str) -> Option<Vec<(f64, Unit)>> {
         if count.contains(':') {
             let numbers: Vec<f64> =
                 count.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-            let units = [Unit::Hour, Unit::Minute, Unit::Second];
+            let units = [DateTimeUnit::Hour, DateTimeUnit::Minute, DateTimeUnit::Second];
             let units = &units[usize::from(numbers.len() == 2 && count.contains('.'))..];
             if !unit.is_empty()
                 || numbers.len() > units.len()
@@ -222,19 +222,19 @@ fn of_words(text: &str) -> Option<Vec<(f64, Unit)>> {
         } else if let Some((months, after)) = after.strip_prefix('-').map(counted) {
             let months = months.parse::<u8>().ok().filter(|months| *months < 12)?;
             parts.extend([
-                (count.parse().ok()?, Unit::Year),
-                (f64::from(months) * sign, Unit::Month),
+                (count.parse().ok()?, DateTimeUnit::Year),
+                (f64::from(months) * sign, DateTimeUnit::Month),
             ]);
             rest = after;
         } else {
             let unsaid = if rest.is_empty() {
-                Some(Unit::Second)
+                Some(DateTimeUnit::Second)
             } else {
-                counted(rest).0.contains(':').then_some(Unit::Day)
+                counted(rest).0.contains(':').then_some(DateTimeUnit::Day)
             };
             parts.push((
                 count.parse().ok()?,
-                if unit.is_empty() { unsaid? } else { Unit::named(unit)? },
+                if unit.is_empty() { unsaid? } else { DateTimeUnit::named(unit)? },
             ));
         }
         rest = rest.trim_start_matches([' ', ',']);
@@ -242,19 +242,19 @@ fn of_words(text: &str) -> Option<Vec<(f64, Unit)>> {
     Some(parts)
 }
 
-fn of_iso(text: &str) -> Option<Vec<(f64, Unit)>> {
+fn of_iso(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     let (date, clock) = text.split_once('t').unwrap_or((text, ""));
     let mut parts = Vec::new();
-    for (half, m) in [(date, Unit::Month), (clock, Unit::Minute)] {
+    for (half, m) in [(date, DateTimeUnit::Month), (clock, DateTimeUnit::Minute)] {
         for part in half.split_inclusive(|letter: char| letter.is_ascii_alphabetic()) {
             let (count, unit) = counted(part);
-            parts.push((count.parse().ok()?, if unit == "m" { m } else { Unit::named(unit)? }));
+            parts.push((count.parse().ok()?, if unit == "m" { m } else { DateTimeUnit::named(unit)? }));
         }
     }
     Some(parts)
 }
 
-impl fmt::Display for Interval {
+impl fmt::Display for PgInterval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A positive field that follows a negative one gets an explicit `+`.
         let (mut parts, mut plus) = (Vec::new(), "");

@@ -10,8 +10,8 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::{Decimal, Kind, Value, Zone, text};
-use crate::dialect::fault::{fault, unsupported};
+use super::{Decimal, PgType, PgValue, PgTimeZone, text};
+use crate::dialect::error::{fault, unsupported};
 
 /// The maximum nesting depth when a whole document is processed.
 const DEPTH_MAX: usize = 64;
@@ -19,53 +19,53 @@ const DEPTH_MAX: usize = 64;
 const PARTS_MAX: usize = 1_000_000;
 
 /// The outermost level of a JSON document. Nested values remain unparsed text.
-pub(crate) enum Json<'j> {
+pub(crate) enum ShallowJson<'j> {
     /// The members in document order, including duplicate keys.
     Object(Vec<(String, &'j str)>),
     Array(Vec<&'j str>),
     Scalar(&'j str),
 }
 
-struct Parts;
+struct ShallowJsonVisitor;
 
-impl<'j> Visitor<'j> for Parts {
-    type Value = Json<'j>;
+impl<'j> Visitor<'j> for ShallowJsonVisitor {
+    type Value = ShallowJson<'j>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object or an array")
     }
 
-    fn visit_map<A: MapAccess<'j>>(self, mut object: A) -> Result<Json<'j>, A::Error> {
+    fn visit_map<A: MapAccess<'j>>(self, mut object: A) -> Result<ShallowJson<'j>, A::Error> {
         let members = std::iter::from_fn(|| object.next_entry::<String, &RawValue>().transpose())
             .take(PARTS_MAX);
         members
             .map(|member| member.map(|(name, value)| (name, value.get())))
             .collect::<Result<_, _>>()
-            .map(Json::Object)
+            .map(ShallowJson::Object)
     }
 
-    fn visit_seq<A: serde::de::SeqAccess<'j>>(self, mut array: A) -> Result<Json<'j>, A::Error> {
+    fn visit_seq<A: serde::de::SeqAccess<'j>>(self, mut array: A) -> Result<ShallowJson<'j>, A::Error> {
         let elements =
             std::iter::from_fn(|| array.next_element::<&RawValue>().transpose()).take(PARTS_MAX);
         elements
             .map(|element| element.map(RawValue::get))
             .collect::<Result<_, _>>()
-            .map(Json::Array)
+            .map(ShallowJson::Array)
     }
 }
 
 fn invalid(text: &str) -> DataFusionError {
-    text::invalid(text, &Kind::Json)
+    text::invalid(text, &PgType::Json)
 }
 
-impl<'j> Json<'j> {
+impl<'j> ShallowJson<'j> {
     /// Parses the outermost level of a string that [`checked`] has accepted.
     pub(crate) fn of(text: &'j str) -> Result<Self> {
         let text = text.trim_ascii();
         if !text.starts_with(['{', '[']) {
             return Ok(Self::Scalar(text));
         }
-        serde_json::Deserializer::from_str(text).deserialize_any(Parts).map_err(|_| invalid(text))
+        serde_json::Deserializer::from_str(text).deserialize_any(ShallowJsonVisitor).map_err(|_| invalid(text))
     }
 
     /// Returns the last member with this key.
@@ -110,8 +110,8 @@ fn normal_within(text: &str, depth: usize) -> Result<String> {
     let too_deep =
         || fault(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"));
     let inner = |text| normal_within(text, depth.checked_sub(1).ok_or_else(too_deep)?);
-    Ok(match Json::of(text)? {
-        Json::Object(members) => {
+    Ok(match ShallowJson::of(text)? {
+        ShallowJson::Object(members) => {
             let sorted: BTreeMap<_, _> =
                 members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
             let members = sorted
@@ -119,23 +119,23 @@ fn normal_within(text: &str, depth: usize) -> Result<String> {
                 .map(|((_, name), value)| Ok(format!("{}: {}", string(name), inner(value)?)));
             format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(", "))
         }
-        Json::Array(elements) => {
+        ShallowJson::Array(elements) => {
             format!("[{}]", elements.into_iter().map(inner).collect::<Result<Vec<_>>>()?.join(", "))
         }
-        Json::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
-        Json::Scalar(text) if text.starts_with('"') => string(&unquoted(text)?.unwrap_or_default()),
-        Json::Scalar(number) => Decimal::read(number)?.to_string(),
+        ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
+        ShallowJson::Scalar(text) if text.starts_with('"') => string(&unquoted(text)?.unwrap_or_default()),
+        ShallowJson::Scalar(number) => Decimal::read(number)?.to_string(),
     })
 }
 
 /// Converts any value to JSON.
-pub(crate) fn of(value: &Value<'_>, kind: &Kind, zone: Zone) -> Result<String> {
+pub(crate) fn of(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<String> {
     let written = || text::write(value, kind, zone);
     Ok(match (value, kind) {
-        (Value::Null, _) => "null".to_owned(),
-        (Value::Bool(truth), _) => truth.to_string(),
-        (_, Kind::Record) => return Err(unsupported("records as JSON; write json_build_object")),
-        (Value::List(items), Kind::List(kind)) => {
+        (PgValue::Null, _) => "null".to_owned(),
+        (PgValue::Bool(truth), _) => truth.to_string(),
+        (_, PgType::Record) => return Err(unsupported("records as JSON; write json_build_object")),
+        (PgValue::List(items), PgType::List(kind)) => {
             format!(
                 "[{}]",
                 items
@@ -145,9 +145,9 @@ pub(crate) fn of(value: &Value<'_>, kind: &Kind, zone: Zone) -> Result<String> {
                     .join(",")
             )
         }
-        (_, Kind::Json | Kind::Jsonb) => value.text().to_owned(),
+        (_, PgType::Json | PgType::Jsonb) => value.text().to_owned(),
         _ if kind.is_number() && value.float().is_finite() => written()?.into_owned(),
-        (_, Kind::Timestamp | Kind::Timestamptz) => {
+        (_, PgType::Timestamp | PgType::Timestamptz) => {
             let text = written()?.replace(' ', "T");
             let has_hours_alone = text[text.len() - 3..].starts_with(['+', '-']);
             format!("\"{text}{}\"", if has_hours_alone { ":00" } else { "" })

@@ -7,7 +7,7 @@ mod columns;
 pub(crate) mod decimal;
 pub(crate) mod interval;
 pub(crate) mod json;
-mod kind;
+mod pg_type;
 pub(crate) mod text;
 pub(crate) mod time;
 mod zone;
@@ -15,15 +15,15 @@ mod zone;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-pub(crate) use columns::{Reader, Writer};
+pub(crate) use columns::{ValueReader, ValueWriter};
 pub(crate) use decimal::Decimal;
-pub(crate) use interval::Interval;
-pub(crate) use kind::Kind;
-pub(crate) use zone::Zone;
+pub(crate) use interval::PgInterval;
+pub(crate) use pg_type::PgType;
+pub(crate) use zone::PgTimeZone;
 
-/// A single value. Its [`Kind`] determines how to interpret it.
+/// A single value. Its [`PgType`] determines how to interpret it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum PgValue<'a> {
     #[default]
     Null,
     Bool(bool),
@@ -35,13 +35,13 @@ pub(crate) enum Value<'a> {
     /// A string. Also holds JSON, or a record in its text format.
     Text(Cow<'a, str>),
     Bytes(Cow<'a, [u8]>),
-    Interval(Interval),
-    List(Vec<Value<'a>>),
+    Interval(PgInterval),
+    List(Vec<PgValue<'a>>),
 }
 
 /// The accessors return zero or an empty value if the type is wrong. Callers already know the type
 /// from planning.
-impl<'a> Value<'a> {
+impl<'a> PgValue<'a> {
     pub(crate) fn is_null(&self) -> bool {
         matches!(self, Self::Null)
     }
@@ -82,14 +82,14 @@ impl<'a> Value<'a> {
         }
     }
 
-    pub(crate) fn interval(&self) -> Interval {
+    pub(crate) fn interval(&self) -> PgInterval {
         match self {
             Self::Interval(interval) => *interval,
-            _ => Interval::default(),
+            _ => PgInterval::default(),
         }
     }
 
-    pub(crate) fn items(&self) -> &[Value<'a>] {
+    pub(crate) fn items(&self) -> &[PgValue<'a>] {
         match self {
             Self::List(items) => items,
             _ => &[],
@@ -97,9 +97,9 @@ impl<'a> Value<'a> {
     }
 
     /// Compares with a value of the same type. Returns `None` if either is NULL.
-    pub(crate) fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
+    pub(crate) fn compare(&self, other: &PgValue<'_>) -> Option<Ordering> {
         Some(match (self, other) {
-            (Self::Null, _) | (_, Value::Null) => return None,
+            (Self::Null, _) | (_, PgValue::Null) => return None,
             (Self::Bool(_) | Self::Int(_), _) => self.int().cmp(&other.int()),
             (Self::Numeric(one), _) => one.compare(other.numeric()),
             // Adding zero turns -0.0 into 0.0.
@@ -110,16 +110,16 @@ impl<'a> Value<'a> {
     }
 
     /// Converts to a value that owns its data.
-    pub(crate) fn owned(self) -> Value<'static> {
+    pub(crate) fn owned(self) -> PgValue<'static> {
         match self {
-            Self::Null => Value::Null,
-            Self::Bool(truth) => Value::Bool(truth),
-            Self::Int(whole) => Value::Int(whole),
-            Self::Numeric(number) => Value::Numeric(number),
-            Self::Float(number) => Value::Float(number),
+            Self::Null => PgValue::Null,
+            Self::Bool(truth) => PgValue::Bool(truth),
+            Self::Int(whole) => PgValue::Int(whole),
+            Self::Numeric(number) => PgValue::Numeric(number),
+            Self::Float(number) => PgValue::Float(number),
             Self::Text(text) => text.into_owned().into(),
             Self::Bytes(bytes) => bytes.into_owned().into(),
-            Self::Interval(interval) => Value::Interval(interval),
+            Self::Interval(interval) => PgValue::Interval(interval),
             Self::List(items) => items.into_iter().map(Self::owned).collect(),
         }
     }
@@ -127,7 +127,7 @@ impl<'a> Value<'a> {
 
 macro_rules! values {
     ($($from:ty => $variant:ident),*) => {$(
-        impl<'a> From<$from> for Value<'a> {
+        impl<'a> From<$from> for PgValue<'a> {
             fn from(value: $from) -> Self {
                 Self::$variant(value.into())
             }
@@ -135,22 +135,22 @@ macro_rules! values {
     )*};
 }
 
-values!(bool => Bool, i64 => Int, i32 => Int, u32 => Int, Decimal => Numeric, f64 => Float, Interval => Interval);
+values!(bool => Bool, i64 => Int, i32 => Int, u32 => Int, Decimal => Numeric, f64 => Float, PgInterval => PgInterval);
 values!(String => Text, &'a str => Text, Cow<'a, str> => Text, Vec<u8> => Bytes, &'a [u8] => Bytes);
 
-impl From<usize> for Value<'_> {
+impl From<usize> for PgValue<'_> {
     fn from(count: usize) -> Self {
         Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
     }
 }
 
-impl<T: Into<Self>> From<Option<T>> for Value<'_> {
+impl<T: Into<Self>> From<Option<T>> for PgValue<'_> {
     fn from(value: Option<T>) -> Self {
         value.map_or(Self::Null, Into::into)
     }
 }
 
-impl<T: Into<Self>> FromIterator<T> for Value<'_> {
+impl<T: Into<Self>> FromIterator<T> for PgValue<'_> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         Self::List(items.into_iter().map(Into::into).collect())
     }

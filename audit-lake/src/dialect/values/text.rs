@@ -8,30 +8,30 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::decimal::QUOTIENT_SCALE;
 use super::time::{self, DAY};
-use super::{Decimal, Interval, Kind, Value, Zone, json};
-use crate::dialect::fault::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, json};
+use crate::dialect::error::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// Formats a value. NULL becomes an empty string.
-pub(crate) fn write<'v>(value: &'v Value<'_>, kind: &Kind, zone: Zone) -> Result<Cow<'v, str>> {
+pub(crate) fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
     Ok(Cow::Owned(match (value, kind) {
-        (Value::Null | Value::Text(_), _) => return Ok(value.text().into()),
-        (Value::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
-        (Value::Int(days), Kind::Date) => time::write_date(days.saturating_mul(DAY))?,
-        (Value::Int(micros), Kind::Time) => time::write_clock(micros.unsigned_abs()),
-        (Value::Int(micros), Kind::Timestamp) => time::write(*micros, None)?,
-        (Value::Int(micros), Kind::Timestamptz) => time::write(*micros, Some(zone))?,
-        (Value::Int(whole), _) => whole.to_string(),
-        (Value::Numeric(number), _) => shown(*number).to_string(),
-        (Value::Float(number), Kind::Float4) => float(*number as f32, f32::DIGITS),
-        (Value::Float(number), _) => float(*number, f64::DIGITS),
-        (Value::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
-        (Value::Interval(interval), _) => interval.to_string(),
-        (Value::List(items), _) => {
-            let item = |item: &Value<'_>| {
+        (PgValue::Null | PgValue::Text(_), _) => return Ok(value.text().into()),
+        (PgValue::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
+        (PgValue::Int(days), PgType::Date) => time::write_date(days.saturating_mul(DAY))?,
+        (PgValue::Int(micros), PgType::Time) => time::write_clock(micros.unsigned_abs()),
+        (PgValue::Int(micros), PgType::Timestamp) => time::write(*micros, None)?,
+        (PgValue::Int(micros), PgType::Timestamptz) => time::write(*micros, Some(zone))?,
+        (PgValue::Int(whole), _) => whole.to_string(),
+        (PgValue::Numeric(number), _) => shown(*number).to_string(),
+        (PgValue::Float(number), PgType::Float4) => float(*number as f32, f32::DIGITS),
+        (PgValue::Float(number), _) => float(*number, f64::DIGITS),
+        (PgValue::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
+        (PgValue::Interval(interval), _) => interval.to_string(),
+        (PgValue::List(items), _) => {
+            let item = |item: &PgValue<'_>| {
                 let text = write(item, kind.item().unwrap_or(kind), zone)?;
                 Ok(match item {
-                    Value::Null => "NULL".to_owned(),
-                    Value::List(_) => text.into_owned(),
+                    PgValue::Null => "NULL".to_owned(),
+                    PgValue::List(_) => text.into_owned(),
                     _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
                     _ => {
                         marked(&text, "{}", |text| text.replace('\\', "\\\\").replace('"', "\\\""))
@@ -48,9 +48,9 @@ pub(super) fn shown(number: Decimal) -> Decimal {
     if number.scale == QUOTIENT_SCALE { number.trimmed() } else { number }
 }
 
-pub(super) fn record(fields: &[(&Kind, Value<'_>)], zone: Zone) -> Result<String> {
-    let field = |(kind, value): &(&Kind, Value<'_>)| match value {
-        Value::Null => Ok(String::new()),
+pub(super) fn record(fields: &[(&PgType, PgValue<'_>)], zone: PgTimeZone) -> Result<String> {
+    let field = |(kind, value): &(&PgType, PgValue<'_>)| match value {
+        PgValue::Null => Ok(String::new()),
         _ => Ok(marked(&write(value, kind, zone)?, "()", |text| {
             text.replace('\\', "\\\\").replace('"', "\"\"")
         })),
@@ -88,24 +88,24 @@ fn float(number: impl Display + LowerExp, digits: u32) -> String {
     }
 }
 
-pub(super) fn invalid(text: &str, kind: &Kind) -> DataFusionError {
+pub(super) fn invalid(text: &str, kind: &PgType) -> DataFusionError {
     fault(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quoted(text)))
 }
 
 /// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
 pub(crate) fn read<'t>(
     text: &'t str,
-    kind: &Kind,
-    zone: Zone,
+    kind: &PgType,
+    zone: PgTimeZone,
     now: Option<i64>,
-) -> Result<Value<'t>> {
+) -> Result<PgValue<'t>> {
     let said = text.trim_matches(is_blank);
     let too_large =
         || fault(OUT_OF_RANGE, format!("value {} is out of range for type {kind}", quoted(text)));
     Ok(match kind {
-        Kind::Unknown | Kind::Text => text.into(),
-        Kind::Bool => truth(said).ok_or_else(|| invalid(text, kind))?.into(),
-        Kind::Int2 | Kind::Int4 | Kind::Oid | Kind::Int8 => match said.parse::<i64>() {
+        PgType::Unknown | PgType::Text => text.into(),
+        PgType::Bool => truth(said).ok_or_else(|| invalid(text, kind))?.into(),
+        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match said.parse::<i64>() {
             Ok(whole) => whole.into(),
             Err(error)
                 if matches!(
@@ -117,8 +117,8 @@ pub(crate) fn read<'t>(
             }
             Err(_) => return Err(invalid(text, kind)),
         },
-        Kind::Numeric(_) => Decimal::read(text)?.into(),
-        Kind::Float4 | Kind::Float8 => {
+        PgType::Numeric(_) => Decimal::read(text)?.into(),
+        PgType::Float4 | PgType::Float8 => {
             let number: f64 = said.parse().map_err(|_| invalid(text, kind))?;
             let has_digits = said
                 .split(['e', 'E'])
@@ -129,23 +129,23 @@ pub(crate) fn read<'t>(
             }
             number.into()
         }
-        Kind::Json => json::checked(text)?.into(),
-        Kind::Jsonb => json::normal(text)?.into(),
-        Kind::Bytea => match text.strip_prefix("\\x") {
+        PgType::Json => json::checked(text)?.into(),
+        PgType::Jsonb => json::normal(text)?.into(),
+        PgType::Bytea => match text.strip_prefix("\\x") {
             Some(digits) => hex::decode(digits.replace(is_blank, "")).ok(),
             None => unescaped(text),
         }
         .ok_or_else(|| invalid(text, kind))?
         .into(),
-        Kind::Date => (time::read(text, kind, zone, now)? / DAY).into(),
-        Kind::Time | Kind::Timestamp | Kind::Timestamptz => {
+        PgType::Date => (time::read(text, kind, zone, now)? / DAY).into(),
+        PgType::Time | PgType::Timestamp | PgType::Timestamptz => {
             time::read(text, kind, zone, now)?.into()
         }
-        Kind::Interval => Interval::read(text)?.into(),
-        Kind::Record => return Err(unsupported("record values in text format as input")),
-        Kind::List(of) => {
+        PgType::Interval => PgInterval::read(text)?.into(),
+        PgType::Record => return Err(unsupported("record values in text format as input")),
+        PgType::List(of) => {
             let item = |item: Option<String>| {
-                item.map_or(Ok(Value::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
+                item.map_or(Ok(PgValue::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
             };
             items(said)?.into_iter().map(item).collect::<Result<_>>()?
         }

@@ -4,8 +4,8 @@
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 use datafusion::error::{DataFusionError, Result};
 
-use super::{Kind, Zone, zone};
-use crate::dialect::fault::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use super::{PgType, PgTimeZone, zone};
+use crate::dialect::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// One second in microseconds. The following constants use the same unit.
 pub(crate) const SECOND: i64 = 1_000_000;
@@ -97,7 +97,7 @@ pub(crate) fn write_clock(micros: u64) -> String {
 }
 
 /// Formats a timestamp. If `zone` is given, shows its local time and UTC offset.
-pub(crate) fn write(micros: i64, zone: Option<Zone>) -> Result<String> {
+pub(crate) fn write(micros: i64, zone: Option<PgTimeZone>) -> Result<String> {
     let ahead = zone.map(|zone| zone.ahead(micros));
     let local = micros.saturating_add(ahead.unwrap_or(0));
     let mut text =
@@ -111,36 +111,36 @@ pub(crate) fn write(micros: i64, zone: Option<Zone>) -> Result<String> {
 
 /// The fields parsed from a date/time string.
 #[derive(Default)]
-struct Said {
+struct DateTimeParts {
     /// The numeric date fields in input order, each with its digit count.
     numbers: Vec<(i64, usize)>,
     /// The month, if it was given by name.
     month: Option<i64>,
     clock: Option<i64>,
-    zone: Option<Zone>,
+    zone: Option<PgTimeZone>,
 }
 
 /// Parses a value of type `kind` into microseconds. A date gives its midnight. `now` is the current
 /// time for `'now'` and `'today'`, if known.
-pub(crate) fn read(text: &str, kind: &Kind, zone: Zone, now: Option<i64>) -> Result<i64> {
+pub(crate) fn read(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64>) -> Result<i64> {
     let invalid =
         || fault(INVALID_TIME, format!("invalid input syntax for type {kind}: {}", quoted(text)));
     let lower = text.trim_ascii().to_ascii_lowercase();
     let now = || {
         now.ok_or_else(|| unsupported(format!("{} as a time that is not a constant", quoted(text))))
     };
-    let (mut said, mut date) = (Said::default(), None);
+    let (mut said, mut date) = (DateTimeParts::default(), None);
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
                 return Err(unsupported(format!("the time {}", quoted(text))));
             }
-            "epoch" => (date, said.zone) = (Some(0), Some(Zone::UTC)),
+            "epoch" => (date, said.zone) = (Some(0), Some(PgTimeZone::UTC)),
             "now" => {
                 let (local, ahead) = (zone.local(now()?), zone.ahead(now()?));
                 (date, said.clock) =
                     (Some(local.div_euclid(DAY) * DAY), Some(local.rem_euclid(DAY)));
-                said.zone = Some(Zone::Fixed(ahead));
+                said.zone = Some(PgTimeZone::Fixed(ahead));
             }
             "yesterday" | "today" | "tomorrow" => {
                 let days = i64::from(word == "tomorrow") - i64::from(word == "yesterday");
@@ -151,11 +151,11 @@ pub(crate) fn read(text: &str, kind: &Kind, zone: Zone, now: Option<i64>) -> Res
     }
     let date = date.map(Ok).or_else(|| said.date()).transpose()?;
     match kind {
-        Kind::Time => said.clock.ok_or_else(invalid),
-        Kind::Date => date.ok_or_else(invalid),
+        PgType::Time => said.clock.ok_or_else(invalid),
+        PgType::Date => date.ok_or_else(invalid),
         _ => {
             let local = date.ok_or_else(invalid)? + said.clock.unwrap_or(0);
-            checked(if *kind == Kind::Timestamp {
+            checked(if *kind == PgType::Timestamp {
                 local
             } else {
                 said.zone.unwrap_or(zone).moment(local)
@@ -178,7 +178,7 @@ pub(crate) fn place_among(names: &[&str], word: &str) -> Option<i64> {
         .map(|(_, place)| place)
 }
 
-impl Said {
+impl DateTimeParts {
     /// Parses one word. Returns `None` if it is not part of a date or time.
     fn take(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
@@ -200,7 +200,7 @@ impl Said {
             _ if place_among(&WEEKDAYS, word).is_some() => {}
             _ if begins_with_digit && word.contains(':') => return self.take_clock(word),
             _ if word.starts_with(['+', '-']) && self.zone.is_none() => {
-                self.zone = Some(Zone::Fixed(zone::offset(word)?))
+                self.zone = Some(PgTimeZone::Fixed(zone::offset(word)?))
             }
             _ if self.numbers.len() == 3
                 && self.clock.is_none()
@@ -214,7 +214,7 @@ impl Said {
             {
                 self.take_date(word)?
             }
-            _ if self.zone.is_none() => self.zone = Some(Zone::read(word).ok()?),
+            _ if self.zone.is_none() => self.zone = Some(PgTimeZone::read(word).ok()?),
             _ => return None,
         }
         Some(Ok(()))
@@ -225,7 +225,7 @@ impl Said {
             self.numbers.extend([number(&word[..4])?, number(&word[4..6])?, number(&word[6..])?]);
             return Some(());
         }
-        let word = word.strip_suffix('z').inspect(|_| self.zone = Some(Zone::UTC)).unwrap_or(word);
+        let word = word.strip_suffix('z').inspect(|_| self.zone = Some(PgTimeZone::UTC)).unwrap_or(word);
         for part in word.split(['-', '/', '.']) {
             match place_among(&MONTHS, part) {
                 Some(month) if self.month.is_none() => self.month = Some(month),

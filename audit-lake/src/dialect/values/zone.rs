@@ -6,7 +6,7 @@ use datafusion::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::time::{DAY, HOUR, MINUTE, SECOND};
-use crate::dialect::fault::{INVALID_VALUE, fault, quoted};
+use crate::dialect::error::{INVALID_VALUE, fault, quoted};
 
 /// Time zone abbreviations accepted in input, each with its fixed UTC offset in hours.
 const ABBREVIATIONS: [(&str, i64); 23] = [
@@ -39,7 +39,7 @@ const OFFSET_MAX: i64 = 16 * HOUR;
 
 /// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Zone {
+pub(crate) enum PgTimeZone {
     Named(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Tz),
     /// A fixed offset, in microseconds ahead of UTC.
     Fixed(i64),
@@ -53,7 +53,7 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Tz, D::Error> {
     String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
 }
 
-impl Zone {
+impl PgTimeZone {
     pub(crate) const UTC: Self = Self::Fixed(0);
 
     /// Parses a value of the `TimeZone` setting: a name such as `Europe/Berlin`, or a POSIX

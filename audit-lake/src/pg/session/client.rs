@@ -13,11 +13,11 @@ use pgwire::messages::{
 };
 use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
-use super::link::{LONG_BYTES, Link};
-use super::rows::{Column, Formats};
-use super::turns::{InTransit, Turns};
-use crate::dialect::fault::Fault;
-use crate::pg::asked::Questions;
+use super::message_stream::{LONG_BYTES, MessageStream};
+use super::rows::{ResultColumn, FormatCodes};
+use super::quotas::{TransitPermit, PersonQuota};
+use crate::dialect::error::PgError;
+use crate::pg::query_report::QueryReporter;
 
 /// The factor by which a message's size is multiplied in memory until it is answered: it is held as
 /// received, for the record, for the runner, and hex-encoded.
@@ -26,7 +26,7 @@ const COPIES: usize = 8;
 const WITHOUT_BODY: &[u8] = b"SHX";
 
 /// The result of reading the next client message.
-pub(super) enum Next {
+pub(super) enum ClientInput {
     Message(PgWireFrontendMessage),
     /// A long message of type `kind` that was cancelled or timed out before it was fully received.
     Ended {
@@ -37,17 +37,17 @@ pub(super) enum Next {
     Skipped,
 }
 
-pub(super) struct Client {
-    link: Link,
+pub(super) struct ClientConnection {
+    link: MessageStream,
     context: DecodeContext,
     /// The memory reservation for the last message, if it was long. Released when the next one is
     /// read.
-    room: Option<InTransit>,
-    pub(super) questions: Questions,
+    room: Option<TransitPermit>,
+    pub(super) questions: QueryReporter,
 }
 
-impl Client {
-    pub(super) fn new(link: Link, questions: Questions) -> Self {
+impl ClientConnection {
+    pub(super) fn new(link: MessageStream, questions: QueryReporter) -> Self {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = false;
         Self { link, context, room: None, questions }
@@ -71,10 +71,10 @@ impl Client {
     /// set, all messages but Sync, Flush and Terminate are discarded.
     pub(super) async fn next(
         &mut self,
-        turns: &Turns,
+        turns: &PersonQuota,
         is_skipping: bool,
         end: impl Future<Output = DataFusionError>,
-    ) -> io::Result<Option<Next>> {
+    ) -> io::Result<Option<ClientInput>> {
         // Release the last query, which may be large, because the client may stay idle for a long
         // time.
         self.link();
@@ -85,7 +85,7 @@ impl Client {
         let mut message = match (WITHOUT_BODY.contains(&kind), COPIES * bytes > LONG_BYTES) {
             (true, true) => return self.refuse_format().await,
             (false, _) if is_skipping => {
-                return self.link.skip().await.map(|_| Some(Next::Skipped));
+                return self.link.skip().await.map(|_| Some(ClientInput::Skipped));
             }
             (_, false) => self.link.message().await?,
             (false, true) => {
@@ -100,7 +100,7 @@ impl Client {
                     }
                     why = end => {
                         let is_unnamed = self.link.skip().await? == Some(0);
-                        return Ok(Some(Next::Ended { kind, is_unnamed, why }));
+                        return Ok(Some(ClientInput::Ended { kind, is_unnamed, why }));
                     }
                 }
             }
@@ -108,19 +108,19 @@ impl Client {
         // pgwire panics on a message that is shorter than its fields.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         match catch_unwind(AssertUnwindSafe(decode)) {
-            Ok(Ok(Some(decoded))) => Ok(Some(Next::Message(decoded))),
+            Ok(Ok(Some(decoded))) => Ok(Some(ClientInput::Message(decoded))),
             _ => self.refuse_format().await,
         }
     }
 
-    async fn refuse_format(&mut self) -> io::Result<Option<Next>> {
+    async fn refuse_format(&mut self) -> io::Result<Option<ClientInput>> {
         let text = "invalid message format".to_owned();
-        self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
+        self.refuse("FATAL", PgError { state: PROTOCOL_VIOLATION, text });
         self.flush().await.map(|()| None)
     }
 
     /// Returns the connection, after queueing the audit report if the statement has read the lake.
-    pub(super) fn link(&mut self) -> &mut Link {
+    pub(super) fn link(&mut self) -> &mut MessageStream {
         if let Some(question) = self.questions.to_say() {
             self.link.say(&question);
         }
@@ -142,15 +142,15 @@ impl Client {
         self.say(&PgWireBackendMessage::CommandComplete(CommandComplete::new(tag.to_owned())));
     }
 
-    pub(super) fn refuse(&mut self, severity: &str, fault: Fault) {
+    pub(super) fn refuse(&mut self, severity: &str, fault: PgError) {
         let fields =
             [(b'S', severity), (b'V', severity), (b'C', fault.state.0), (b'M', &fault.text)];
         let fields = fields.map(|(kind, text)| (kind, text.replace('\0', "")));
         self.say(&PgWireBackendMessage::ErrorResponse(ErrorResponse::new(fields.into())));
     }
 
-    pub(super) fn describe(&mut self, columns: &[Column], formats: &Formats) {
-        let field = |(at, (name, kind)): (usize, &Column)| {
+    pub(super) fn describe(&mut self, columns: &[ResultColumn], formats: &FormatCodes) {
+        let field = |(at, (name, kind)): (usize, &ResultColumn)| {
             FieldDescription::new(
                 name.replace('\0', ""),
                 0,

@@ -8,14 +8,14 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::SYNTAX_ERROR;
 
-use super::copy_out::Style;
+use super::copy_out::CopyOutOptions;
 use super::settings;
-use crate::dialect::Grammar;
-use crate::dialect::fault::{fault, quoted, unsupported};
+use crate::dialect::BoundedDialect;
+use crate::dialect::error::{fault, quoted, unsupported};
 use crate::dialect::functions::in_quotes;
 use crate::dialect::tokens::{self, syntax_error};
 use crate::dialect::values::text::truth;
-use crate::dialect::{Change, read_only};
+use crate::dialect::{SettingChange, read_only};
 
 /// The leading keywords of the supported statements, other than queries.
 const COMMANDS: [&str; 21] = [
@@ -78,7 +78,7 @@ const WRITING: [&str; 27] = [
 
 /// The way in which a query's rows are used.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Purpose {
+pub(super) enum QueryPurpose {
     /// The rows are sent to the client.
     Answer,
     /// The rows are sent to the client, with the command tag `SHOW`.
@@ -87,7 +87,7 @@ pub(super) enum Purpose {
         verbose: bool,
         analyze: bool,
     },
-    Copy(Style),
+    Copy(CopyOutOptions),
     Declare {
         name: String,
         is_held: bool,
@@ -96,9 +96,9 @@ pub(super) enum Purpose {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Command {
+pub(super) enum SessionCommand {
     Empty,
-    Query(Purpose),
+    Query(QueryPurpose),
     /// `FETCH` or `MOVE`. A `count` of `None` means `ALL`.
     Fetch {
         cursor: String,
@@ -108,9 +108,9 @@ pub(super) enum Command {
     /// `CLOSE`. `None` means `ALL`.
     Close(Option<String>),
     /// Changes to settings, and the command tag to reply with.
-    Set(Vec<Change>, String),
+    Set(Vec<SettingChange>, String),
     ResetAll,
-    Begin(Vec<Change>, String),
+    Begin(Vec<SettingChange>, String),
     End {
         commits: bool,
         chains: bool,
@@ -123,11 +123,11 @@ pub(super) enum Command {
     Deallocate(Option<String>),
 }
 
-impl Command {
+impl SessionCommand {
     /// Parses one statement. Also returns its query, if it has one.
     pub(super) fn read(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
-        let grammar = Grammar::default();
-        let mut words = Words(grammar.parser(tokens), None);
+        let grammar = BoundedDialect::default();
+        let mut words = CommandParser(grammar.parser(tokens), None);
         let command = words.command()?;
         if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected()) }
     }
@@ -148,9 +148,9 @@ impl Command {
 }
 
 /// A parser for the remaining tokens of a statement, and the query found so far.
-pub(super) struct Words<'g>(Parser<'g>, Option<Box<Query>>);
+pub(super) struct CommandParser<'g>(Parser<'g>, Option<Box<Query>>);
 
-impl Words<'_> {
+impl CommandParser<'_> {
     fn is_at_end(&self) -> bool {
         self.0.peek_token_ref().token == Token::EOF
     }
@@ -250,53 +250,53 @@ impl Words<'_> {
     }
 
     /// Parses the rest of the statement as a query.
-    fn query_for(&mut self, purpose: Purpose) -> Result<Command> {
+    fn query_for(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
         self.1 = Some(self.query()?);
-        Ok(Command::Query(purpose))
+        Ok(SessionCommand::Query(purpose))
     }
 
-    fn command(&mut self) -> Result<Command> {
+    fn command(&mut self) -> Result<SessionCommand> {
         let name_or_all =
             |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
         Ok(match self.one_of(&COMMANDS) {
-            None => self.query_for(Purpose::Answer)?,
+            None => self.query_for(QueryPurpose::Answer)?,
             Some("explain") => self.explain()?,
             Some("copy") => self.copy()?,
             Some("declare") => self.declare()?,
             Some(word @ ("fetch" | "move")) => self.fetch(word == "move")?,
-            Some("close") => Command::Close(name_or_all(self)?),
-            Some("set") => Command::Set(self.set()?, "SET".into()),
-            Some("reset") if self.take("all") => Command::ResetAll,
-            Some("reset") => Command::Set(
-                vec![Change { name: self.setting()?, value: None, is_local: false }],
+            Some("close") => SessionCommand::Close(name_or_all(self)?),
+            Some("set") => SessionCommand::Set(self.set()?, "SET".into()),
+            Some("reset") if self.take("all") => SessionCommand::ResetAll,
+            Some("reset") => SessionCommand::Set(
+                vec![SettingChange { name: self.setting()?, value: None, is_local: false }],
                 "RESET".into(),
             ),
             Some("show") => self.show()?,
             Some(word @ ("begin" | "start transaction")) => {
                 self.one_of(&["work", "transaction"]);
-                Command::Begin(
+                SessionCommand::Begin(
                     self.modes("", true)?,
                     if word == "begin" { "BEGIN" } else { "START TRANSACTION" }.into(),
                 )
             }
-            Some("savepoint") => Command::Savepoint(self.name()?),
-            Some("release") => Command::Release(self.behind("savepoint")?),
+            Some("savepoint") => SessionCommand::Savepoint(self.name()?),
+            Some("release") => SessionCommand::Release(self.behind("savepoint")?),
             Some("discard") => match self
                 .one_of(&["all", "plans", "sequences", "temporary", "temp"])
                 .ok_or_else(|| self.unexpected())?
             {
-                "all" => Command::DiscardAll,
-                "plans" => Command::Set(Vec::new(), "DISCARD PLANS".into()),
-                "sequences" => Command::Set(Vec::new(), "DISCARD SEQUENCES".into()),
-                _ => Command::Set(Vec::new(), "DISCARD TEMP".into()),
+                "all" => SessionCommand::DiscardAll,
+                "plans" => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
+                "sequences" => SessionCommand::Set(Vec::new(), "DISCARD SEQUENCES".into()),
+                _ => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
             },
             Some("deallocate") => {
                 self.take("prepare");
-                Command::Deallocate(name_or_all(self)?)
+                SessionCommand::Deallocate(name_or_all(self)?)
             }
             // Connection poolers send this before they reuse a connection.
             Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
-                Command::Set(Vec::new(), "UNLISTEN".into())
+                SessionCommand::Set(Vec::new(), "UNLISTEN".into())
             }
             Some("prepare" | "unlisten") => {
                 return Err(unsupported("PREPARE; drivers' own prepared statements work"));
@@ -304,8 +304,8 @@ impl Words<'_> {
             Some(word) => {
                 self.one_of(&["work", "transaction"]);
                 match word == "rollback" && self.take("to") {
-                    true => Command::RollbackTo(self.behind("savepoint")?),
-                    false => Command::End {
+                    true => SessionCommand::RollbackTo(self.behind("savepoint")?),
+                    false => SessionCommand::End {
                         commits: ["commit", "end"].contains(&word),
                         chains: self.one_of(&["and chain", "and no chain"]) == Some("and chain"),
                     },
@@ -320,7 +320,7 @@ impl Words<'_> {
         self.name()
     }
 
-    fn explain(&mut self) -> Result<Command> {
+    fn explain(&mut self) -> Result<SessionCommand> {
         let (mut analyze, mut verbose) =
             (self.one_of(&["analyze", "analyse"]).is_some(), self.take("verbose"));
         if !self.is(1, "select") && self.mark(&Token::LParen) {
@@ -336,10 +336,10 @@ impl Words<'_> {
                 }
             }
         }
-        self.query_for(Purpose::Explain { verbose, analyze })
+        self.query_for(QueryPurpose::Explain { verbose, analyze })
     }
 
-    fn copy(&mut self) -> Result<Command> {
+    fn copy(&mut self) -> Result<SessionCommand> {
         let query = if self.mark(&Token::LParen) {
             let query = self.query()?;
             self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
@@ -363,10 +363,10 @@ impl Words<'_> {
         }
         self.take("with");
         self.1 = Some(query);
-        Ok(Command::Query(Purpose::Copy(Style::read(self)?)))
+        Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::read(self)?)))
     }
 
-    fn declare(&mut self) -> Result<Command> {
+    fn declare(&mut self) -> Result<SessionCommand> {
         let (name, mut is_binary) = (self.name()?, false);
         while let Some(option) =
             self.one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
@@ -376,10 +376,10 @@ impl Words<'_> {
         self.expect("cursor")?;
         let is_held = self.one_of(&["with hold", "without hold"]) == Some("with hold");
         self.expect("for")?;
-        self.query_for(Purpose::Declare { name, is_held, is_binary })
+        self.query_for(QueryPurpose::Declare { name, is_held, is_binary })
     }
 
-    fn fetch(&mut self, is_move: bool) -> Result<Command> {
+    fn fetch(&mut self, is_move: bool) -> Result<SessionCommand> {
         let goes_back =
             self.one_of(&["prior", "first", "last", "absolute", "relative", "backward"]).is_some();
         self.one_of(&["next", "forward"]);
@@ -395,7 +395,7 @@ impl Words<'_> {
             ));
         }
         self.one_of(&["from", "in"]);
-        Ok(Command::Fetch { cursor: self.name()?, count, is_move })
+        Ok(SessionCommand::Fetch { cursor: self.name()?, count, is_move })
     }
 
     /// Parses the name of a setting and folds it to lower case.
@@ -429,16 +429,16 @@ impl Words<'_> {
         Ok(name.to_lowercase())
     }
 
-    fn show(&mut self) -> Result<Command> {
+    fn show(&mut self) -> Result<SessionCommand> {
         let text = match self.setting()?.as_str() {
             "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
             name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), in_quotes(settings::spelled(name))),
         };
         self.1 = Some(Box::new(tokens::query(&text)?));
-        Ok(Command::Query(Purpose::Show))
+        Ok(SessionCommand::Query(QueryPurpose::Show))
     }
 
-    fn set(&mut self) -> Result<Vec<Change>> {
+    fn set(&mut self) -> Result<Vec<SettingChange>> {
         if self.take("session characteristics as transaction") {
             return self.modes("default_", false);
         }
@@ -456,16 +456,16 @@ impl Words<'_> {
             }
             false => Some(self.list(Self::value)?.join(", ")),
         };
-        Ok(vec![Change { name, value, is_local }])
+        Ok(vec![SettingChange { name, value, is_local }])
     }
 
     /// Parses transaction modes. Every transaction is read-only, whichever mode it requests.
-    fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<Change>> {
+    fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<SettingChange>> {
         let mut changes = Vec::new();
         while !self.is_at_end() {
             if self.take("isolation level") {
                 let level = self.one_of(&settings::LEVELS).ok_or_else(|| self.unexpected())?;
-                changes.push(Change {
+                changes.push(SettingChange {
                     name: format!("{prefix}transaction_isolation"),
                     value: Some(level.to_owned()),
                     is_local,

@@ -9,11 +9,11 @@ use pgwire::messages::copy::{CopyDone, CopyOutResponse};
 use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
 
-use super::commands::Words;
-use super::rows::{Formats, Rows};
-use super::runner::Caller;
-use crate::dialect::fault::{INVALID_VALUE, fault, quoted, unsupported};
-use crate::dialect::values::Zone;
+use super::commands::CommandParser;
+use super::rows::{FormatCodes, ResultRows};
+use super::runner::SessionConnection;
+use crate::dialect::error::{INVALID_VALUE, fault, quoted, unsupported};
+use crate::dialect::values::PgTimeZone;
 use crate::dialect::values::text::truth;
 
 /// The type byte of `CopyData`.
@@ -22,7 +22,7 @@ const DATA: u8 = b'd';
 const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-enum Format {
+enum CopyOutFormat {
     #[default]
     Text,
     Csv,
@@ -31,8 +31,8 @@ enum Format {
 
 /// The options of a `COPY` statement.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Style {
-    format: Format,
+pub(super) struct CopyOutOptions {
+    format: CopyOutFormat,
     delimiter: Option<char>,
     null: Option<String>,
     quote: Option<char>,
@@ -42,9 +42,9 @@ pub(super) struct Style {
     forced: Option<Vec<String>>,
 }
 
-impl Style {
+impl CopyOutOptions {
     /// Parses the options, in either the parenthesized or the legacy syntax.
-    pub(super) fn read(words: &mut Words<'_>) -> Result<Self> {
+    pub(super) fn read(words: &mut CommandParser<'_>) -> Result<Self> {
         let mut style = Self::default();
         if words.mark(&Token::LParen) {
             words.enclosed(|words| match words.name()?.as_str() {
@@ -66,11 +66,11 @@ impl Style {
         style.checked()
     }
 
-    fn force(&mut self, words: &mut Words<'_>) -> Result<()> {
+    fn force(&mut self, words: &mut CommandParser<'_>) -> Result<()> {
         self.forced = Some(match words.mark(&Token::Mul) {
             true => Vec::new(),
-            false if words.mark(&Token::LParen) => words.enclosed(Words::name)?,
-            false => words.list(Words::name)?,
+            false if words.mark(&Token::LParen) => words.enclosed(CommandParser::name)?,
+            false => words.list(CommandParser::name)?,
         });
         Ok(())
     }
@@ -89,9 +89,9 @@ impl Style {
             )
         };
         match (name, value) {
-            ("format", Some("text")) => self.format = Format::Text,
-            ("format", Some("csv")) => self.format = Format::Csv,
-            ("format", Some("binary")) => self.format = Format::Binary,
+            ("format", Some("text")) => self.format = CopyOutFormat::Text,
+            ("format", Some("csv")) => self.format = CopyOutFormat::Csv,
+            ("format", Some("binary")) => self.format = CopyOutFormat::Binary,
             ("format", _) => return Err(invalid()),
             ("delimiter", _) => self.delimiter = letter()?,
             ("quote", _) => self.quote = letter()?,
@@ -113,11 +113,11 @@ impl Style {
 
     /// Refuses options whose output could not be read back.
     fn checked(self) -> Result<Self> {
-        let ((delimiter, null), is_csv) = (self.marks(), self.format == Format::Csv);
+        let ((delimiter, null), is_csv) = (self.marks(), self.format == CopyOutFormat::Csv);
         if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
             return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
         }
-        if self.format == Format::Binary
+        if self.format == CopyOutFormat::Binary
             && (self.header || self.delimiter.is_some() || self.null.is_some())
         {
             return Err(unsupported("HEADER, DELIMITER and NULL in the binary format"));
@@ -141,7 +141,7 @@ impl Style {
 
     /// Returns the delimiter and the NULL string.
     fn marks(&self) -> (char, &str) {
-        let (delimiter, null) = if self.format == Format::Csv { (',', "") } else { ('\t', "\\N") };
+        let (delimiter, null) = if self.format == CopyOutFormat::Csv { (',', "") } else { ('\t', "\\N") };
         (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
     }
 
@@ -157,7 +157,7 @@ impl Style {
             match value {
                 None => line.push_str(null),
                 // `\.` alone on a line would mark the end of the data.
-                Some(value) if self.format == Format::Csv => {
+                Some(value) if self.format == CopyOutFormat::Csv => {
                     self.quoted(
                         value,
                         forced.get(at) == Some(&true) || value == "\\." && values.len() == 1,
@@ -210,10 +210,10 @@ fn escaped(value: &str, delimiter: char, line: &mut String) {
 
 /// Sends all rows and returns their number.
 pub(super) async fn send(
-    rows: &mut Rows,
-    style: &Style,
-    zone: Zone,
-    caller: &mut Caller,
+    rows: &mut ResultRows,
+    style: &CopyOutOptions,
+    zone: PgTimeZone,
+    caller: &mut SessionConnection,
 ) -> Result<u64> {
     let names: Vec<Option<String>> =
         rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
@@ -226,7 +226,7 @@ pub(super) async fn send(
         style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
     };
     let (forced, is_binary): (Vec<bool>, _) =
-        (names.iter().flatten().map(is_forced).collect(), style.format == Format::Binary);
+        (names.iter().flatten().map(is_forced).collect(), style.format == CopyOutFormat::Binary);
     let begin = CopyOutResponse::new(
         is_binary.into(),
         names.len() as i16,
@@ -238,7 +238,7 @@ pub(super) async fn send(
     }
     // Drivers expect the binary header in the same message as the first row.
     let (mut count, mut body, binary) =
-        (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), Formats(vec![1]));
+        (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), FormatCodes(vec![1]));
     while let Some(row) = rows.next(zone, caller).await? {
         match is_binary {
             true => rows.write(row, &binary, &mut body)?,
@@ -263,12 +263,12 @@ mod tests {
     #[test]
     fn lines_are_as_postgresql_writes_them() {
         let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
-        let line = |style: Style| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
-        assert_eq!(line(Style::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
-        let csv = Style { format: Format::Csv, ..Style::default() };
+        let line = |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
+        assert_eq!(line(CopyOutOptions::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
+        let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..Style::default() };
         assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
         assert_eq!(line(csv.clone()), "\"a,b\",,\"\",\"\"\"x\"\"\n\",t\tab\\,\\.\n");
-        let other = Style { delimiter: Some(';'), null: Some("NULL".into()), ..csv };
+        let other = CopyOutOptions { delimiter: Some(';'), null: Some("NULL".into()), ..csv };
         assert_eq!(line(other), "a,b;NULL;;\"\"\"x\"\"\n\";t\tab\\;\\.\n");
     }
 }

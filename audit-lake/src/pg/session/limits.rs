@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use writ_model::sqlstate::TOO_LARGE;
 
 use crate::dialect::MARK;
-use crate::dialect::fault::{fault, unsupported};
+use crate::dialect::error::{fault, unsupported};
 
 /// The maximum length of a query string, in bytes.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
@@ -109,7 +109,7 @@ fn too_large(text: String) -> DataFusionError {
 
 /// The token counts of one level of parentheses.
 #[derive(Debug, Default)]
-struct Level {
+struct NestingLevel {
     /// Tokens since the last comma.
     run: usize,
     /// The longest run inside nested parentheses since the last comma.
@@ -118,7 +118,7 @@ struct Level {
     longest: usize,
 }
 
-impl Level {
+impl NestingLevel {
     fn end_run(&mut self) -> usize {
         self.longest = self.longest.max(self.run + self.inner);
         (self.run, self.inner) = (0, 0);
@@ -128,7 +128,7 @@ impl Level {
 
 /// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
 fn longest_run(tokens: &[Token]) -> usize {
-    let (mut outer, mut level) = (Vec::new(), Level::default());
+    let (mut outer, mut level) = (Vec::new(), NestingLevel::default());
     for token in tokens {
         match token {
             Token::Whitespace(_) => {}
@@ -150,7 +150,7 @@ fn longest_run(tokens: &[Token]) -> usize {
 
 /// The token count of a parenthesized query, or of the top level.
 #[derive(Debug, Default)]
-struct Query<'t> {
+struct QueryTokenCount<'t> {
     /// The query's name in `WITH`.
     name: Option<&'t str>,
     /// The last word that could name a following `WITH` query.
@@ -160,7 +160,7 @@ struct Query<'t> {
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
 fn expanded(tokens: &[Token]) -> u64 {
-    let (mut outer, mut query) = (Vec::new(), Query::default());
+    let (mut outer, mut query) = (Vec::new(), QueryTokenCount::default());
     let mut known: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
@@ -168,7 +168,7 @@ fn expanded(tokens: &[Token]) -> u64 {
         match token {
             Token::LParen => {
                 let name = query.named.filter(|_| after_as);
-                outer.push(std::mem::replace(&mut query, Query { name, ..Query::default() }));
+                outer.push(std::mem::replace(&mut query, QueryTokenCount { name, ..Query::default() }));
             }
             Token::RParen => {
                 let Some(around) = outer.pop() else { continue };

@@ -5,25 +5,25 @@
 //! process.
 //!
 //! A session holds the protocol state, its settings and the SQL of its statements. A
-//! [runner](crate::runners) plans and executes its queries. [`answer`] is the session's side of
-//! that exchange, [`runner`] is the runner's side, and [`talk`] defines the messages.
+//! [runner](crate::runners) plans and executes its queries. [`remote_query`] is the session's side of
+//! that exchange, [`runner`] is the runner's side, and [`runner_protocol`] defines the messages.
 
-mod answer;
+mod remote_query;
 mod client;
 mod commands;
 mod copy_out;
 mod limits;
-mod link;
+mod message_stream;
 mod portals;
 mod protocol;
-mod reading;
+mod parsing;
 mod rows;
 mod runner;
-mod running;
+mod cancellation;
 mod settings;
-mod talk;
+mod runner_protocol;
 mod transaction;
-mod turns;
+mod quotas;
 
 use std::collections::HashMap;
 use std::io;
@@ -39,23 +39,23 @@ use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::asked::Questions;
-use super::auditor::Auditor;
-use crate::dialect::Who;
-use crate::dialect::fault::Fault;
-use crate::listen::Twin;
+use super::query_report::QueryReporter;
+use super::auditor::AuditorHeader;
+use crate::dialect::SessionIdentity;
+use crate::dialect::error::PgError;
+use crate::listen::DisconnectDetector;
 use crate::dialect::DATABASE;
-use answer::Asker;
-use client::Client;
-use link::Link;
-use portals::{Portal, Prepared};
-use settings::Settings;
+use remote_query::QueryDispatcher;
+use client::ClientConnection;
+use message_stream::MessageStream;
+use portals::{Portal, PreparedStatement};
+use settings::SessionSettings;
 use transaction::Transaction;
-use turns::People;
+use quotas::QuotaRegistry;
 
-pub(crate) use answer::Venue;
-pub(crate) use runner::Runner;
-pub use running::STATEMENT_MAX;
+pub(crate) use remote_query::RunnerLocation;
+pub(crate) use runner::QueryExecutor;
+pub use cancellation::STATEMENT_MAX;
 
 /// The maximum size of a cancel request, in bytes.
 const CANCEL_BYTES_MAX: usize = 512;
@@ -65,8 +65,8 @@ const KEY_BYTES: (usize, usize) = (4, 32);
 /// Serves sessions that share their runners.
 #[derive(Debug, Clone)]
 pub(crate) struct SqlSessions {
-    venue: Venue,
-    people: Arc<People>,
+    venue: RunnerLocation,
+    people: Arc<QuotaRegistry>,
     running: Arc<ConnectionManager>,
     /// The number to assign to the next session.
     number: Arc<AtomicI32>,
@@ -74,59 +74,59 @@ pub(crate) struct SqlSessions {
 
 /// The state of one SQL session.
 struct Session {
-    client: Client,
-    auditor: Auditor,
-    who: Who,
-    asker: Asker,
+    client: ClientConnection,
+    auditor: AuditorHeader,
+    who: SessionIdentity,
+    asker: QueryDispatcher,
     cancel: Arc<ConnectionHandle>,
-    settings: Settings,
+    settings: SessionSettings,
     /// The setting values last reported to the client.
     reported: HashMap<&'static str, String>,
     transaction: Option<Transaction>,
-    statements: HashMap<String, Arc<Prepared>>,
+    statements: HashMap<String, Arc<PreparedStatement>>,
     /// The open portals, including cursors.
     portals: HashMap<String, Portal>,
 }
 
 impl SqlSessions {
-    pub(crate) fn new(venue: Venue) -> Self {
+    pub(crate) fn new(venue: RunnerLocation) -> Self {
         let (people, running) = Default::default();
         Self { venue, people, running, number: Arc::new(AtomicI32::new(1)) }
     }
 
     /// Serves one connection until it ends. It carries either a session or a cancel request.
     pub(crate) async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
-        let auditor = Auditor::read(&mut stream).await?;
+        let auditor = AuditorHeader::read(&mut stream).await?;
         if auditor.is_nobody() {
             return self.cancel(stream).await;
         }
         // Cancel any running work when the client disconnects.
-        let (same, gone) = (Twin::of(&stream)?, CancellationToken::new());
+        let (same, gone) = (DisconnectDetector::of(&stream)?, CancellationToken::new());
         let tell = gone.clone().drop_guard();
         let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
             let _tell = tell;
             same.closed().await
         }));
-        self.session(Link::new(stream), auditor, gone).await
+        self.session(MessageStream::new(stream), auditor, gone).await
     }
 
     async fn session(
         &self,
-        link: Link,
-        auditor: Auditor,
+        link: MessageStream,
+        auditor: AuditorHeader,
         gone: CancellationToken,
     ) -> io::Result<()> {
         let (venue, turns) = (self.venue.clone(), self.people.of(&auditor.responsible));
         let (asking, ending) = Default::default();
-        let asker = Asker { venue, turns, asking, ending, gone: gone.clone() };
-        let mut client = Client::new(link, Questions::new(Arc::clone(&asker.asking)));
+        let asker = QueryDispatcher { venue, turns, asking, ending, gone: gone.clone() };
+        let mut client = ClientConnection::new(link, QueryReporter::new(Arc::clone(&asker.asking)));
         let Some(startup) = client.startup().await? else {
             return Ok(());
         };
-        let settings = match Settings::new(&startup.parameters) {
+        let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
-                client.refuse("FATAL", Fault::of(&error));
+                client.refuse("FATAL", PgError::of(&error));
                 return client.flush().await;
             }
         };
@@ -141,7 +141,7 @@ impl SqlSessions {
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
         let (user, scope) = (auditor.principal.clone(), auditor.scope.words());
-        let who = Who { user, scope, database, session: number };
+        let who = SessionIdentity { user, scope, database, session: number };
         let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,

@@ -10,39 +10,39 @@ use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
-use super::answer::Answer;
-use super::commands::{Command, Purpose};
-use super::link::LONG_BYTES;
-use super::reading::Read;
-use super::rows::{COLUMN_BYTES, Column, Formats};
-use super::talk::{Fetch, Given, Outline, Question, Sees, Shape};
-use super::turns::Kept;
+use super::remote_query::RemoteQuery;
+use super::commands::{SessionCommand, QueryPurpose};
+use super::message_stream::LONG_BYTES;
+use super::parsing::ParsedCommand;
+use super::rows::{COLUMN_BYTES, ResultColumn, FormatCodes};
+use super::runner_protocol::{FetchRequest, RawParameter, PlanSummary, PlanRequest, SnapshotChoice, RowEncoding};
+use super::quotas::RetainedMemory;
 use super::{Session, limits};
-use crate::bounded::rows_at_once;
-use crate::dialect::fault::{fault, quoted};
-use crate::dialect::values::{Kind, Zone};
-use crate::dialect::{self, Change, Scene, now};
-use crate::pg::asked::Asked;
+use crate::result_limits::rows_at_once;
+use crate::dialect::error::{fault, quoted};
+use crate::dialect::values::{PgType, PgTimeZone};
+use crate::dialect::{self, SettingChange, StatementContext, now};
+use crate::pg::query_report::QueryReport;
 
 /// The memory that a parsed list of short names takes per byte of its SQL.
 const LIST_BYTES_EACH: usize = 16;
 
 /// A parsed statement.
 #[derive(Debug)]
-pub(super) struct Prepared {
+pub(super) struct PreparedStatement {
     pub(super) text: String,
-    pub(super) command: Command,
-    pub(super) parameters: Vec<Kind>,
+    pub(super) command: SessionCommand,
+    pub(super) parameters: Vec<PgType>,
     /// The parameter type OIDs, as the client knows them.
     pub(super) oids: Vec<u32>,
     /// The result columns, if the statement is a query that returns rows.
-    pub(super) columns: Option<Vec<Column>>,
+    pub(super) columns: Option<Vec<ResultColumn>>,
     /// The memory reservation, if the statement outlives its message.
-    pub(super) kept: Option<Kept>,
+    pub(super) kept: Option<RetainedMemory>,
 }
 
-impl Prepared {
-    pub(super) fn new(Read { text, command }: Read) -> Self {
+impl PreparedStatement {
+    pub(super) fn new(ParsedCommand { text, command }: ParsedCommand) -> Self {
         Self { text, command, parameters: Vec::new(), oids: Vec::new(), columns: None, kept: None }
     }
 
@@ -50,7 +50,7 @@ impl Prepared {
     pub(super) fn bytes(&self) -> usize {
         let has_lists = matches!(
             self.command,
-            Command::Query(Purpose::Copy(_)) | Command::Set(..) | Command::Begin(..)
+            SessionCommand::Query(QueryPurpose::Copy(_)) | SessionCommand::Set(..) | SessionCommand::Begin(..)
         );
         let columns = self.parameters.len() + self.columns.as_ref().map_or(0, Vec::len);
         size_of::<Self>()
@@ -61,21 +61,21 @@ impl Prepared {
 
 /// A statement bound to its parameter values.
 pub(super) struct Portal {
-    statement: Arc<Prepared>,
+    statement: Arc<PreparedStatement>,
     /// The statement as it is reported for auditing.
-    asked: Asked,
-    pub(super) formats: Formats,
+    asked: QueryReport,
+    pub(super) formats: FormatCodes,
     /// The result rows, if the statement is a query.
-    rows: Option<Answer>,
-    changes: Vec<Change>,
-    life: Life,
+    rows: Option<RemoteQuery>,
+    changes: Vec<SettingChange>,
+    life: PortalLifetime,
     /// The memory reservation, if the portal outlives its message.
-    kept: Option<Kept>,
+    kept: Option<RetainedMemory>,
 }
 
 /// The lifetime of a portal.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Life {
+enum PortalLifetime {
     Bound,
     /// A declared cursor, which lasts until its transaction ends.
     Cursor,
@@ -87,10 +87,10 @@ enum Life {
 impl Portal {
     /// Handles the end of the transaction. Returns true if the portal survives it.
     pub(super) fn outlives(&mut self, commits: bool) -> bool {
-        if self.life == Life::ToBeHeld && commits {
-            self.life = Life::Held;
+        if self.life == PortalLifetime::ToBeHeld && commits {
+            self.life = PortalLifetime::Held;
         }
-        self.life == Life::Held
+        self.life == PortalLifetime::Held
     }
 }
 
@@ -102,23 +102,23 @@ impl Session {
     /// Plans a statement. Returns `None` if it is not a query.
     async fn plan(
         &mut self,
-        statement: &Prepared,
-        (values, formats): (&[Option<Bytes>], &Formats),
-        sees: Sees,
-    ) -> Result<Option<(Answer, Outline)>> {
+        statement: &PreparedStatement,
+        (values, formats): (&[Option<Bytes>], &FormatCodes),
+        sees: SnapshotChoice,
+    ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
         let bytes = limits::check_values(values)? + statement.text.len();
-        if !matches!(statement.command, Command::Query(..)) {
+        if !matches!(statement.command, SessionCommand::Query(..)) {
             return Ok(None);
         }
-        let given = |(at, kind): (usize, &Kind)| Given {
+        let given = |(at, kind): (usize, &PgType)| RawParameter {
             kind: kind.clone(),
             bytes: values.get(at).and_then(Option::as_ref).map(hex::encode),
             is_binary: formats.is_binary(at),
         };
-        let question = Question {
+        let question = PlanRequest {
             auditor: self.auditor.clone(),
             text: statement.text.clone(),
-            scene: Scene {
+            scene: StatementContext {
                 zone: self.settings.zone(),
                 began: (self.transaction().began, now()),
                 settings: self.settings.all(),
@@ -128,20 +128,20 @@ impl Session {
             rows_at_once: rows_at_once(bytes),
             sees,
         };
-        Answer::plan(&self.asker, question).await.map(Some)
+        RemoteQuery::plan(&self.asker, question).await.map(Some)
     }
 
     /// Infers the parameter types that the client left unspecified, and the result column types.
-    pub(super) async fn prepare(&mut self, statement: &mut Prepared) -> Result<()> {
+    pub(super) async fn prepare(&mut self, statement: &mut PreparedStatement) -> Result<()> {
         loop {
-            let planned = self.plan(statement, (&[], &Formats::default()), Sees::Newest).await?;
+            let planned = self.plan(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest).await?;
             let planned = planned.map(|(_, outline)| outline);
             let found =
                 planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
             // A parameter whose type cannot be inferred is `text`.
-            let found: Vec<Kind> = found
+            let found: Vec<PgType> = found
                 .iter()
-                .map(|kind| if *kind == Kind::Unknown { Kind::Text } else { kind.clone() })
+                .map(|kind| if *kind == PgType::Unknown { PgType::Text } else { kind.clone() })
                 .collect();
             if std::mem::replace(&mut statement.parameters, found) == statement.parameters {
                 statement.oids.resize(statement.parameters.len(), 0);
@@ -151,7 +151,7 @@ impl Session {
                 }
                 let is_answered = matches!(
                     statement.command,
-                    Command::Query(Purpose::Answer | Purpose::Show | Purpose::Explain { .. })
+                    SessionCommand::Query(QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. })
                 );
                 statement.columns = planned.filter(|_| is_answered).map(|planned| planned.columns);
                 return Ok(());
@@ -163,28 +163,28 @@ impl Session {
     /// constants.
     pub(super) async fn portal(
         &mut self,
-        statement: Arc<Prepared>,
+        statement: Arc<PreparedStatement>,
         values: Vec<Option<Bytes>>,
-        of_values: &Formats,
-        formats: Formats,
+        of_values: &FormatCodes,
+        formats: FormatCodes,
     ) -> Result<Portal> {
         self.admit(&statement.command)?;
         let zone = Some(self.settings.zone())
-            .filter(|zone| *zone != Zone::UTC)
+            .filter(|zone| *zone != PgTimeZone::UTC)
             .map_or("", |_| self.settings.get("TimeZone"));
-        let asked = Asked::new(&statement.text, &values, zone);
+        let asked = QueryReport::new(&statement.text, &values, zone);
         let mut portal = Portal {
             statement: Arc::clone(&statement),
             asked,
             formats,
             rows: None,
             changes: Vec::new(),
-            life: Life::Bound,
+            life: PortalLifetime::Bound,
             kept: None,
         };
         let sees = match self.settings.is_repeatable() {
-            true => Sees::Pinned(self.transaction().snapshot.clone()),
-            false => Sees::Newest,
+            true => SnapshotChoice::Pinned(self.transaction().snapshot.clone()),
+            false => SnapshotChoice::Newest,
         };
         let Some((answer, planned)) = self.plan(&statement, (&values, of_values), sees).await?
         else {
@@ -202,7 +202,7 @@ impl Session {
                 .zip(&planned.columns)
                 .all(|((_, said), (_, kind))| said.wire() == kind.wire())
         }) {
-            return Err(dialect::fault::unsupported(
+            return Err(dialect::error::unsupported(
                 "a statement whose result column types change with these parameter values; write a cast",
             ));
         }
@@ -216,7 +216,7 @@ impl Session {
 
     /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
     /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
-    pub(super) fn count(&self, name: &str, bytes: usize) -> Result<Kept> {
+    pub(super) fn count(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
         let free = if name.is_empty() { LONG_BYTES } else { 0 };
         self.asker.turns.keep((name.len() + bytes).saturating_sub(free))
     }
@@ -246,8 +246,8 @@ impl Session {
     }
 
     /// Returns the cursor that a `FETCH` command reads.
-    fn fetched(&self, command: &Command) -> Result<Option<&Portal>> {
-        let Command::Fetch { cursor, is_move: false, .. } = command else { return Ok(None) };
+    fn fetched(&self, command: &SessionCommand) -> Result<Option<&Portal>> {
+        let SessionCommand::Fetch { cursor, is_move: false, .. } = command else { return Ok(None) };
         self.portals
             .get(cursor)
             .filter(|portal| portal.rows.is_some())
@@ -255,7 +255,7 @@ impl Session {
             .ok_or_else(|| no_portal(cursor))
     }
 
-    pub(super) fn fetched_columns(&self, command: &Command) -> Result<Option<Vec<Column>>> {
+    pub(super) fn fetched_columns(&self, command: &SessionCommand) -> Result<Option<Vec<ResultColumn>>> {
         Ok(self
             .fetched(command)?
             .and_then(|cursor| cursor.rows.as_ref())
@@ -264,27 +264,27 @@ impl Session {
 
     /// Returns the formats of the cursor that a `FETCH` reads. In the simple query protocol, the
     /// cursor determines whether values are binary.
-    pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<Formats> {
+    pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<FormatCodes> {
         self.fetched(&portal.statement.command).ok().flatten().map(|cursor| cursor.formats.clone())
     }
 
     /// Returns a portal's result columns, or `None` if it returns no rows.
-    pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<Column>>> {
+    pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<ResultColumn>>> {
         match (&portal.statement.command, portal.life) {
-            (Command::Query(Purpose::Copy(_) | Purpose::Declare { .. }), Life::Bound) => Ok(None),
-            (Command::Query(..), _) => Ok(portal.rows.as_ref().map(|rows| rows.columns.clone())),
+            (SessionCommand::Query(QueryPurpose::Copy(_) | QueryPurpose::Declare { .. }), PortalLifetime::Bound) => Ok(None),
+            (SessionCommand::Query(..), _) => Ok(portal.rows.as_ref().map(|rows| rows.columns.clone())),
             (other, _) => self.fetched_columns(other),
         }
     }
 
     /// Sends up to `most` rows and returns their number.
-    async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: Shape) -> Result<u64> {
+    async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: RowEncoding) -> Result<u64> {
         self.client.questions.begin(portal.asked.clone());
         std::mem::take(&mut portal.changes)
             .iter()
             .try_for_each(|change| self.settings.set(change))?;
         let Some(rows) = &mut portal.rows else { return Ok(0) };
-        rows.fetch(Fetch { most, shape, zone: self.settings.zone() }, &mut self.client).await
+        rows.fetch(FetchRequest { most, shape, zone: self.settings.zone() }, &mut self.client).await
     }
 
     /// Executes a portal, returning at most `most` rows.
@@ -292,40 +292,40 @@ impl Session {
         let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
         self.admit(&statement.command)?;
         let tag = match &statement.command {
-            Command::Empty => {
+            SessionCommand::Empty => {
                 return Ok(self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new())));
             }
-            Command::Query(Purpose::Copy(_)) if portal.rows.is_none() => {
+            SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
                 return Err(fault(SqlState("55000"), "this portal has run already"));
             }
-            Command::Query(Purpose::Copy(style)) => {
-                let count = self.send(portal, None, Shape::Copy(style.clone())).await?;
+            SessionCommand::Query(QueryPurpose::Copy(style)) => {
+                let count = self.send(portal, None, RowEncoding::Copy(style.clone())).await?;
                 portal.rows = None;
                 format!("COPY {count}")
             }
-            Command::Query(Purpose::Declare { name, is_held, is_binary })
-                if portal.life == Life::Bound =>
+            SessionCommand::Query(QueryPurpose::Declare { name, is_held, is_binary })
+                if portal.life == PortalLifetime::Bound =>
             {
                 self.declare(portal, name, *is_held, *is_binary)?;
                 "DECLARE CURSOR".to_owned()
             }
-            Command::Query(purpose) => {
-                match (self.send(portal, most, Shape::Rows(formats)).await?, purpose) {
+            SessionCommand::Query(purpose) => {
+                match (self.send(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
                     (count, _) if Some(count) == most => {
                         return Ok(self.client.say(&Said::PortalSuspended(PortalSuspended::new())));
                     }
-                    (_, Purpose::Show) => "SHOW".to_owned(),
-                    (_, Purpose::Explain { .. }) => "EXPLAIN".to_owned(),
+                    (_, QueryPurpose::Show) => "SHOW".to_owned(),
+                    (_, QueryPurpose::Explain { .. }) => "EXPLAIN".to_owned(),
                     (count, _) => format!("SELECT {count}"),
                 }
             }
-            Command::Fetch { cursor: name, count, is_move } => {
+            SessionCommand::Fetch { cursor: name, count, is_move } => {
                 let mut cursor = self
                     .portals
                     .remove(name)
                     .filter(|cursor| cursor.rows.is_some())
                     .ok_or_else(|| no_portal(name))?;
-                let shape = if *is_move { Shape::Passed } else { Shape::Rows(formats) };
+                let shape = if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
                 let count = self.send(&mut cursor, *count, shape).await?;
                 self.portals.insert(name.clone(), cursor);
                 format!("{} {count}", if *is_move { "MOVE" } else { "FETCH" })
@@ -352,7 +352,7 @@ impl Session {
         let (statement, asked, life) = (
             Arc::clone(&portal.statement),
             portal.asked.clone(),
-            if is_held { Life::ToBeHeld } else { Life::Cursor },
+            if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor },
         );
         let (rows, changes) = (portal.rows.take(), std::mem::take(&mut portal.changes));
         self.keep(
@@ -360,7 +360,7 @@ impl Session {
             Portal {
                 statement,
                 asked,
-                formats: Formats(vec![is_binary.into()]),
+                formats: FormatCodes(vec![is_binary.into()]),
                 rows,
                 changes,
                 life,
@@ -370,40 +370,40 @@ impl Session {
     }
 
     /// Executes a command that changes only the session. Returns its command tag.
-    fn change<'c>(&mut self, command: &'c Command) -> Result<&'c str> {
+    fn change<'c>(&mut self, command: &'c SessionCommand) -> Result<&'c str> {
         match command {
-            Command::Close(None) => self.portals.clear(),
-            Command::Close(Some(name)) => {
+            SessionCommand::Close(None) => self.portals.clear(),
+            SessionCommand::Close(Some(name)) => {
                 drop(self.portals.remove(name).ok_or_else(|| no_portal(name))?)
             }
-            Command::Set(changes, _) => {
+            SessionCommand::Set(changes, _) => {
                 changes.iter().try_for_each(|change| self.settings.set(change))?
             }
-            Command::ResetAll => self.settings.reset(),
-            Command::Begin(changes, _) => {
+            SessionCommand::ResetAll => self.settings.reset(),
+            SessionCommand::Begin(changes, _) => {
                 self.transaction().status = TransactionStatus::Transaction;
                 changes.iter().try_for_each(|change| self.settings.set(change))?;
             }
-            Command::End { commits, chains } => return self.end(*commits, *chains),
-            Command::Savepoint(name) => {
+            SessionCommand::End { commits, chains } => return self.end(*commits, *chains),
+            SessionCommand::Savepoint(name) => {
                 let kept = self.asker.turns.keep(name.len() + self.settings.bytes())?;
                 let settings = self.settings.clone();
                 self.transaction().save(name, (settings, kept))?;
             }
-            Command::Release(name) => self.transaction().release(name)?,
-            Command::RollbackTo(name) => self.settings = self.transaction().roll_back_to(name)?,
-            Command::DiscardAll if self.transaction().is_block() => {
+            SessionCommand::Release(name) => self.transaction().release(name)?,
+            SessionCommand::RollbackTo(name) => self.settings = self.transaction().roll_back_to(name)?,
+            SessionCommand::DiscardAll if self.transaction().is_block() => {
                 return Err(fault(
                     SqlState("25001"),
                     "DISCARD ALL cannot run inside a transaction block",
                 ));
             }
-            Command::DiscardAll => {
+            SessionCommand::DiscardAll => {
                 self.settings.reset();
                 (self.portals, self.statements) = Default::default();
             }
-            Command::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
-            Command::Deallocate(Some(name)) => {
+            SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
+            SessionCommand::Deallocate(Some(name)) => {
                 self.statements.remove(name).ok_or_else(|| {
                     fault(
                         UNKNOWN_STATEMENT,
@@ -411,18 +411,18 @@ impl Session {
                     )
                 })?;
             }
-            Command::Empty | Command::Query(..) | Command::Fetch { .. } => {}
+            SessionCommand::Empty | SessionCommand::Query(..) | SessionCommand::Fetch { .. } => {}
         }
         Ok(match command {
-            Command::Set(_, tag) | Command::Begin(_, tag) => tag,
-            Command::Close(None) => "CLOSE CURSOR ALL",
-            Command::Close(_) => "CLOSE CURSOR",
-            Command::Savepoint(_) => "SAVEPOINT",
-            Command::Release(_) => "RELEASE",
-            Command::RollbackTo(_) => "ROLLBACK",
-            Command::DiscardAll => "DISCARD ALL",
-            Command::Deallocate(None) => "DEALLOCATE ALL",
-            Command::Deallocate(_) => "DEALLOCATE",
+            SessionCommand::Set(_, tag) | SessionCommand::Begin(_, tag) => tag,
+            SessionCommand::Close(None) => "CLOSE CURSOR ALL",
+            SessionCommand::Close(_) => "CLOSE CURSOR",
+            SessionCommand::Savepoint(_) => "SAVEPOINT",
+            SessionCommand::Release(_) => "RELEASE",
+            SessionCommand::RollbackTo(_) => "ROLLBACK",
+            SessionCommand::DiscardAll => "DISCARD ALL",
+            SessionCommand::Deallocate(None) => "DEALLOCATE ALL",
+            SessionCommand::Deallocate(_) => "DEALLOCATE",
             _ => "RESET",
         })
     }
@@ -431,7 +431,7 @@ impl Session {
         if chains {
             self.transaction().needed_for("AND CHAIN")?;
         }
-        let level = Change {
+        let level = SettingChange {
             name: "transaction_isolation".to_owned(),
             value: Some(self.settings.get("transaction_isolation").to_owned()),
             is_local: true,
@@ -439,7 +439,7 @@ impl Session {
         let commits = commits && self.transaction().status != TransactionStatus::Error;
         self.end_transaction(commits);
         if chains {
-            self.change(&Command::Begin(vec![level], String::new()))?;
+            self.change(&SessionCommand::Begin(vec![level], String::new()))?;
         }
         Ok(if commits { "COMMIT" } else { "ROLLBACK" })
     }

@@ -21,17 +21,17 @@ use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
-use super::client::Next;
-use super::commands::Command;
-use super::link::LONG_BYTES;
-use super::portals::{Prepared, no_portal};
-use super::rows::Formats;
-use super::running::{end_of_statement, survive};
+use super::client::ClientInput;
+use super::commands::SessionCommand;
+use super::message_stream::LONG_BYTES;
+use super::portals::{PreparedStatement, no_portal};
+use super::rows::FormatCodes;
+use super::cancellation::{end_of_statement, survive};
 use super::transaction::Transaction;
 use super::{Session, limits};
-use crate::dialect::fault::{Fault, fault, quoted, unsupported};
+use crate::dialect::error::{PgError, fault, quoted, unsupported};
 use crate::dialect::now;
-use crate::dialect::values::Kind;
+use crate::dialect::values::PgType;
 
 /// How long the error for a cancelled statement is delayed while its work stops.
 const ENDING_MAX: Duration = Duration::from_millis(800);
@@ -43,28 +43,28 @@ impl Session {
         let mut is_skipping = false;
         while let Some(next) = self.next(is_skipping).await? {
             match next {
-                Next::Message(Heard::Terminate(_)) => break,
-                Next::Message(Heard::Sync(_)) => {
+                ClientInput::Message(Heard::Terminate(_)) => break,
+                ClientInput::Message(Heard::Sync(_)) => {
                     is_skipping = false;
                     self.ready();
                 }
-                Next::Message(Heard::Flush(_)) => self.client.flush().await?,
-                Next::Skipped => {}
-                Next::Message(Heard::Query(query)) => {
+                ClientInput::Message(Heard::Flush(_)) => self.client.flush().await?,
+                ClientInput::Skipped => {}
+                ClientInput::Message(Heard::Query(query)) => {
                     let done = self.text(query.query).await;
                     self.settle(done);
                     self.ready();
                 }
-                Next::Message(other) => {
+                ClientInput::Message(other) => {
                     let done = self.bounded(|session| session.extended(other).boxed()).await;
                     is_skipping = !self.settle(done);
                 }
-                Next::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
+                ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
                     self.statements.remove("");
                     self.settle(Err(why));
                     self.ready();
                 }
-                Next::Ended { kind, is_unnamed, why } => {
+                ClientInput::Ended { kind, is_unnamed, why } => {
                     if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
                         self.statements.remove("");
                     }
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Reads the next message. Returns `None` if the client has disconnected.
-    async fn next(&mut self, is_skipping: bool) -> io::Result<Option<Next>> {
+    async fn next(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
         let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
         let end = end_of_statement(cancel, given, gone.clone()).flatten();
         let next = self.client.next(&self.asker.turns, is_skipping, end);
@@ -101,7 +101,7 @@ impl Session {
     /// error.
     fn settle(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
-        self.client.refuse("ERROR", Fault::of(&error));
+        self.client.refuse("ERROR", PgError::of(&error));
         match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
             Some(block) => block.status = TransactionStatus::Error,
             None => self.end_transaction(false),
@@ -129,7 +129,7 @@ impl Session {
     }
 
     /// Refuses a command that is not allowed because the transaction has failed.
-    pub(super) fn admit(&mut self, command: &Command) -> Result<()> {
+    pub(super) fn admit(&mut self, command: &SessionCommand) -> Result<()> {
         if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
             return Err(fault(
                 FAILED_TRANSACTION,
@@ -171,9 +171,9 @@ impl Session {
         self.statements.remove("");
         self.portals.remove("");
         let read = self.bounded(|session| async move { session.asker.read(&text).await }.boxed());
-        let statements: Vec<_> = read.await?.into_iter().map(Prepared::new).collect();
+        let statements: Vec<_> = read.await?.into_iter().map(PreparedStatement::new).collect();
         // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
-        let bytes = statements.iter().map(Prepared::bytes).sum::<usize>();
+        let bytes = statements.iter().map(PreparedStatement::bytes).sum::<usize>();
         let _kept = self.asker.turns.keep(bytes.saturating_sub(LONG_BYTES))?;
         if statements.len() > 1 {
             self.transaction().is_of_several = true;
@@ -184,9 +184,9 @@ impl Session {
         Ok(())
     }
 
-    async fn at_once(&mut self, statement: Prepared) -> Result<()> {
+    async fn at_once(&mut self, statement: PreparedStatement) -> Result<()> {
         let mut portal = self
-            .portal(Arc::new(statement), Vec::new(), &Formats::default(), Formats::default())
+            .portal(Arc::new(statement), Vec::new(), &FormatCodes::default(), FormatCodes::default())
             .await?;
         if let Some(formats) = self.cursor_formats(&portal) {
             portal.formats = formats;
@@ -239,7 +239,7 @@ impl Session {
         }
         let mut all = self.asker.read(&parse.query).await?;
         let mut statement =
-            all.pop().filter(|_| all.is_empty()).map(Prepared::new).ok_or_else(|| {
+            all.pop().filter(|_| all.is_empty()).map(PreparedStatement::new).ok_or_else(|| {
                 fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
             })?;
         if self.statements.contains_key(&name) {
@@ -257,10 +257,10 @@ impl Session {
                 .chain([name.len()]),
         )?;
         let kind = |oid: &u32| match Type::from_oid(*oid) {
-            _ if *oid == 0 => Ok(Kind::Unknown),
+            _ if *oid == 0 => Ok(PgType::Unknown),
             wire => wire
                 .as_ref()
-                .and_then(Kind::of_wire)
+                .and_then(PgType::of_wire)
                 .ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}"))),
         };
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
@@ -272,7 +272,7 @@ impl Session {
         Ok(())
     }
 
-    fn prepared(&self, name: &str) -> Result<Arc<Prepared>> {
+    fn prepared(&self, name: &str) -> Result<Arc<PreparedStatement>> {
         self.statements.get(name).cloned().ok_or_else(|| {
             fault(UNKNOWN_STATEMENT, format!("prepared statement {} does not exist", quoted(name)))
         })
@@ -281,7 +281,7 @@ impl Session {
     async fn bind(&mut self, bind: Bind) -> Result<()> {
         let (statement, formats) = (
             self.prepared(bind.statement_name.as_deref().unwrap_or_default())?,
-            Formats(bind.parameter_format_codes),
+            FormatCodes(bind.parameter_format_codes),
         );
         let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
         if bind.parameters.len() != count || !formats.fit(count) {
@@ -298,7 +298,7 @@ impl Session {
             self.portals.remove("");
         }
         let portal = self
-            .portal(statement, bind.parameters, &formats, Formats(bind.result_column_format_codes))
+            .portal(statement, bind.parameters, &formats, FormatCodes(bind.result_column_format_codes))
             .await?;
         if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
             return Err(fault(
@@ -323,7 +323,7 @@ impl Session {
                     .ok()
                     .flatten()
                     .or_else(|| statement.columns.clone()),
-                Formats::default(),
+                FormatCodes::default(),
             )
         } else {
             let portal = self.portals.get(&name).ok_or_else(|| no_portal(&name))?;

@@ -18,12 +18,12 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::runner::Caller;
-use super::running::survive;
-use crate::dialect::fault::{Fault, OUT_OF_MEMORY, fault};
+use super::runner::SessionConnection;
+use super::cancellation::survive;
+use crate::dialect::error::{PgError, OUT_OF_MEMORY, fault};
 use crate::dialect::unmarked;
-use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
-use crate::join_sides::{self, Weighed};
+use crate::dialect::values::{PgType, ValueReader, PgValue, PgTimeZone, binary, text};
+use crate::join_sides::{self, JoinMeasurement};
 
 /// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
 /// hash join, which could be replaced by a sort-merge join.
@@ -39,17 +39,17 @@ const SORTED_ROWS_AT_ONCE: usize = 64;
 /// columns, but a message repeats it for each.
 const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum size of a [`Column`], in bytes.
+/// The maximum size of a [`ResultColumn`], in bytes.
 pub(super) const COLUMN_BYTES: usize = 128;
 
 /// The name and type of a result column.
-pub(super) type Column = (String, Kind);
+pub(super) type ResultColumn = (String, PgType);
 
 /// A client's format codes: none for all text, one for all values, or one per value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Formats(pub(super) Vec<i16>);
+pub(super) struct FormatCodes(pub(super) Vec<i16>);
 
-impl Formats {
+impl FormatCodes {
     pub(super) fn is_binary(&self, at: usize) -> bool {
         self.0.get(if self.0.len() == 1 { 0 } else { at }) == Some(&1)
     }
@@ -59,22 +59,22 @@ impl Formats {
     }
 }
 
-enum Source {
+enum ResultSource {
     Waiting(Box<(LogicalPlan, SessionState)>),
     Running(SendableRecordBatchStream),
     Ended,
 }
 
-pub(super) struct Rows {
-    pub(super) columns: Vec<Column>,
-    source: Source,
+pub(super) struct ResultRows {
+    pub(super) columns: Vec<ResultColumn>,
+    source: ResultSource,
     /// The current batch, and the range of its rows that have not been read.
-    batch: (Vec<Reader>, std::ops::Range<usize>),
+    batch: (Vec<ValueReader>, std::ops::Range<usize>),
     /// The reservation that holds the batch's memory between fetches, and the batch's size in
     /// bytes.
     parked: (MemoryReservation, usize),
     /// The session's time zone at the latest fetch.
-    zone: Zone,
+    zone: PgTimeZone,
 }
 
 /// Removes internal name suffixes from `EXPLAIN` output.
@@ -87,15 +87,15 @@ fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
 }
 
 /// The first batch of a result, and the stream of the remaining ones.
-type Begun = (Option<RecordBatch>, SendableRecordBatchStream);
+type StartedResult = (Option<RecordBatch>, SendableRecordBatchStream);
 
 /// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
 fn begun<'p>(
     plan: &'p LogicalPlan,
     planned: Option<Arc<dyn ExecutionPlan>>,
     state: &'p SessionState,
-    caller: &'p mut Caller,
-) -> BoxFuture<'p, Result<Begun>> {
+    caller: &'p mut SessionConnection,
+) -> BoxFuture<'p, Result<StartedResult>> {
     let run = async move {
         let planned = match planned {
             Some(planned) => planned,
@@ -115,20 +115,20 @@ fn begun<'p>(
     survive(run).boxed()
 }
 
-impl Rows {
-    pub(super) fn new(columns: Vec<Column>, plan: LogicalPlan, state: SessionState) -> Self {
+impl ResultRows {
+    pub(super) fn new(columns: Vec<ResultColumn>, plan: LogicalPlan, state: SessionState) -> Self {
         Self {
             columns,
             parked: (MemoryConsumer::new("cursor").register(&state.runtime_env().memory_pool), 0),
-            source: Source::Waiting(Box::new((plan, state))),
+            source: ResultSource::Waiting(Box::new((plan, state))),
             batch: (Vec::new(), 0..0),
-            zone: Zone::UTC,
+            zone: PgTimeZone::UTC,
         }
     }
 
     /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
     /// after an error.
-    pub(super) async fn next(&mut self, zone: Zone, caller: &mut Caller) -> Result<Option<usize>> {
+    pub(super) async fn next(&mut self, zone: PgTimeZone, caller: &mut SessionConnection) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
             if let Some(row) = self.batch.1.next() {
@@ -137,22 +137,22 @@ impl Rows {
             self.batch.0.clear();
             self.parked.0.free();
             self.parked.1 = 0;
-            let (batch, rest) = match std::mem::replace(&mut self.source, Source::Ended) {
-                Source::Waiting(query) => first(query.0, query.1, caller).await?,
-                Source::Running(mut rest) => (rest.try_next().await?, rest),
-                Source::Ended => return Ok(None),
+            let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
+                ResultSource::Waiting(query) => first(query.0, query.1, caller).await?,
+                ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
+                ResultSource::Ended => return Ok(None),
             };
             let Some(batch) = batch else { return Ok(None) };
             self.batch = (
                 batch
                     .columns()
                     .iter()
-                    .map(|column| Reader::of(column, zone))
+                    .map(|column| ValueReader::of(column, zone))
                     .collect::<Result<_>>()?,
                 0..batch.num_rows(),
             );
             (self.source, self.parked.1) =
-                (Source::Running(rest), get_record_batch_memory_size(&batch));
+                (ResultSource::Running(rest), get_record_batch_memory_size(&batch));
             // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
         }
@@ -165,7 +165,7 @@ impl Rows {
     }
 
     /// Returns the values and types of the row that [`Self::next`] has just returned.
-    fn values(&self, row: usize) -> impl Iterator<Item = Result<(Value<'_>, &Kind)>> {
+    fn values(&self, row: usize) -> impl Iterator<Item = Result<(PgValue<'_>, &PgType)>> {
         let mut bytes = 0;
         self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
             let value = column.get(row)?;
@@ -178,7 +178,7 @@ impl Rows {
     }
 
     /// Writes a row in the layout of `DataRow`, which binary `COPY` also uses.
-    pub(super) fn write(&self, row: usize, formats: &Formats, out: &mut BytesMut) -> Result<()> {
+    pub(super) fn write(&self, row: usize, formats: &FormatCodes, out: &mut BytesMut) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
         self.values(row).enumerate().try_for_each(|(at, value)| {
             let (value, kind) = value?;
@@ -193,7 +193,7 @@ impl Rows {
 
     /// Returns a row's values in text format. `None` is NULL.
     pub(super) fn texts(&self, row: usize) -> Result<Vec<Option<String>>> {
-        let written = |(value, kind): (Value<'_>, _)| {
+        let written = |(value, kind): (PgValue<'_>, _)| {
             (!value.is_null())
                 .then(|| Ok(text::write(&value, kind, self.zone)?.into_owned()))
                 .transpose()
@@ -202,9 +202,9 @@ impl Rows {
     }
 }
 
-fn lacks_memory(answer: &Result<Begun>, wanted_by: &str) -> bool {
+fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
     answer.as_ref().is_err_and(|error| {
-        Fault::of(error).state == OUT_OF_MEMORY && error.to_string().contains(wanted_by)
+        PgError::of(error).state == OUT_OF_MEMORY && error.to_string().contains(wanted_by)
     })
 }
 
@@ -213,13 +213,13 @@ fn lacks_memory(answer: &Result<Begun>, wanted_by: &str) -> bool {
 /// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
 /// large. The first retry builds on the sides that are actually smaller. Later retries use
 /// sort-merge joins, which can spill to disk.
-async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut Caller) -> Result<Begun> {
+async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut SessionConnection) -> Result<StartedResult> {
     let mut answer = begun(&plan, None, &state, caller).await;
     if !lacks_memory(&answer, JOIN) {
         return answer;
     }
     let can_sort = lacks_memory(&answer, JOIN_ON_KEYS);
-    let Weighed { plan: weighed, row_bytes } =
+    let JoinMeasurement { plan: weighed, row_bytes } =
         survive(join_sides::weigh(&plan, &state)).boxed().await?;
     if weighed.is_some() {
         answer = begun(&plan, weighed, &state, caller).await;

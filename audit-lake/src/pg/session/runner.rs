@@ -14,23 +14,24 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::commands::{Command, Purpose};
-use super::link::Link;
-use super::rows::Rows;
-use super::running::survive;
-use super::talk::{self, Fetch, Given, Moment, Outline, Question, Reply, Request, Sees, Shape};
-use super::{copy_out, reading};
-use crate::asking::Asking;
-use crate::dialect::fault::{INTERNAL, external, fault};
-use crate::dialect::values::{Value, binary, text};
-use crate::dialect::{self, Parameter, Planned, Scene, Stop};
-use crate::listen::Twin;
-use crate::one_snapshot::at_one_moment;
-use crate::pg::asked;
-use crate::pg::auditor::Auditor;
+use super::commands::{SessionCommand, QueryPurpose};
+use super::message_stream::MessageStream;
+use super::rows::ResultRows;
+use super::cancellation::survive;
+use super::runner_protocol;
+use super::runner_protocol::{FetchRequest, RawParameter, SerializedSnapshot, PlanSummary, PlanRequest, RunnerReply, RunnerRequest, SnapshotChoice, RowEncoding};
+use super::{copy_out, parsing};
+use crate::read_detection::LakeReadFlag;
+use crate::dialect::error::{INTERNAL, external, fault};
+use crate::dialect::values::{PgValue, binary, text};
+use crate::dialect::{self, QueryParameter, PlannedQuery, StatementContext, CancelFlag};
+use crate::listen::DisconnectDetector;
+use crate::pin_snapshot::at_one_moment;
+use crate::pg::query_report;
+use crate::pg::auditor::AuditorHeader;
 use crate::sql::SqlEngine;
-use crate::visible::Snapshot;
-use crate::work::Work;
+use crate::lake_view::LakeSnapshot;
+use crate::task_tracker::QueryTasks;
 
 /// The maximum number of result columns, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
@@ -45,31 +46,31 @@ const KNOWN_MAX: usize = 8;
 
 /// Executes queries for sessions.
 #[derive(Debug, Clone)]
-pub(crate) struct Runner {
+pub(crate) struct QueryExecutor {
     engine: SqlEngine,
     /// The runtime on which DataFusion runs.
     threads: Handle,
     /// The cached initial session state of recent auditors, most recent first.
-    known: Arc<Mutex<VecDeque<(Auditor, SessionState)>>>,
+    known: Arc<Mutex<VecDeque<(AuditorHeader, SessionState)>>>,
 }
 
 /// The connection back to the session. All output passes through here, so the notice that the lake
 /// is read always comes first.
-pub(super) struct Caller {
-    link: Link,
-    asking: Arc<Asking>,
+pub(super) struct SessionConnection {
+    link: MessageStream,
+    asking: Arc<LakeReadFlag>,
 }
 
-impl Caller {
-    pub(super) fn link(&mut self) -> &mut Link {
+impl SessionConnection {
+    pub(super) fn link(&mut self) -> &mut MessageStream {
         if self.asking.take() {
-            talk::say(&mut self.link, &Reply::Reads);
+            runner_protocol::say(&mut self.link, &RunnerReply::Reads);
         }
         &mut self.link
     }
 }
 
-impl Runner {
+impl QueryExecutor {
     /// Creates a runner whose queries run on the current runtime.
     pub(crate) fn new(engine: SqlEngine) -> Self {
         Self { engine, threads: Handle::current(), known: Arc::default() }
@@ -80,9 +81,9 @@ impl Runner {
     ///
     /// Call this on a runtime that queries cannot keep busy.
     pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
-        let (same, stop, work) = (Twin::of(&stream)?, Stop::default(), Work::new());
+        let (same, stop, work) = (DisconnectDetector::of(&stream)?, CancelFlag::default(), QueryTasks::new());
         let (threads, caller) =
-            (self.threads.clone(), Caller { link: Link::new(stream), asking: Arc::default() });
+            (self.threads.clone(), SessionConnection { link: MessageStream::new(stream), asking: Arc::default() });
         let answer = work.clone().of(self.answer(caller, stop.clone(), work.clone()));
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
@@ -95,35 +96,35 @@ impl Runner {
         same.close().await
     }
 
-    async fn answer(self, mut caller: Caller, stop: Stop, work: Work) -> io::Result<()> {
-        let request: Request<String, Question> = talk::hear(&mut caller.link).await?;
+    async fn answer(self, mut caller: SessionConnection, stop: CancelFlag, work: QueryTasks) -> io::Result<()> {
+        let request: RunnerRequest<String, PlanRequest> = runner_protocol::hear(&mut caller.link).await?;
         let mut rows = None;
         let first = async {
             match request {
-                Request::Read(text) => reading::statements(&text).map(Reply::Statements),
-                Request::Plan(question) => {
+                RunnerRequest::Read(text) => parsing::statements(&text).map(RunnerReply::Statements),
+                RunnerRequest::Plan(question) => {
                     let (outline, planned) = self.plan(question, &mut caller, &stop).await?;
                     rows = Some(planned);
-                    Ok(Reply::Planned(outline))
+                    Ok(RunnerReply::Planned(outline))
                 }
             }
         };
-        let mut reply = survive(first).await.unwrap_or_else(|error| Reply::of(&error));
+        let mut reply = survive(first).await.unwrap_or_else(|error| RunnerReply::of(&error));
         loop {
             reply.say(caller.link());
             if tokio::time::timeout(AHEAD_MAX, caller.link.head()).await.is_err() {
                 work.pause();
             }
-            let fetch = talk::hear(&mut caller.link).await?;
+            let fetch = runner_protocol::hear(&mut caller.link).await?;
             work.resume();
             let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
             let sent = survive(send(rows, fetch, &mut caller)).await;
-            reply = sent.map_or_else(|error| Reply::of(&error), Reply::Sent);
+            reply = sent.map_or_else(|error| RunnerReply::of(&error), RunnerReply::Sent);
         }
     }
 
-    async fn state(&self, auditor: Auditor) -> Result<SessionState> {
-        let is_theirs = |(of, _): &(Auditor, SessionState)| *of == auditor;
+    async fn state(&self, auditor: AuditorHeader) -> Result<SessionState> {
+        let is_theirs = |(of, _): &(AuditorHeader, SessionState)| *of == auditor;
         let known = self.known.lock().iter().find(|it| is_theirs(it)).map(|it| it.1.clone());
         let state = match known {
             Some(state) => state,
@@ -141,20 +142,20 @@ impl Runner {
 
     async fn plan(
         &self,
-        question: Question,
-        caller: &mut Caller,
-        stop: &Stop,
-    ) -> Result<(Outline, Rows)> {
-        let Question { auditor, text, scene, parameters, rows_at_once, sees } = question;
-        let Some((Command::Query(purpose), query)) = reading::query(&text)? else {
+        question: PlanRequest,
+        caller: &mut SessionConnection,
+        stop: &CancelFlag,
+    ) -> Result<(PlanSummary, ResultRows)> {
+        let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
+        let Some((SessionCommand::Query(purpose), query)) = parsing::query(&text)? else {
             return Err(fault(INTERNAL, "a runner received a statement that is not a query"));
         };
         let following =
-            matches!(purpose, Purpose::Answer).then(|| asked::following(&query)).flatten();
+            matches!(purpose, QueryPurpose::Answer).then(|| query_report::following(&query)).flatten();
         let mut state = self.state(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(rows_at_once);
-        caller.asking = Asking::of(config);
+        caller.asking = LakeReadFlag::of(config);
         stop.of(&mut state);
         let parameters = parameters.into_iter().map(|given| read(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
@@ -162,45 +163,45 @@ impl Runner {
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
             return Err(fault(TOO_LARGE, format!("a result may have at most {COLUMNS_MAX} columns")));
         }
-        if let Purpose::Explain { verbose, analyze } = purpose {
+        if let QueryPurpose::Explain { verbose, analyze } = purpose {
             planned = planned.explained(verbose, analyze)?;
         }
-        let (columns, Planned { mut plan, parameters, changes, settings }) =
+        let (columns, PlannedQuery { mut plan, parameters, changes, settings }) =
             (planned.columns(), planned);
         let mut moment = None;
-        if let Sees::Pinned(before) = sees {
+        if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(snapshot_of).transpose()?;
             plan = at_one_moment(plan, &mut snapshot)?.data;
             moment = snapshot.filter(|_| before.is_none()).map(|it| moment_of(&it)).transpose()?;
         }
-        let rows = Rows::new(columns.clone(), plan, state);
-        Ok((Outline { columns, parameters, changes, settings, moment, following }, rows))
+        let rows = ResultRows::new(columns.clone(), plan, state);
+        Ok((PlanSummary { columns, parameters, changes, settings, moment, following }, rows))
     }
 }
 
-fn moment_of(snapshot: &Snapshot) -> Result<Moment> {
+fn moment_of(snapshot: &LakeSnapshot) -> Result<SerializedSnapshot> {
     serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived)).map_err(external)
 }
 
-fn snapshot_of(moment: &Moment) -> Result<Arc<Snapshot>> {
+fn snapshot_of(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
     let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
-    Ok(Arc::new(Snapshot { files: Arc::new(files), derived }))
+    Ok(Arc::new(LakeSnapshot { files: Arc::new(files), derived }))
 }
 
-fn read(Given { kind, bytes, is_binary }: Given, scene: &Scene) -> Result<Parameter> {
+fn read(RawParameter { kind, bytes, is_binary }: RawParameter, scene: &StatementContext) -> Result<QueryParameter> {
     let bytes = bytes.map(hex::decode).transpose().map_err(external)?;
     let value = match &bytes {
-        None => Value::Null,
+        None => PgValue::Null,
         Some(bytes) if is_binary => binary::read(bytes, &kind)?,
         Some(bytes) => text::read(binary::utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?,
     };
-    Ok(Parameter { value: value.owned(), kind })
+    Ok(QueryParameter { value: value.owned(), kind })
 }
 
 /// Sends the requested rows and returns their number.
-async fn send(rows: &mut Rows, fetch: Fetch, caller: &mut Caller) -> Result<u64> {
-    let Fetch { most, shape, zone } = fetch;
-    if let Shape::Copy(style) = &shape {
+async fn send(rows: &mut ResultRows, fetch: FetchRequest, caller: &mut SessionConnection) -> Result<u64> {
+    let FetchRequest { most, shape, zone } = fetch;
+    if let RowEncoding::Copy(style) = &shape {
         return copy_out::send(rows, style, zone, caller).await;
     }
     let (mut count, mut body) = (0, BytesMut::new());
@@ -208,7 +209,7 @@ async fn send(rows: &mut Rows, fetch: Fetch, caller: &mut Caller) -> Result<u64>
         && let Some(row) = rows.next(zone, caller).await?
     {
         count += 1;
-        if let Shape::Rows(formats) = &shape {
+        if let RowEncoding::Rows(formats) = &shape {
             body.clear();
             rows.write(row, formats, &mut body)?;
             caller.link().say_bytes(ROW, &body);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use datafusion::error::Result;
 use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
 
-use crate::dialect::Change;
-use crate::dialect::fault::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
-use crate::dialect::values::Zone;
+use crate::dialect::SettingChange;
+use crate::dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use crate::dialect::values::PgTimeZone;
 use crate::dialect::values::text::truth;
 use crate::dialect::values::time::HOUR;
 
@@ -29,7 +29,7 @@ const UNITS: [(&str, f64); 7] =
 
 /// The values that a setting accepts.
 #[derive(Clone, Copy)]
-enum Rule {
+enum SettingRule {
     Fixed,
     /// Only the default, or one of these spellings that are treated as the default. Results would
     /// not honor any other value.
@@ -42,44 +42,44 @@ enum Rule {
 }
 
 /// The supported settings, as (name, default, rule, is reported to clients).
-const ALL: [(&str, &str, Rule, bool); 34] = [
-    ("application_name", "", Rule::Any, true),
-    ("bytea_output", "hex", Rule::Only(&[]), false),
-    ("client_encoding", "UTF8", Rule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]), true),
-    ("client_min_messages", "notice", Rule::Any, false),
-    ("DateStyle", "ISO, MDY", Rule::Only(&["iso", "mdy", "iso,mdy"]), true),
-    ("default_table_access_method", "heap", Rule::Fixed, false),
-    ("default_transaction_isolation", "read committed", Rule::OneOf(&LEVELS), false),
-    ("default_transaction_read_only", "on", Rule::Only(&["off", "true", "false"]), true),
-    ("extra_float_digits", "1", Rule::OneOf(&["1", "2", "3"]), false),
-    ("idle_in_transaction_session_timeout", "0", Rule::Time, false),
-    ("in_hot_standby", "off", Rule::Fixed, true),
-    ("integer_datetimes", "on", Rule::Fixed, true),
-    ("IntervalStyle", "postgres", Rule::Only(&[]), true),
-    ("is_superuser", "off", Rule::Fixed, true),
-    ("jit", "off", Rule::Any, false),
-    ("lc_collate", "C", Rule::Fixed, false),
-    ("lc_ctype", "C.UTF-8", Rule::Fixed, false),
-    ("lc_monetary", "C", Rule::Only(&[]), false),
-    ("lc_numeric", "C", Rule::Only(&[]), false),
-    ("lc_time", "C", Rule::Only(&[]), false),
-    ("lock_timeout", "0", Rule::Time, false),
-    ("max_identifier_length", "63", Rule::Fixed, false),
-    ("max_index_keys", "32", Rule::Fixed, false),
-    ("role", "none", Rule::Only(&[]), false),
-    ("row_security", "on", Rule::Any, false),
-    ("search_path", "\"$user\", public", Rule::Any, false),
-    ("server_encoding", "UTF8", Rule::Fixed, true),
-    ("server_version", "17.0", Rule::Fixed, true),
-    ("server_version_num", "170000", Rule::Fixed, false),
-    ("standard_conforming_strings", "on", Rule::Only(&["true"]), true),
-    ("statement_timeout", "0", Rule::Time, false),
-    ("TimeZone", "UTC", Rule::Zone, true),
-    ("transaction_isolation", "read committed", Rule::OneOf(&LEVELS), false),
-    ("transaction_read_only", "on", Rule::Only(&["off", "true", "false"]), false),
+const ALL: [(&str, &str, SettingRule, bool); 34] = [
+    ("application_name", "", SettingRule::Any, true),
+    ("bytea_output", "hex", SettingRule::Only(&[]), false),
+    ("client_encoding", "UTF8", SettingRule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]), true),
+    ("client_min_messages", "notice", SettingRule::Any, false),
+    ("DateStyle", "ISO, MDY", SettingRule::Only(&["iso", "mdy", "iso,mdy"]), true),
+    ("default_table_access_method", "heap", SettingRule::Fixed, false),
+    ("default_transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    ("default_transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), true),
+    ("extra_float_digits", "1", SettingRule::OneOf(&["1", "2", "3"]), false),
+    ("idle_in_transaction_session_timeout", "0", SettingRule::Time, false),
+    ("in_hot_standby", "off", SettingRule::Fixed, true),
+    ("integer_datetimes", "on", SettingRule::Fixed, true),
+    ("IntervalStyle", "postgres", SettingRule::Only(&[]), true),
+    ("is_superuser", "off", SettingRule::Fixed, true),
+    ("jit", "off", SettingRule::Any, false),
+    ("lc_collate", "C", SettingRule::Fixed, false),
+    ("lc_ctype", "C.UTF-8", SettingRule::Fixed, false),
+    ("lc_monetary", "C", SettingRule::Only(&[]), false),
+    ("lc_numeric", "C", SettingRule::Only(&[]), false),
+    ("lc_time", "C", SettingRule::Only(&[]), false),
+    ("lock_timeout", "0", SettingRule::Time, false),
+    ("max_identifier_length", "63", SettingRule::Fixed, false),
+    ("max_index_keys", "32", SettingRule::Fixed, false),
+    ("role", "none", SettingRule::Only(&[]), false),
+    ("row_security", "on", SettingRule::Any, false),
+    ("search_path", "\"$user\", public", SettingRule::Any, false),
+    ("server_encoding", "UTF8", SettingRule::Fixed, true),
+    ("server_version", "17.0", SettingRule::Fixed, true),
+    ("server_version_num", "170000", SettingRule::Fixed, false),
+    ("standard_conforming_strings", "on", SettingRule::Only(&["true"]), true),
+    ("statement_timeout", "0", SettingRule::Time, false),
+    ("TimeZone", "UTC", SettingRule::Zone, true),
+    ("transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    ("transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), false),
 ];
 
-fn known(name: &str) -> Option<(&'static str, &'static str, Rule, bool)> {
+fn known(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
     ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
 }
 
@@ -90,7 +90,7 @@ pub(super) fn spelled(name: &str) -> &str {
 
 /// The settings that were set, keyed by their [`spelled`] names.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Settings {
+pub(super) struct SessionSettings {
     /// The values from the startup message, which `RESET` restores.
     first: BTreeMap<String, String>,
     session: BTreeMap<String, String>,
@@ -98,7 +98,7 @@ pub(super) struct Settings {
     local: BTreeMap<String, String>,
 }
 
-impl Settings {
+impl SessionSettings {
     /// Applies the client's startup parameters. Unsupported ones are ignored, because the client is
     /// told the effective values. An invalid time zone or timeout is an error.
     pub(super) fn new(said: &BTreeMap<String, String>) -> Result<Self> {
@@ -113,13 +113,13 @@ impl Settings {
         {
             match (
                 known(name),
-                settings.set(&Change {
+                settings.set(&SettingChange {
                     name: name.to_owned(),
                     value: Some(value.to_owned()),
                     is_local: false,
                 }),
             ) {
-                (Some((_, _, Rule::Zone | Rule::Time, _)), Err(error)) => return Err(error),
+                (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => return Err(error),
                 _ => settings.first = settings.session.clone(),
             }
         }
@@ -162,8 +162,8 @@ impl Settings {
             .map(|(name, ..)| (name, self.get(name)))
     }
 
-    pub(super) fn zone(&self) -> Zone {
-        Zone::named(self.get("TimeZone")).unwrap_or(Zone::UTC)
+    pub(super) fn zone(&self) -> PgTimeZone {
+        PgTimeZone::named(self.get("TimeZone")).unwrap_or(PgTimeZone::UTC)
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
@@ -175,14 +175,14 @@ impl Settings {
         LEVELS[2..].contains(&self.get("transaction_isolation"))
     }
 
-    pub(super) fn set(&mut self, change: &Change) -> Result<()> {
+    pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
         let name = spelled(&change.name.to_lowercase()).to_owned();
         let (default, rule) = match known(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
                 return Err(fault(REFUSED, "DataFusion settings apply to all sessions and cannot be changed"));
             }
-            None if name.contains('.') => ("", Rule::Any),
+            None if name.contains('.') => ("", SettingRule::Any),
             None => {
                 return Err(fault(
                     UNDEFINED_OBJECT,
@@ -230,7 +230,7 @@ impl Settings {
 }
 
 /// Validates a value and returns it as `SHOW` prints it.
-fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String> {
+fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
     let invalid = |hint: &str| {
         fault(
             INVALID_VALUE,
@@ -242,26 +242,26 @@ fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String>
     };
     let is = |known: &&str| known.eq_ignore_ascii_case(value);
     match rule {
-        Rule::Fixed => {
+        SettingRule::Fixed => {
             Err(fault(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
         }
-        Rule::Only(others)
+        SettingRule::Only(others)
             if is(&default)
                 || others.iter().any(is)
                 || truth(value).is_some_and(|it| Some(it) == truth(default)) =>
         {
             Ok(default.to_owned())
         }
-        Rule::Only(_) => Err(unsupported(format!("{name} values other than {default}"))),
-        Rule::OneOf(all) => all
+        SettingRule::Only(_) => Err(unsupported(format!("{name} values other than {default}"))),
+        SettingRule::OneOf(all) => all
             .iter()
             .copied()
             .find(is)
             .map(str::to_owned)
             .ok_or_else(|| invalid(&format!("one of: {}", all.join(", ")))),
-        Rule::Any => Ok(value.to_owned()),
-        Rule::Zone => zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'")),
-        Rule::Time => {
+        SettingRule::Any => Ok(value.to_owned()),
+        SettingRule::Zone => zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'")),
+        SettingRule::Time => {
             let ms = milliseconds(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
             let whole =
                 UNITS.iter().find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
@@ -283,13 +283,13 @@ fn zone(said: &str) -> Option<String> {
             if ahead == 0 {
                 "+00".to_owned()
             } else {
-                Zone::Fixed(ahead).name().trim_end_matches(":00").to_owned()
+                PgTimeZone::Fixed(ahead).name().trim_end_matches(":00").to_owned()
             }
         };
         return Some(format!("<{}>{}", short(ahead), short(-ahead)));
     }
-    Zone::named(said).map(|zone| {
-        if let Zone::Named(known) = zone { known.name().to_owned() } else { said.to_uppercase() }
+    PgTimeZone::named(said).map(|zone| {
+        if let PgTimeZone::Named(known) = zone { known.name().to_owned() } else { said.to_uppercase() }
     })
 }
 

@@ -8,10 +8,10 @@ use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
-use super::settings::Settings;
-use super::talk::Moment;
-use super::turns::Kept;
-use crate::dialect::fault::{fault, quoted};
+use super::settings::SessionSettings;
+use super::runner_protocol::SerializedSnapshot;
+use super::quotas::RetainedMemory;
+use crate::dialect::error::{fault, quoted};
 
 /// The maximum number of savepoints in a transaction.
 const SAVEPOINTS_MAX: usize = 256;
@@ -25,14 +25,14 @@ pub(super) struct Transaction {
     /// The start time, in microseconds since the Unix epoch.
     pub(super) began: i64,
     /// The first statement's snapshot, if the isolation level makes all statements share it.
-    pub(super) snapshot: Option<Moment>,
+    pub(super) snapshot: Option<SerializedSnapshot>,
     /// The settings that a rollback restores.
-    pub(super) before: Settings,
-    savepoints: Vec<(String, (Settings, Kept))>,
+    pub(super) before: SessionSettings,
+    savepoints: Vec<(String, (SessionSettings, RetainedMemory))>,
 }
 
 impl Transaction {
-    pub(super) fn new(settings: &Settings, now: i64) -> Self {
+    pub(super) fn new(settings: &SessionSettings, now: i64) -> Self {
         Self {
             status: TransactionStatus::Idle,
             is_of_several: false,
@@ -56,7 +56,7 @@ impl Transaction {
         }
     }
 
-    pub(super) fn save(&mut self, name: &str, settings: (Settings, Kept)) -> Result<()> {
+    pub(super) fn save(&mut self, name: &str, settings: (SessionSettings, RetainedMemory)) -> Result<()> {
         self.needed_for("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(fault(
@@ -82,7 +82,7 @@ impl Transaction {
 
     /// Rolls back to a savepoint, which also clears a failed state. Returns the settings saved with
     /// it.
-    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<Settings> {
+    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<SessionSettings> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);
         self.status = TransactionStatus::Transaction;

@@ -1,0 +1,147 @@
+//! Errors that carry PostgreSQL's SQLSTATE. Client tools use the code to decide whether to retry,
+//! try a different query, or show the message.
+
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::SchemaError;
+use datafusion::error::DataFusionError;
+use writ_model::sqlstate::{
+    NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION,
+};
+
+/// The error message for a statement that needs more disk space than it may use.
+pub(crate) const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
+
+pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
+pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");
+pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
+pub(crate) const TIME_OUT_OF_RANGE: SqlState = SqlState("22008");
+pub(crate) const DIVISION_BY_ZERO: SqlState = SqlState("22012");
+pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
+pub(crate) const INVALID_VALUE: SqlState = SqlState("22023");
+pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
+pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
+/// The statement cannot be planned, and no more specific SQLSTATE applies.
+pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
+pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
+pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
+pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
+pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
+pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
+pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
+pub(crate) const ENDED: SqlState = SqlState("57014");
+pub(crate) const DISK_FULL: SqlState = SqlState("53100");
+const FILE_ERROR: SqlState = SqlState("58030");
+pub(crate) const INTERNAL: SqlState = SqlState("XX000");
+
+/// The maximum number of characters of a value that an error message quotes.
+const QUOTED_CHARS_MAX: usize = 200;
+
+/// An error as it is reported to the client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct PgError {
+    pub(crate) state: SqlState,
+    pub(crate) text: String,
+}
+
+/// Creates an error with this SQLSTATE, which DataFusion propagates unchanged.
+pub(crate) fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
+    DataFusionError::External(Box::new(PgError { state, text: text.into() }))
+}
+
+/// Wraps a library's error as a DataFusion error.
+pub(crate) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// Creates the error for a PostgreSQL feature that the lake cannot reproduce.
+pub(crate) fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
+    fault(NOT_SUPPORTED, format!("the lake does not support {what}"))
+}
+
+/// Quotes a value for an error message, truncating it if it is long.
+pub(crate) fn quoted(text: &str) -> String {
+    let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
+    format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
+}
+
+impl PgError {
+    /// Converts a DataFusion error, which may wrap a `PgError`, to the error that the client sees.
+    pub(crate) fn of(error: &DataFusionError) -> Self {
+        let root = error.find_root();
+        if let DataFusionError::External(cause) = root
+            && let Some(own) = cause.downcast_ref::<Self>()
+        {
+            return own.clone();
+        }
+        let text = super::unmarked(&root.message());
+        if text.contains("used disk space during the spilling") {
+            let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
+            return Self { state: DISK_FULL, text: text.to_owned() };
+        }
+        // DataFusion keeps only the message of a spill error.
+        if [NEARLY_FULL, "No space left on device"].iter().any(|said| text.contains(said)) {
+            return Self { state: DISK_FULL, text: NEARLY_FULL.to_owned() };
+        }
+        let is_about_names =
+            matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
+        let noise = ["writ.public.", "public.", "While expanding wildcard, "]
+            .into_iter()
+            .filter(|_| is_about_names);
+        let text = noise.fold(text, |text, noise| text.replace(noise, ""));
+        match state_of(root, &text) {
+            NOT_SUPPORTED if text.contains("Physical plan does not support") => {
+                let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
+                Self { state: NOT_SUPPORTED, text: text.to_owned() }
+            }
+            NOT_GROUPED => {
+                let said = text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
+                let text = said.split(", currently only").next().unwrap_or(said).to_owned();
+                Self { state: NOT_GROUPED, text }
+            }
+            state => Self { state, text },
+        }
+    }
+}
+
+fn state_of(error: &DataFusionError, text: &str) -> SqlState {
+    match error {
+        DataFusionError::SQL(..) => SYNTAX_ERROR,
+        DataFusionError::SchemaError(error, _) => match **error {
+            SchemaError::FieldNotFound { .. } => UNDEFINED_COLUMN,
+            SchemaError::AmbiguousReference { .. } => AMBIGUOUS_COLUMN,
+            _ => WRONG_STATEMENT,
+        },
+        DataFusionError::Plan(_) => of_plan(text),
+        DataFusionError::NotImplemented(_) => NOT_SUPPORTED,
+        DataFusionError::ResourcesExhausted(_) => OUT_OF_MEMORY,
+        DataFusionError::Execution(_) if text.contains("more than one row") => SEVERAL_ROWS,
+        DataFusionError::Execution(_) | DataFusionError::Configuration(_) => INVALID_VALUE,
+        DataFusionError::ArrowError(error, _) => match **error {
+            ArrowError::DivideByZero => DIVISION_BY_ZERO,
+            ArrowError::ArithmeticOverflow(_) => OUT_OF_RANGE,
+            ArrowError::CastError(_) | ArrowError::ParseError(_) => INVALID_TEXT,
+            ArrowError::InvalidArgumentError(_) => INVALID_VALUE,
+            _ => INTERNAL,
+        },
+        DataFusionError::IoError(_)
+        | DataFusionError::ObjectStore(_)
+        | DataFusionError::External(_) => FILE_ERROR,
+        _ => INTERNAL,
+    }
+}
+
+/// Infers the SQLSTATE of a planning error from its message, because DataFusion provides no error
+/// code.
+fn of_plan(text: &str) -> SqlState {
+    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
+        UNDEFINED_FUNCTION
+    } else if says(&["must be in GROUP BY", "must appear in the GROUP BY"]) {
+        NOT_GROUPED
+    } else if says(&["oerce", "annot cast", "incompatible"]) {
+        WRONG_TYPE
+    } else {
+        WRONG_STATEMENT
+    }
+}

@@ -1,0 +1,278 @@
+//! The PostgreSQL types that the lake supports, and their Arrow equivalents.
+
+use std::fmt;
+
+use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use pgwire::api::Type;
+use serde::{Deserialize, Serialize};
+
+use super::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
+
+/// The time zone of every `timestamptz` inside DataFusion. The session's zone applies when values
+/// are parsed, formatted or split into fields.
+const UTC: &str = "UTC";
+
+/// A PostgreSQL type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PgType {
+    /// The type of NULL, a quoted literal or a parameter, until its context determines the type.
+    Unknown,
+    Bool,
+    Int2,
+    Int4,
+    /// The identifier of a catalog object.
+    Oid,
+    Int8,
+    /// `numeric` with this scale. PostgreSQL keeps a scale per value, DataFusion per column.
+    Numeric(u8),
+    Float4,
+    Float8,
+    Text,
+    Json,
+    Jsonb,
+    Bytea,
+    Date,
+    Time,
+    Timestamp,
+    Timestamptz,
+    Interval,
+    Record,
+    /// A one-dimensional array.
+    List(Box<PgType>),
+}
+
+/// Each type with its catalog name, its SQL name, its wire type and the wire type of its arrays.
+const NAMED: [(PgType, &str, &str, Type, Type); 19] = [
+    (PgType::Text, "text", "text", Type::TEXT, Type::TEXT_ARRAY),
+    (PgType::Unknown, "unknown", "unknown", Type::TEXT, Type::TEXT_ARRAY),
+    (PgType::Bool, "bool", "boolean", Type::BOOL, Type::BOOL_ARRAY),
+    (PgType::Int2, "int2", "smallint", Type::INT2, Type::INT2_ARRAY),
+    (PgType::Int4, "int4", "integer", Type::INT4, Type::INT4_ARRAY),
+    (PgType::Oid, "oid", "oid", Type::OID, Type::OID_ARRAY),
+    (PgType::Int8, "int8", "bigint", Type::INT8, Type::INT8_ARRAY),
+    (PgType::NUMERIC, "numeric", "numeric", Type::NUMERIC, Type::NUMERIC_ARRAY),
+    (PgType::Float4, "float4", "real", Type::FLOAT4, Type::FLOAT4_ARRAY),
+    (PgType::Float8, "float8", "double precision", Type::FLOAT8, Type::FLOAT8_ARRAY),
+    (PgType::Json, "json", "json", Type::JSON, Type::JSON_ARRAY),
+    (PgType::Jsonb, "jsonb", "jsonb", Type::JSONB, Type::JSONB_ARRAY),
+    (PgType::Bytea, "bytea", "bytea", Type::BYTEA, Type::BYTEA_ARRAY),
+    (PgType::Date, "date", "date", Type::DATE, Type::DATE_ARRAY),
+    (PgType::Time, "time", "time without time zone", Type::TIME, Type::TIME_ARRAY),
+    (
+        PgType::Timestamp,
+        "timestamp",
+        "timestamp without time zone",
+        Type::TIMESTAMP,
+        Type::TIMESTAMP_ARRAY,
+    ),
+    (
+        PgType::Timestamptz,
+        "timestamptz",
+        "timestamp with time zone",
+        Type::TIMESTAMPTZ,
+        Type::TIMESTAMPTZ_ARRAY,
+    ),
+    (PgType::Interval, "interval", "interval", Type::INTERVAL, Type::INTERVAL_ARRAY),
+    (PgType::Record, "record", "record", Type::RECORD, Type::TEXT_ARRAY),
+];
+/// Aliases, and types that are treated as one of the supported types.
+const OTHERS: [(&str, PgType); 17] = [
+    ("int", PgType::Int4),
+    ("regclass", PgType::Oid),
+    ("regtype", PgType::Oid),
+    ("regproc", PgType::Oid),
+    ("regprocedure", PgType::Oid),
+    ("regoper", PgType::Oid),
+    ("regoperator", PgType::Oid),
+    ("regnamespace", PgType::Oid),
+    ("regrole", PgType::Oid),
+    ("decimal", PgType::NUMERIC),
+    ("dec", PgType::NUMERIC),
+    ("float", PgType::Float8),
+    ("varchar", PgType::Text),
+    ("character varying", PgType::Text),
+    ("bpchar", PgType::Text),
+    ("name", PgType::Text),
+    ("char", PgType::Text),
+];
+
+impl PgType {
+    /// `numeric` with the scale of a quotient.
+    pub(crate) const NUMERIC: Self = Self::Numeric(QUOTIENT_SCALE);
+
+    pub(crate) fn list(self) -> Self {
+        Self::List(Box::new(self))
+    }
+
+    /// Looks up a type by any of its names, or by its [`Self::code`].
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        if let Some(item) = name.strip_suffix("[]") {
+            return Self::named(item).filter(|item| item.item().is_none()).map(Self::list);
+        }
+        if let Some(scale) = name.strip_prefix("numeric.") {
+            return scale.parse().ok().filter(|scale| *scale <= DIGITS_MAX).map(Self::Numeric);
+        }
+        let own = NAMED.into_iter().find(|(_, short, long, ..)| [*short, *long].contains(&name));
+        let other = || OTHERS.into_iter().find(|(other, _)| *other == name).map(|(_, kind)| kind);
+        own.map(|(kind, ..)| kind).or_else(other)
+    }
+
+    /// Returns a short name that identifies the type exactly, including its scale.
+    pub(crate) fn code(&self) -> String {
+        match self {
+            Self::Numeric(scale) => format!("numeric.{scale}"),
+            Self::List(item) => format!("{}[]", item.code()),
+            other => other.name().to_owned(),
+        }
+    }
+
+    /// Returns the catalog name of the type or, for an array, of its element type.
+    pub(crate) fn name(&self) -> &'static str {
+        self.row().1
+    }
+
+    fn row(&self) -> (Self, &'static str, &'static str, Type, Type) {
+        let own = self.item().unwrap_or(self);
+        let [first, ..] = NAMED;
+        NAMED.into_iter().find(|(kind, ..)| kind.is_like(own)).unwrap_or(first)
+    }
+
+    /// Returns true if both are the same type in PostgreSQL, that is, ignoring scale.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Numeric(_), Self::Numeric(_)) => true,
+            (Self::List(one), Self::List(other)) => one.is_like(other),
+            _ => self == other,
+        }
+    }
+
+    /// Returns the element type of an array.
+    pub(crate) fn item(&self) -> Option<&Self> {
+        match self {
+            Self::List(item) => Some(item),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_integer(&self) -> bool {
+        matches!(self, Self::Int2 | Self::Int4 | Self::Oid | Self::Int8)
+    }
+
+    pub(crate) fn is_number(&self) -> bool {
+        self.is_integer() || matches!(self, Self::Numeric(_) | Self::Float4 | Self::Float8)
+    }
+
+    /// Returns the number of decimal places.
+    pub(crate) fn scale(&self) -> u8 {
+        match self {
+            Self::Numeric(scale) => *scale,
+            Self::List(item) => item.scale(),
+            _ => 0,
+        }
+    }
+
+    /// Returns true if this type converts implicitly to `to`.
+    pub(crate) fn widens_to(&self, to: &Self) -> bool {
+        let ladders = [
+            &[
+                Self::Int2,
+                Self::Int4,
+                Self::Oid,
+                Self::Int8,
+                Self::NUMERIC,
+                Self::Float4,
+                Self::Float8,
+            ][..],
+            &[Self::Date, Self::Timestamp, Self::Timestamptz],
+            &[Self::Time, Self::Interval],
+        ];
+        let climbs = |ladder: &&[Self]| {
+            let step = |kind: &Self| ladder.iter().position(|step| step.is_like(kind));
+            step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
+        };
+        match (self, to) {
+            (Self::List(from), Self::List(to)) => from.widens_to(to),
+            // The lake's tables store JSON as text.
+            (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
+            _ => self.is_like(to) || ladders.iter().any(climbs),
+        }
+    }
+
+    /// Returns the wire protocol type.
+    pub(crate) fn wire(&self) -> Type {
+        let (.., own, list) = self.row();
+        if self.item().is_some() { list } else { own }
+    }
+
+    /// Converts a wire protocol type. Returns `None` if the lake does not support it.
+    pub(crate) fn of_wire(wire: &Type) -> Option<Self> {
+        match wire.name().strip_prefix('_') {
+            Some(item) => Self::named(item).map(Self::list),
+            None => Self::named(wire.name()),
+        }
+    }
+
+    /// Returns the Arrow type. `json` and `jsonb` use Arrow types that nothing else here uses, so
+    /// they are recognizable anywhere in a plan.
+    pub(crate) fn arrow(&self) -> DataType {
+        match self {
+            Self::Unknown => DataType::Null,
+            Self::Bool => DataType::Boolean,
+            Self::Int2 => DataType::Int16,
+            Self::Int4 => DataType::Int32,
+            Self::Oid => DataType::UInt32,
+            Self::Int8 => DataType::Int64,
+            Self::Numeric(scale) => DataType::Decimal128(DIGITS_MAX, scale.cast_signed()),
+            Self::Float4 => DataType::Float32,
+            Self::Float8 => DataType::Float64,
+            Self::Text | Self::Record => DataType::Utf8,
+            Self::Json => DataType::LargeBinary,
+            Self::Jsonb => DataType::BinaryView,
+            Self::Bytea => DataType::Binary,
+            Self::Date => DataType::Date32,
+            Self::Time => DataType::Time64(TimeUnit::Microsecond),
+            Self::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
+            Self::Timestamptz => DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into())),
+            Self::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
+            Self::List(item) => DataType::new_list(item.arrow(), true),
+        }
+    }
+
+    /// Returns the type that an Arrow type is presented as.
+    pub(crate) fn of(arrow: &DataType) -> Self {
+        use DataType as D;
+        match arrow {
+            D::Null => Self::Unknown,
+            D::Boolean => Self::Bool,
+            D::Int8 | D::UInt8 | D::Int16 => Self::Int2,
+            D::UInt16 | D::Int32 => Self::Int4,
+            D::UInt32 => Self::Oid,
+            D::Int64 | D::UInt64 => Self::Int8,
+            D::Decimal128(_, scale) | D::Decimal256(_, scale) => {
+                Self::Numeric((*scale).max(0).unsigned_abs())
+            }
+            D::Float16 | D::Float32 => Self::Float4,
+            D::Float64 => Self::Float8,
+            D::LargeBinary => Self::Json,
+            D::BinaryView => Self::Jsonb,
+            D::Binary | D::FixedSizeBinary(_) => Self::Bytea,
+            D::Date32 | D::Date64 => Self::Date,
+            D::Time32(_) | D::Time64(_) => Self::Time,
+            D::Timestamp(_, None) => Self::Timestamp,
+            D::Timestamp(_, Some(_)) => Self::Timestamptz,
+            D::Interval(_) | D::Duration(_) => Self::Interval,
+            D::Struct(_) => Self::Record,
+            D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _) => {
+                Self::of(item.data_type()).list()
+            }
+            D::Dictionary(_, values) => Self::of(values),
+            _ => Self::Text,
+        }
+    }
+}
+
+impl fmt::Display for PgType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.row().2, if self.item().is_some() { "[]" } else { "" })
+    }
+}

@@ -1,0 +1,109 @@
+//! Legal holds. Deletion is irreversible, so omitting or replacing an option never ends a hold.
+//! Each hold lasts until it is lifted by its exact text.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use arrow::array::AsArray;
+use arrow::datatypes::DataType;
+use writ_audit::{RecordBody, Record};
+
+use crate::error::StoreError;
+use crate::lake_error::LakeError;
+use crate::atomic_file;
+use crate::retention::RetentionConfig;
+use crate::sql::SqlEngine;
+use crate::table::file_error;
+
+/// The file, next to the keys, that stores the holds of the last start. They are also in the
+/// records, but startup does not scan those.
+const FILE: &str = "legal_hold.txt";
+
+/// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
+/// `private`. `records` is `None` if the lake has no records.
+pub(crate) async fn in_force(
+    options: &RetentionConfig,
+    private: &Path,
+    records: Option<&SqlEngine>,
+) -> Result<RetentionConfig, LakeError> {
+    let file = private.join(FILE);
+    let kept = match std::fs::read_to_string(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Some(read.map_err(file_error(&file))?),
+    };
+    let before = match (&kept, records) {
+        (None, Some(records)) => recorded(records).await?,
+        _ => kept.clone(),
+    };
+    let holds = after(before.as_deref(), options)?;
+    if kept.as_ref() != Some(&holds) {
+        let written = atomic_file::replace(&file, holds.as_bytes());
+        written
+            .and_then(|()| std::fs::File::open(private)?.sync_all())
+            .map_err(file_error(&file))?;
+    }
+    let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
+    legal_hold.as_ref().inspect(|holds| tracing::info!("{}", until_lifted(holds)));
+    Ok(RetentionConfig { legal_hold, ..options.clone() })
+}
+
+async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
+    let last =
+        "SELECT record FROM records WHERE kind = 'retention' ORDER BY lake_index DESC LIMIT 1";
+    let found = records.session().await?.sql(last).await?.collect().await?;
+    let Some(found) = found.iter().find(|rows| rows.num_rows() > 0) else { return Ok(None) };
+    let bytes =
+        arrow::compute::cast(found.column(0), &DataType::Binary).map_err(StoreError::from)?;
+    match Record::decode(bytes.as_binary::<i32>().value(0)) {
+        Ok(Record { body: RecordBody::Retention(rule), .. }) => Ok(rule.legal_hold),
+        _ => Err(StoreError::State("the record of legal holds cannot be read".to_owned()).into()),
+    }
+}
+
+/// Splits a semicolon-separated list of holds.
+fn each(holds: Option<&str>) -> BTreeSet<&str> {
+    holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
+}
+
+fn after(before: Option<&str>, options: &RetentionConfig) -> Result<String, StoreError> {
+    let (set, lifted) =
+        (each(options.legal_hold.as_deref()), each(options.legal_hold_lifted.as_deref()));
+    match set.intersection(&lifted).next() {
+        Some(both) => Err(StoreError::HeldAndLifted((*both).to_owned())),
+        None => Ok(Vec::from_iter(&(&each(before) - &lifted) | &set).join("; ")),
+    }
+}
+
+/// Returns a message that names the holds and explains how to lift them.
+pub(crate) fn until_lifted(holds: &str) -> String {
+    // A JSON string is also a valid TOML string.
+    let quoted = serde_json::Value::from(holds);
+    format!(
+        "the lake is under a legal hold ({holds}); to lift it, start the lake with legal_hold_lifted = {quoted} instead of legal_hold"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_but_its_own_text_ends_a_hold() {
+        for (before, set, lifted, left) in [
+            ("a", "", "", Some("a")),
+            ("a", "b", "", Some("a; b")),
+            ("a; b", "", "b", Some("a")),
+            ("ab", "", "a", Some("ab")),
+            ("a; b", "", "b;a", Some("")),
+            ("", "a", "a", None),
+        ] {
+            let options = RetentionConfig {
+                days: None,
+                legal_hold: Some(set.into()),
+                legal_hold_lifted: Some(lifted.into()),
+            };
+            assert_eq!(after(Some(before), &options).ok().as_deref(), left, "{options:?}");
+        }
+    }
+}

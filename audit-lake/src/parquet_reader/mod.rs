@@ -1,0 +1,249 @@
+//! The lake's own Parquet scan, with late materialization.
+//!
+//! Most queries want few rows, and decoding takes most of the time, so each column is decoded only
+//! for the rows that still match. DataFusion can do this too, but it blocks its thread for a whole
+//! row group and so cannot be cancelled.
+
+mod predicate;
+mod row_group;
+mod positioned_reader;
+mod partition;
+#[cfg(test)]
+mod tests;
+mod row_selection;
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeIterator, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Statistics, internal_datafusion_err};
+use datafusion::error::Result;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::Operator;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, Column, DynamicFilterPhysicalExpr, IsNullExpr,
+};
+use datafusion::physical_expr::utils::{collect_columns, split_conjunction};
+use datafusion::physical_expr::{
+    EquivalenceProperties, Partitioning, PhysicalExpr, create_physical_expr,
+};
+use datafusion::physical_expr_common::physical_expr::snapshot_physical_expr;
+use datafusion::physical_optimizer::pruning::PruningPredicate;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation,
+};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs,
+};
+use datafusion::prelude::SessionConfig;
+
+use self::predicate::ScanPredicate;
+use self::partition::PartitionReader;
+use crate::scan::{ScanRequest, ScanFile};
+
+/// The time that a scan may run before it yields, which also allows cancellation.
+const TURN_MAX: Duration = Duration::from_millis(10);
+/// A filter is assumed to keep one row in this many, as in DataFusion.
+const FILTERED_TIMES: usize = 5;
+
+/// Returns the base configuration of every session that reads the lake's files.
+///
+/// It disables dynamic filters for aggregates. With several `min` and `max` calls, DataFusion would
+/// filter for only some of them, and the others would miss rows.
+pub(crate) fn config() -> SessionConfig {
+    let mut config = SessionConfig::new().set_str("datafusion.sql_parser.dialect", "PostgreSQL");
+    config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    config
+}
+
+/// A reader's batch size, and the time at which it last yielded.
+#[derive(Debug)]
+struct TimeSlice {
+    rows: usize,
+    since: Instant,
+}
+
+impl TimeSlice {
+    fn new(rows: usize) -> Self {
+        Self { rows, since: Instant::now() }
+    }
+
+    async fn share(&mut self) {
+        if self.since.elapsed() > TURN_MAX {
+            tokio::task::yield_now().await;
+            self.since = Instant::now();
+        }
+    }
+}
+
+/// The definition of a scan. Its expressions refer to the table's full schema.
+#[derive(Debug)]
+struct ScanDefinition {
+    url: &'static str,
+    table: SchemaRef,
+    files: Vec<ScanFile>,
+    is_newest_first: bool,
+    columns: Vec<usize>,
+    filter: Option<Arc<dyn PhysicalExpr>>,
+    /// The conjuncts of the filter.
+    conditions: Vec<ScanPredicate>,
+    /// The filter as a predicate on row group statistics, built on first use.
+    pruning: OnceLock<Option<PruningPredicate>>,
+    statistics: Statistics,
+}
+
+/// A plan node that reads the rows of some files that match a filter.
+#[derive(Debug, Clone)]
+pub(crate) struct ReadExec {
+    read: Arc<ScanDefinition>,
+    /// Dynamic filters from the sorts and joins above, over the projected columns.
+    hints: Vec<Arc<dyn PhysicalExpr>>,
+    properties: Arc<PlanProperties>,
+}
+
+impl ReadExec {
+    pub(crate) fn new(scan: &ScanRequest<'_>, state: &dyn Session, files: &[ScanFile]) -> Result<Self> {
+        let (table, columns) = (Arc::clone(scan.schema), scan.columns.to_vec());
+        let (named, planning) =
+            (DFSchema::try_from(Arc::clone(&table))?, PhysicalPlanningContext::default());
+        let physical =
+            |expr| create_physical_expr(expr, &named, state.execution_props(), &planning);
+        let filter = scan.filter.map(physical).transpose()?;
+        let parts = filter.iter().flat_map(split_conjunction);
+        let conditions = parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
+        let schema = Arc::new(table.project(&columns)?);
+        let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
+        let statistics = crate::scan::statistics(&schema, &schema, files, one_of);
+        let cores = state.config().target_partitions().min(files.len()).max(1);
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            Partitioning::UnknownPartitioning(cores),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        );
+        let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
+        let read = ScanDefinition {
+            url: scan.url,
+            table,
+            files: files.to_vec(),
+            is_newest_first: scan.is_newest_first,
+            columns,
+            filter,
+            conditions,
+            pruning: OnceLock::new(),
+            statistics,
+        };
+        Ok(Self { read: Arc::new(read), hints: Vec::new(), properties })
+    }
+
+    /// Returns the total size of the files, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.read.files.iter().map(|file| file.size_bytes).sum()
+    }
+
+    /// Returns the current dynamic filters, rewritten over the table's columns. They keep all
+    /// NULLs, because only the join knows how to treat those.
+    fn hints_now(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+        let in_table = |expr: Arc<dyn PhysicalExpr>| {
+            let Some(column) = expr.downcast_ref::<Column>() else {
+                return Ok(Transformed::no(expr));
+            };
+            let at = self.read.columns.get(column.index());
+            let at = *at.ok_or_else(|| internal_datafusion_err!("{column} is not read"))?;
+            Ok(Transformed::yes(Arc::new(Column::new(self.read.table.field(at).name(), at)) as _))
+        };
+        let or_null = |hint, column| -> Arc<dyn PhysicalExpr> {
+            Arc::new(BinaryExpr::new(
+                hint,
+                Operator::Or,
+                Arc::new(IsNullExpr::new(Arc::new(column))),
+            ))
+        };
+        let mut hints = Vec::new();
+        for hint in &self.hints {
+            let hint = snapshot_physical_expr(Arc::clone(hint))?.transform_up(in_table)?.data;
+            let columns = collect_columns(&hint);
+            if !columns.is_empty() {
+                hints.push(columns.into_iter().fold(hint, or_null));
+            }
+        }
+        Ok(hints)
+    }
+}
+
+impl DisplayAs for ReadExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReadExec: {} parquet files of {} bytes", self.read.files.len(), self.bytes())?;
+        self.read.filter.iter().try_for_each(|filter| write!(f, ", filter={filter}"))
+    }
+}
+
+impl ExecutionPlan for ReadExec {
+    fn name(&self) -> &'static str {
+        "ReadExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.hints.iter().apply_until_stop(visit)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    /// Drops the dynamic filters, which belong to the previous execution.
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self { hints: Vec::new(), ..Self::clone(&self) }))
+    }
+
+    fn statistics_from_inputs(
+        &self,
+        _: &[Arc<Statistics>],
+        _: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
+        Ok(Arc::new(self.read.statistics.clone()))
+    }
+
+    /// Accepts dynamic filters as hints, and reports them as not applied.
+    fn handle_child_pushdown_result(
+        &self,
+        _: FilterPushdownPhase,
+        offered: ChildPushdownResult,
+        _: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let mut hinted = self.clone();
+        let filters = offered.parent_filters.iter().map(|offered| Arc::clone(&offered.filter));
+        hinted.hints.extend(filters.filter(|filter| filter.is::<DynamicFilterPhysicalExpr>()));
+        let none = FilterPushdownPropagation::<Arc<dyn ExecutionPlan>>::all_unsupported(offered);
+        Ok(none.with_updated_node(Arc::new(hinted)))
+    }
+
+    fn execute(&self, core: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let cores = self.properties.partitioning.partition_count();
+        let files = self.read.files.iter().skip(core).step_by(cores).cloned().collect();
+        let next = async |mut part: PartitionReader| Ok(part.next().await?.map(|rows| (rows, part)));
+        let rows = futures::stream::try_unfold(PartitionReader::new(self.clone(), files, context)?, next);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), futures::StreamExt::fuse(rows))))
+    }
+}

@@ -1,0 +1,258 @@
+//! One conjunct of a scan's filter, evaluated in the cheapest possible way: from row group
+//! statistics, once per dictionary value, or row by row.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arrow::array::{
+    Array, ArrayData, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, Int32DictionaryArray,
+    RecordBatch, RecordBatchOptions, new_null_array,
+};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::{cast, concat};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::common::cast::as_boolean_array;
+use datafusion::common::pruning::PruningStatistics;
+use datafusion::error::Result;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns, split_disjunction};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+
+use super::TimeSlice;
+use super::row_group::{ScanRowGroup, DecodedBatch};
+use super::row_selection::WantedRows;
+
+/// The fixed cost of evaluating a row, in bytes, on top of the size of its columns.
+const ROW_BYTES: u64 = 2;
+
+/// A boolean expression over only the columns that it uses.
+#[derive(Debug)]
+struct PredicateTerm {
+    expr: Arc<dyn PhysicalExpr>,
+    schema: SchemaRef,
+    /// The indexes of those columns in the table.
+    columns: Vec<usize>,
+}
+
+/// A term's result for each value of a dictionary, followed by its result for NULL.
+#[derive(Debug)]
+struct DictionaryResults {
+    values: ArrayData,
+    holds: Vec<bool>,
+}
+
+impl PredicateTerm {
+    fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
+        let mut columns: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
+        columns.sort_unstable();
+        let schema = Arc::new(table.project(&columns)?);
+        Ok(Self { expr: reassign_expr_columns(Arc::clone(expr), &schema)?, schema, columns })
+    }
+
+    /// Returns the term's column, if it uses exactly one and is not volatile.
+    fn only_column(&self) -> Option<usize> {
+        let [column] = self.columns[..] else { return None };
+        (!is_volatile(&self.expr)).then_some(column)
+    }
+
+    /// Returns a mask of the rows for which the term is true. With `among`, evaluates only those
+    /// rows.
+    fn holds(
+        &self,
+        columns: impl IntoIterator<Item = ArrayRef>,
+        rows: usize,
+        among: Option<&BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        let fields = columns.into_iter().zip(self.schema.fields());
+        let columns = fields.map(|(column, field)| cast(&column, field.data_type()));
+        let (columns, schema) = (columns.collect::<Result<_, _>>()?, Arc::clone(&self.schema));
+        let count = RecordBatchOptions::new().with_row_count(Some(rows));
+        let batch = RecordBatch::try_new_with_options(schema, columns, &count)?;
+        let said = match among {
+            Some(among) => self.expr.evaluate_selection(&batch, &BooleanArray::from(among.clone())),
+            None => self.expr.evaluate(&batch),
+        };
+        let said = cast(&said?.into_array(rows)?, &DataType::Boolean)?;
+        let said = as_boolean_array(&said)?;
+        Ok(said
+            .nulls()
+            .map_or_else(|| said.values().clone(), |known| said.values() & known.inner()))
+    }
+
+    fn columns_of(&self, rows: &DecodedBatch) -> Vec<ArrayRef> {
+        self.schema.fields().iter().map(|field| rows.column(field)).collect()
+    }
+
+    /// Like `holds`, but evaluates once per dictionary value if the column has a dictionary of at
+    /// most `at_once` values.
+    fn holds_by_values(
+        &self,
+        rows: &DecodedBatch,
+        known: &mut Option<DictionaryResults>,
+        at_once: usize,
+    ) -> Result<BooleanBuffer> {
+        let columns = self.columns_of(rows);
+        let keys = self.only_column().and_then(|_| columns.first()?.as_dictionary_opt());
+        let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
+            return self.holds(columns, rows.wanted.len(), None);
+        };
+        let values = keys.values().to_data();
+        let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
+            Some(verdicts) => verdicts,
+            None => {
+                let all = concat(&[keys.values(), &new_null_array(&DataType::Utf8, 1)])?;
+                DictionaryResults {
+                    holds: self.holds([all], values.len() + 1, None)?.iter().collect(),
+                    values,
+                }
+            }
+        };
+        Ok(known.insert(verdicts).of_rows(keys))
+    }
+
+    /// Returns `Some(true)` if the statistics prove the term for all rows: it is a comparison that
+    /// holds for both the minimum and the maximum.
+    fn holds_throughout(&self, group: &ScanRowGroup) -> Option<bool> {
+        use Operator::{Gt, GtEq, Lt, LtEq};
+        let compared = self.expr.downcast_ref::<BinaryExpr>()?;
+        let column = compared.left().downcast_ref::<Column>()?.name().into();
+        let kind = self.schema.fields().first()?.data_type();
+        let is_ordered = matches!(compared.op(), Lt | LtEq | Gt | GtEq)
+            && compared.right().is::<Literal>()
+            && matches!(kind, DataType::Int64 | DataType::Timestamp(..))
+            && !group.may_have_nulls(self.only_column()?);
+        let ends =
+            is_ordered.then(|| group.min_values(&column).zip(group.max_values(&column)))??;
+        let ends = concat(&[&ends.0, &ends.1]).ok()?;
+        Some(self.holds([ends], 2, None).ok()?.count_set_bits() == 2)
+    }
+}
+
+impl DictionaryResults {
+    fn of_rows(&self, rows: &Int32DictionaryArray) -> BooleanBuffer {
+        let keys = rows.keys().values();
+        let of_key = |key: &i32| self.holds.get(key.cast_unsigned() as usize) == Some(&true);
+        let word = |keys: &[i32]| match keys {
+            // In sorted files, adjacent keys are usually equal.
+            [first, rest @ ..] if keys.starts_with(rest) => u64::from(of_key(first)) * u64::MAX,
+            _ => keys.iter().rfold(0, |word, key| word << 1 | u64::from(of_key(key))).to_le(),
+        };
+        let holds =
+            BooleanBuffer::new(keys.chunks(u64::BITS as usize).map(word).collect(), 0, keys.len());
+        match (rows.nulls(), self.holds.last()) {
+            (None, _) => holds,
+            (Some(known), Some(true)) => &holds | &!known.inner(),
+            (Some(known), _) => &holds & known.inner(),
+        }
+    }
+
+    /// Returns the result for the whole row group, if it is the same for all rows. A non-empty
+    /// dictionary holds every value in its row group.
+    fn of_all(&self, may_have_nulls: bool) -> Option<bool> {
+        let (null, values) = self.holds.split_last()?;
+        let first = values.first()?;
+        values.iter().chain(may_have_nulls.then_some(null)).all(|it| it == first).then_some(*first)
+    }
+}
+
+/// A predicate that a row must satisfy.
+#[derive(Debug)]
+pub(super) struct ScanPredicate {
+    whole: PredicateTerm,
+    /// The disjuncts of the predicate.
+    terms: Vec<PredicateTerm>,
+    /// The number of rows evaluated. `removed` counts those that were rejected.
+    asked: AtomicU64,
+    removed: AtomicU64,
+}
+
+impl ScanPredicate {
+    /// Creates a predicate from an expression over the columns of `table`.
+    pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
+        let terms = split_disjunction(expr).into_iter().map(|term| PredicateTerm::new(term, table));
+        let (whole, terms) = (PredicateTerm::new(expr, table)?, terms.collect::<Result<_>>()?);
+        Ok(Self { whole, terms, asked: AtomicU64::new(2), removed: AtomicU64::new(1) })
+    }
+
+    /// Returns the estimated cost per rejected row, in thousandths of a byte. The cheapest
+    /// predicate is evaluated first.
+    pub(super) fn price(&self, group: &ScanRowGroup) -> u64 {
+        let bytes: u64 = self.whole.columns.iter().map(|column| group.bytes(*column)).sum();
+        let each = bytes.saturating_mul(1_000) / (group.rows() as u64).max(1) + ROW_BYTES * 1_000;
+        let [asked, removed] = [&self.asked, &self.removed].map(|it| it.load(Ordering::Relaxed));
+        each.saturating_mul(asked) / removed.max(1)
+    }
+
+    /// Returns the `wanted` rows that satisfy the predicate. Other rows are evaluated too, so an
+    /// error may come from an unwanted row.
+    pub(super) async fn sift(
+        &self,
+        (group, file): (&ScanRowGroup, &File),
+        wanted: &WantedRows,
+        turn: &mut TimeSlice,
+    ) -> Result<WantedRows> {
+        let left = self.sifted((group, file), wanted, turn).await?;
+        self.asked.fetch_add(wanted.count() as u64, Ordering::Relaxed);
+        self.removed.fetch_add((wanted.count() - left.count()) as u64, Ordering::Relaxed);
+        Ok(left)
+    }
+
+    async fn sifted(
+        &self,
+        (group, file): (&ScanRowGroup, &File),
+        wanted: &WantedRows,
+        turn: &mut TimeSlice,
+    ) -> Result<WantedRows> {
+        if self.terms.iter().any(|term| term.holds_throughout(group) == Some(true)) {
+            return Ok(wanted.clone());
+        }
+        let as_keys = self.terms.iter().filter_map(PredicateTerm::only_column);
+        let as_keys: Vec<usize> = as_keys.filter(|column| group.is_dictionary(*column)).collect();
+        let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
+        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        for rows in group.unpack(file, (&self.whole.columns, &as_keys), wanted, turn.rows)? {
+            let (rows, mut is_open) = (rows?, false);
+            let mut holds = BooleanBuffer::new_unset(rows.wanted.len());
+            for (term, known) in self.terms.iter().zip(&mut known) {
+                holds = &holds | &term.holds_by_values(&rows, known, turn.rows)?;
+                let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
+                match of_all.and_then(|(known, column)| known.of_all(group.may_have_nulls(*column)))
+                {
+                    Some(true) => return Ok(wanted.clone()),
+                    of_all => is_open |= of_all.is_none(),
+                }
+                turn.share().await;
+            }
+            if !is_open {
+                return Ok(WantedRows::none());
+            }
+            kept.append_buffer(&holds);
+        }
+        Ok(wanted.and(&kept.finish()))
+    }
+
+    /// Like `sift`, but evaluates the predicate as written and only on the `wanted` rows. An error
+    /// therefore fails the statement.
+    pub(super) async fn sift_strictly(
+        &self,
+        (group, file): (&ScanRowGroup, &File),
+        wanted: &WantedRows,
+        turn: &mut TimeSlice,
+    ) -> Result<WantedRows> {
+        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        for rows in group.unpack(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
+            let rows = rows?;
+            let columns = self.whole.columns_of(&rows);
+            kept.append_buffer(&self.whole.holds(
+                columns,
+                rows.wanted.len(),
+                Some(&rows.wanted),
+            )?);
+            turn.share().await;
+        }
+        Ok(wanted.and(&kept.finish()))
+    }
+}

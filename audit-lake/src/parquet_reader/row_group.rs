@@ -1,0 +1,156 @@
+//! One Parquet row group: its statistics, and the decoding of its columns for selected rows.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch, UInt64Array, new_null_array};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::pruning::PruningStatistics;
+use datafusion::common::{Column, ScalarValue, exec_datafusion_err};
+use datafusion::error::Result;
+use parquet::arrow::ProjectionMask;
+use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder, RowSelectionPolicy,
+};
+use parquet::basic::Encoding;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
+
+use super::positioned_reader::PositionedReader;
+use super::row_selection::WantedRows;
+
+/// A row group in one of a table's files. Columns are identified by their index in the table.
+#[derive(Debug, Clone)]
+pub(super) struct ScanRowGroup {
+    pub(super) table: SchemaRef,
+    /// The number of the table's columns that the file has. The rest read as NULL.
+    pub(super) columns: usize,
+    pub(super) footer: Arc<ParquetMetaData>,
+    pub(super) number: usize,
+}
+
+/// A decoded batch, with a mask of its wanted rows.
+#[derive(Debug)]
+pub(super) struct DecodedBatch {
+    batch: RecordBatch,
+    pub(super) wanted: BooleanBuffer,
+}
+
+impl DecodedBatch {
+    pub(super) fn column(&self, field: &Field) -> ArrayRef {
+        let missing = || new_null_array(field.data_type(), self.batch.num_rows());
+        self.batch.column_by_name(field.name()).map_or_else(missing, Arc::clone)
+    }
+}
+
+impl ScanRowGroup {
+    fn said(&self) -> &RowGroupMetaData {
+        self.footer.row_group(self.number)
+    }
+
+    pub(super) fn rows(&self) -> usize {
+        usize::try_from(self.said().num_rows()).unwrap_or(0)
+    }
+
+    /// Returns a column's chunk, or `None` if the column is missing from the file or is nested.
+    fn chunk(&self, column: usize) -> Option<&ColumnChunkMetaData> {
+        let name = std::slice::from_ref(self.table.field(column).name());
+        self.said().columns().iter().find(|chunk| chunk.column_path().parts() == name)
+    }
+
+    /// Returns a column's uncompressed size, in bytes.
+    pub(super) fn bytes(&self, column: usize) -> u64 {
+        self.chunk(column).map_or(0, |chunk| chunk.uncompressed_size().unsigned_abs())
+    }
+
+    pub(super) fn may_have_nulls(&self, column: usize) -> bool {
+        self.chunk(column).and_then(|chunk| chunk.statistics()?.null_count_opt()) != Some(0)
+    }
+
+    /// Returns true if a column holds strings and is entirely dictionary-encoded.
+    pub(super) fn is_dictionary(&self, column: usize) -> bool {
+        let encodings = self.chunk(column).and_then(|chunk| chunk.page_encoding_stats_mask());
+        *self.table.field(column).data_type() == DataType::Utf8
+            && encodings.is_some_and(|all| all.is_only(Encoding::RLE_DICTIONARY))
+    }
+
+    /// Decodes `columns` for the wanted rows, in batches of `at_once`. The columns in `as_keys`
+    /// stay dictionary-encoded.
+    pub(super) fn unpack(
+        &self,
+        file: &File,
+        (columns, as_keys): (&[usize], &[usize]),
+        wanted: &WantedRows,
+        at_once: usize,
+    ) -> Result<impl Iterator<Item = Result<DecodedBatch>> + use<>> {
+        let field = |(at, field): (usize, &Arc<Field>)| match as_keys.contains(&at) {
+            true => {
+                Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true).into()
+            }
+            false => Arc::clone(field),
+        };
+        let fields = self.table.fields().iter().take(self.columns).enumerate().map(field);
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let options = ArrowReaderOptions::new().with_schema(schema);
+        let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
+        let there = columns.iter().copied().filter(|column| *column < self.columns);
+        let mut reader =
+            ParquetRecordBatchReaderBuilder::new_with_metadata(PositionedReader::of(file)?, footer)
+                .with_row_groups(vec![self.number])
+                .with_projection(ProjectionMask::roots(
+                    self.footer.file_metadata().schema_descr(),
+                    there,
+                ))
+                .with_row_selection(wanted.selection())
+                // The mask policy decodes skipped rows beyond the batch size, however long they
+                // are.
+                .with_row_selection_policy(RowSelectionPolicy::Selectors)
+                .with_batch_size(at_once)
+                .build()?;
+        let (flags, mut at) = (wanted.flags().clone(), 0);
+        Ok(std::iter::from_fn(move || {
+            let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
+            let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {
+                let batch = batch.filter(|batch| (1..=left).contains(&batch.num_rows()));
+                batch.ok_or_else(|| exec_datafusion_err!("a file's row count differs from its metadata"))
+            });
+            let rows = next.as_ref().map_or(left, RecordBatch::num_rows);
+            at += rows;
+            Some(next.map(|batch| DecodedBatch { batch, wanted: flags.slice(at - rows, rows) }))
+        }))
+    }
+
+    fn statistics(&self, column: &Column) -> Option<StatisticsConverter<'_>> {
+        let leaves = self.footer.file_metadata().schema_descr();
+        let all = StatisticsConverter::try_new(&column.name, &self.table, leaves).ok()?;
+        Some(all.with_missing_null_counts_as_zero(false))
+    }
+}
+
+impl PruningStatistics for ScanRowGroup {
+    fn min_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.statistics(column)?.row_group_mins([self.said()]).ok()
+    }
+
+    fn max_values(&self, column: &Column) -> Option<ArrayRef> {
+        self.statistics(column)?.row_group_maxes([self.said()]).ok()
+    }
+
+    fn num_containers(&self) -> usize {
+        1
+    }
+
+    fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
+        Some(Arc::new(self.statistics(column)?.row_group_null_counts([self.said()]).ok()?))
+    }
+
+    fn row_counts(&self) -> Option<ArrayRef> {
+        Some(Arc::new(UInt64Array::from(vec![self.rows() as u64])))
+    }
+
+    fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
+        None
+    }
+}

@@ -1,0 +1,142 @@
+//! A buffered connection that carries messages in PostgreSQL's framing.
+//!
+//! Its methods are cancel-safe unless noted: dropping a future neither loses nor truncates a
+//! message.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use pgwire::messages::PgWireBackendMessage;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::quotas::TransitPermit;
+
+/// The amount of output that is buffered before it is sent, in bytes.
+const BUFFER_BYTES: usize = 32 * 1024;
+/// The size in bytes above which a message is long. There is not enough memory for a long message
+/// in every session.
+pub(super) const LONG_BYTES: usize = 512 * 1024;
+/// The size of a message's type and length fields.
+const HEAD_BYTES: usize = 5;
+
+pub(super) struct MessageStream {
+    stream: UnixStream,
+    pub(super) heard: BytesMut,
+    /// Pending output. Only whole messages are added.
+    unsent: BytesMut,
+    /// The memory reservation for a long message in `unsent`, held until it is sent.
+    pub(super) long: Option<TransitPermit>,
+}
+
+impl MessageStream {
+    pub(super) fn new(stream: UnixStream) -> Self {
+        Self { stream, heard: BytesMut::new(), unsent: BytesMut::new(), long: None }
+    }
+
+    /// Flushes pending output and then waits for more input. Returns false at end of stream.
+    pub(super) async fn hear(&mut self) -> io::Result<bool> {
+        self.flush().await?;
+        self.rest();
+        self.heard.reserve(BUFFER_BYTES / 4);
+        Ok(self.stream.read_buf(&mut self.heard).await? > 0)
+    }
+
+    /// Frees the buffers that are empty, so that they do not keep the capacity of their longest
+    /// message.
+    pub(super) fn rest(&mut self) {
+        for buffer in [&mut self.heard, &mut self.unsent].into_iter().filter(|it| it.is_empty()) {
+            *buffer = BytesMut::new();
+        }
+    }
+
+    async fn hear_more(&mut self) -> io::Result<()> {
+        if self.hear().await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// Returns the type and the length in bytes of the next message, without consuming it.
+    pub(super) async fn head(&mut self) -> io::Result<(u8, usize)> {
+        loop {
+            match self.heard.first_chunk::<HEAD_BYTES>() {
+                Some(&[kind, ref length @ ..]) => {
+                    return Ok((kind, (1 + u32::from_be_bytes(*length) as usize).max(HEAD_BYTES)));
+                }
+                None => self.hear_more().await?,
+            }
+        }
+    }
+
+    /// Reads the next message, including its header.
+    pub(super) async fn message(&mut self) -> io::Result<BytesMut> {
+        let (_, bytes) = self.head().await?;
+        while self.heard.len() < bytes {
+            self.heard.reserve(bytes - self.heard.len() + BUFFER_BYTES);
+            self.hear_more().await?;
+        }
+        let message = self.heard.split_to(bytes);
+        if bytes > LONG_BYTES {
+            // Copy the remaining bytes, which would otherwise keep the long message's allocation
+            // alive.
+            self.heard = BytesMut::from(&self.heard[..]);
+        }
+        Ok(message)
+    }
+
+    /// Discards the next message and returns the first byte of its body. Not cancel-safe: do not
+    /// read again after dropping this future.
+    pub(super) async fn skip(&mut self) -> io::Result<Option<u8>> {
+        let (_, mut left) = self.head().await?;
+        while self.heard.len() < left.min(HEAD_BYTES + 1) {
+            self.hear_more().await?;
+        }
+        let first = (left > HEAD_BYTES).then(|| self.heard[HEAD_BYTES]);
+        while left > self.heard.len() {
+            left -= std::mem::take(&mut self.heard).len();
+            self.hear_more().await?;
+        }
+        self.heard.advance(left);
+        Ok(first)
+    }
+
+    /// Reads the next message and returns its type and body.
+    pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
+        let mut message = self.message().await?;
+        let kind = message[0];
+        message.advance(HEAD_BYTES);
+        Ok((kind, message.freeze()))
+    }
+
+    pub(super) fn say(&mut self, message: &PgWireBackendMessage) {
+        if let Err(error) = message.encode(&mut self.unsent) {
+            tracing::error!(%error, "a message for an auditor could not be written");
+        }
+    }
+
+    /// Queues a message from its type and raw body, for messages that pgwire cannot build in place.
+    pub(super) fn say_bytes(&mut self, kind: u8, body: &[u8]) {
+        self.unsent.put_u8(kind);
+        self.unsent.put_u32((body.len() + size_of::<u32>()) as u32);
+        self.unsent.put_slice(body);
+    }
+
+    /// Flushes the output if the buffer is full, so that memory use does not grow with the size of
+    /// a result.
+    pub(super) async fn drain(&mut self) -> io::Result<()> {
+        if self.unsent.len() >= BUFFER_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    pub(super) async fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all_buf(&mut self.unsent).await?;
+        if self.long.take().is_some() {
+            self.rest();
+        }
+        Ok(())
+    }
+
+    /// Shuts down writing, and waits until the peer has closed its side too.
+    pub(super) async fn close(self) -> io::Result<()> {
+        let Self { mut stream, .. } = self;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+    }
+}

@@ -1,0 +1,86 @@
+//! Monitors the resident memory of the SQL processes.
+//!
+//! DataFusion does not reserve all the memory that it uses: a window that reaches a million rows
+//! back keeps them untracked. As a backstop, a statement is aborted when the total is too large,
+//! and its runner is the largest and has grown.
+
+use std::time::Duration;
+
+/// The limit on their total resident memory, excluding the executable, in bytes. Together with
+/// ingest, this stays below 1 GB.
+pub(crate) const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
+/// The resident size at which a session process or a worker restarts, in bytes.
+pub(crate) const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
+/// The growth of its runner below which a statement is never aborted, in bytes. This protects a
+/// small query that runs next to a large one.
+pub(crate) const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// Resident memory sizes, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ResidentSizes {
+    /// The size of the statement's runner, or 0 if it has not been measured yet.
+    pub(crate) own: u64,
+    /// The total size if that runner is the largest, and 0 otherwise.
+    pub(crate) all: u64,
+}
+
+/// Returns a process's resident memory in bytes, excluding file-backed pages, or `None` if it is
+/// unknown.
+pub(crate) fn of(process: u32) -> Option<u64> {
+    let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
+    let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
+    let (all, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    Some(all.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
+
+/// Returns the CPU time that a process has used.
+pub(crate) fn busy(process: u32) -> Option<Duration> {
+    let said = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // User and system time, counted from the end of the process name.
+    let times = said.rsplit(')').next()?.split_whitespace().skip(11).take(2);
+    let ticks = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
+    Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
+}
+
+/// The smallest size of a runner during the current statement, in bytes.
+struct MemoryBaseline(u64);
+
+impl MemoryBaseline {
+    /// Returns true if the statement must be aborted.
+    fn is_outgrown(&mut self, now: ResidentSizes) -> bool {
+        self.0 = self.0.min(now.own);
+        now.all > RESIDENT_BYTES_MAX && now.own - self.0 >= GROWN_BYTES_MIN
+    }
+}
+
+/// Waits until a statement that starts now must be aborted for its memory use.
+pub(crate) async fn outgrown(sizes: impl Fn() -> ResidentSizes) {
+    let mut least = MemoryBaseline(u64::MAX);
+    while !least.is_outgrown(sizes()) {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first runner size at which a statement is aborted while other processes use
+    /// `others`. All sizes are in MiB.
+    fn ends_at(sizes: &[u64], others: u64) -> Option<u64> {
+        let mut least = MemoryBaseline(u64::MAX);
+        let now = |own: u64| ResidentSizes { own: own << 20, all: (own + others) << 20 };
+        sizes.iter().copied().find(|own| least.is_outgrown(now(*own)))
+    }
+
+    #[test]
+    fn what_grew_while_all_got_too_large_ends() {
+        assert_eq!(ends_at(&[100, 400, 601, 700], 0), Some(601));
+        assert_eq!(ends_at(&[100, 600, 100], 0), None);
+        assert_eq!(ends_at(&[900, 950, 960], 0), None, "it was large before");
+        assert_eq!(ends_at(&[900, 100, 700], 0), Some(700), "it got what others gave back");
+        assert_eq!(ends_at(&[20, 200, 301], 300), Some(301));
+        assert_eq!(ends_at(&[20, 30, 80], 700), None, "it is another's doing");
+    }
+}

@@ -1,0 +1,112 @@
+//! Tracks each runner's use of the shared memory and disk budgets, in an in-memory file with one
+//! slot per runner.
+//!
+//! There are no locks, so a runner can be killed at any time. In return, two concurrent requests
+//! may both be granted the same remaining budget.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+/// The maximum number of runners. If more people query at once, they share a runner and are all
+/// affected if it is killed.
+pub(crate) const RUNNERS_MAX: usize = 12;
+
+/// The environment variable that gives a runner its slot and the ledger's path.
+pub(crate) const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
+/// The environment variable that gives a session process its slot and the ledger's path.
+pub(crate) const SESSIONS_VARIABLE: &str = "WRIT_LAKE_SESSIONS";
+/// The slot of the session process that serves auditors.
+pub(crate) const OF_AUDITORS: usize = 0;
+const NUMBER_BYTES: usize = size_of::<u64>();
+/// The size of all runners' slots for one resource, in bytes.
+const ROW_BYTES: usize = RUNNERS_MAX * NUMBER_BYTES;
+
+/// A shared resource, measured in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SharedResource {
+    Memory,
+    Disk,
+    /// The resident memory of a session process and its runners. The lake keeps a separate ledger
+    /// for this.
+    Resident,
+}
+
+/// The ledger file, owned by the process that starts the runners. They inherit it.
+#[derive(Debug)]
+pub(crate) struct ResourceLedger(File);
+
+/// One runner's slot in the ledger.
+#[derive(Debug)]
+pub(crate) struct LedgerSlot {
+    file: File,
+    place: usize,
+}
+
+impl ResourceLedger {
+    pub(crate) fn new() -> io::Result<Self> {
+        let file = File::from(memfd_create("ledger", MemfdFlags::empty())?);
+        file.write_all_at(&[0; (SharedResource::Resident as usize + 1) * ROW_BYTES], 0)?;
+        Ok(Self(file))
+    }
+
+    /// Returns the name by which [`LedgerSlot::open`] opens the slot `place`.
+    pub(crate) fn name(&self, place: usize) -> String {
+        format!("{place} {}", reach(&self.0).display())
+    }
+
+    /// Returns the usage of the runner in slot `place`.
+    pub(crate) fn of(&self, place: usize, what: SharedResource) -> u64 {
+        read(&self.0, what)[place]
+    }
+
+    /// Clears the slot of a runner that has exited.
+    pub(crate) fn clear(&self, place: usize) {
+        write(&self.0, place, SharedResource::Memory, 0);
+        write(&self.0, place, SharedResource::Disk, 0);
+    }
+}
+
+fn read(file: &File, what: SharedResource) -> [u64; RUNNERS_MAX] {
+    let mut row = [[0; NUMBER_BYTES]; RUNNERS_MAX];
+    let _read = file.read_exact_at(row.as_flattened_mut(), (what as usize * ROW_BYTES) as u64);
+    row.map(u64::from_ne_bytes)
+}
+
+fn write(file: &File, place: usize, what: SharedResource, bytes: u64) {
+    let at = what as usize * ROW_BYTES + place * NUMBER_BYTES;
+    // The file is already allocated in memory, so this cannot fail.
+    let _written = file.write_all_at(&bytes.to_ne_bytes(), at as u64);
+}
+
+impl LedgerSlot {
+    pub(crate) fn open(name: &str) -> io::Result<Self> {
+        let (place, path) = name.split_once(' ').unwrap_or_default();
+        let place = place.parse().map_err(io::Error::other)?;
+        Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, place })
+    }
+
+    pub(crate) fn place(&self) -> usize {
+        self.place
+    }
+
+    pub(crate) fn set(&self, what: SharedResource, bytes: u64) {
+        write(&self.file, self.place, what, bytes);
+    }
+
+    /// Returns the total usage of all other slots.
+    pub(crate) fn of_others(&self, what: SharedResource) -> u64 {
+        let places = read(&self.file, what).into_iter().enumerate();
+        places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()
+    }
+}
+
+/// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
+pub(crate) fn reach(file: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}

@@ -1,0 +1,122 @@
+//! Tracks all tasks of one query, including those that DataFusion spawns for it. Ending the query
+//! waits until none of them is running, however busy the threads are with other queries.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
+use futures::FutureExt;
+use futures::future::{BoxFuture, poll_fn};
+use parking_lot::Mutex;
+use tokio::sync::RwLock;
+
+/// The time that work may continue after cancellation. Including the process kill, it ends within a
+/// second.
+pub(crate) const GRACE: Duration = Duration::from_millis(600);
+/// The CPU time below which a process is considered starved during the grace period, not stuck.
+pub(crate) const WORKED_MIN: Duration = Duration::from_millis(200);
+
+tokio::task_local! {
+    static CURRENT: QueryTasks;
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct QueryTasks(Arc<QueryTasksState>);
+
+#[derive(Debug, Default)]
+struct QueryTasksState {
+    /// Each task holds a read lock while it is being polled.
+    running: RwLock<()>,
+    /// The wakers of DataFusion's tasks while the query is paused, and `None` otherwise.
+    paused: Mutex<Option<Vec<Waker>>>,
+}
+
+impl QueryTasks {
+    pub(crate) fn new() -> Self {
+        let _set_before = set_join_set_tracer(&QueryTaskTracer);
+        Self(Arc::default())
+    }
+
+    /// Runs `task` as part of this query. Once the query has ended, the task is never polled again.
+    pub(crate) fn of<T: 'static>(
+        self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, T> {
+        let mut task = task.boxed();
+        poll_fn(move |cx| self.step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
+    }
+
+    /// Runs `step` as part of this query. Returns `None` if the query has ended.
+    pub(crate) fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+        let _on_a_thread = self.0.running.try_read().ok()?;
+        Some(CURRENT.sync_scope(self.clone(), step))
+    }
+
+    /// Suspends the tasks that DataFusion has spawned.
+    pub(crate) fn pause(&self) {
+        self.0.paused.lock().get_or_insert_default();
+    }
+
+    pub(crate) fn resume(&self) {
+        let waiting = self.0.paused.lock().take();
+        waiting.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Ends the query, and waits until none of its tasks is running.
+    pub(crate) async fn end(&self) {
+        std::mem::forget(self.0.running.write().await);
+    }
+}
+
+struct QueryTaskTracer;
+
+type TaskOutput = Box<dyn Any + Send>;
+
+impl JoinSetTracer for QueryTaskTracer {
+    fn trace_future(&self, mut task: BoxFuture<'static, TaskOutput>) -> BoxFuture<'static, TaskOutput> {
+        let Ok(work) = CURRENT.try_get() else { return task };
+        work.clone().of(poll_fn(move |cx| {
+            if let Some(waiting) = &mut *work.0.paused.lock() {
+                waiting.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            task.poll_unpin(cx)
+        }))
+    }
+
+    /// Blocking tasks are not tracked: they wait for files, and end by themselves.
+    fn trace_block(
+        &self,
+        block: Box<dyn FnOnce() -> TaskOutput + Send>,
+    ) -> Box<dyn FnOnce() -> TaskOutput + Send> {
+        block
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use datafusion::common::runtime::SpawnedTask;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn it_ends_when_its_tasks_leave_their_threads_and_not_before() {
+        let ((has_begun, begun), (leave, stay)) =
+            (tokio::sync::oneshot::channel(), std::sync::mpsc::channel());
+        let stubborn = async move {
+            has_begun.send(()).expect("heard");
+            stay.recv().expect("told");
+            tokio::task::yield_now().await;
+        };
+        let work = QueryTasks::new();
+        let query = tokio::spawn(work.clone().of(async { SpawnedTask::spawn(stubborn).await }));
+        begun.await.expect("it runs");
+        let mut end = std::pin::pin!(work.end());
+        assert!(futures::poll!(&mut end).is_pending());
+        leave.send(()).expect("it waits");
+        end.await;
+        assert!(work.clone().of(async {}).now_or_never().is_none() && !query.is_finished());
+        assert!(QueryTasks::new().of(async {}).now_or_never().is_some(), "the control");
+    }
+}

@@ -1,0 +1,197 @@
+//! Verifies a Parquet file's metadata against its rows: schema, counts, statistics and page
+//! indexes. Readers skip rows based on it, so false metadata could hide records without changing
+//! any (L2).
+//!
+//! Statistics need only bound the rows, because another version of the writer may truncate long
+//! values differently.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, Scalar, UInt64Array};
+use arrow::compute::kernels::cmp;
+use arrow::datatypes::Schema;
+use arrow::error::ArrowError;
+use bytes::Bytes;
+use parquet::arrow::ArrowSchemaConverter;
+use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use parquet::column::page::PageReader;
+use parquet::errors::ParquetError;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
+use parquet::file::serialized_reader::SerializedPageReader;
+
+/// The only key-value metadata that the lake writes: the Arrow schema.
+const ARROW_SCHEMA: &str = "ARROW:schema";
+
+/// Checks a file's metadata against its rows. The error describes the mismatch.
+pub(super) fn check(
+    file: &Bytes,
+    metadata: &ParquetMetaData,
+    schema: &Schema,
+    batches: &[RecordBatch],
+    expected: &Schema,
+) -> Result<(), String> {
+    check_structure(metadata, schema, expected)?;
+    let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
+    let said: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
+    if usize::try_from(said) != Ok(rows) || metadata.file_metadata().num_rows() != said {
+        return Err(format!("its metadata claims {said} records, but it has {rows}"));
+    }
+    for (position, field) in schema.fields().iter().enumerate() {
+        // No reader prunes by the contents of lists.
+        if field.data_type().is_nested() {
+            continue;
+        }
+        let name = field.name();
+        let parts: Vec<&ArrayRef> = batches.iter().map(|batch| batch.column(position)).collect();
+        let ranges = ranges(file, metadata, schema, name)
+            .map_err(|error| format!("its statistics of column `{name}` cannot be read: {error}"))?;
+        for range in ranges {
+            if !range.holds(&parts).map_err(|error| error.to_string())? {
+                return Err(format!(
+                    "its statistics of column `{name}` are not those of its records {} to {}: queries would skip them",
+                    range.rows.start,
+                    range.rows.end.saturating_sub(1)
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the Arrow and Parquet schemas are the lake's, and that there is no metadata that the
+/// lake does not write.
+fn check_structure(
+    metadata: &ParquetMetaData,
+    schema: &Schema,
+    expected: &Schema,
+) -> Result<(), String> {
+    let parquet = ArrowSchemaConverter::new().convert(expected).map_err(|e| e.to_string())?;
+    let file = metadata.file_metadata();
+    if schema.fields() != expected.fields() || *file.schema_descr() != parquet {
+        return Err("its schema is not that of the lake".to_owned());
+    }
+    let entries = file.key_value_metadata().into_iter().flatten();
+    if let Some(entry) = entries.into_iter().find(|entry| entry.key != ARROW_SCHEMA) {
+        return Err(format!("it has an entry `{}`, which the lake does not write", entry.key));
+    }
+    let foreign = |column: &ColumnChunkMetaData| {
+        column.bloom_filter_offset().is_some() || column.file_path().is_some()
+    };
+    let mut groups = metadata.row_groups().iter();
+    if groups.any(|group| group.sorting_columns().is_some() || group.columns().iter().any(foreign))
+    {
+        let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
+        return Err(text.to_owned());
+    }
+    Ok(())
+}
+
+/// The claimed statistics of one column over a range of rows.
+struct ClaimedStatistics {
+    rows: Range<usize>,
+    /// A single value, which is NULL if the statistic is absent.
+    min: ArrayRef,
+    max: ArrayRef,
+    nulls: Option<u64>,
+}
+
+impl ClaimedStatistics {
+    /// Returns true if the statistics are correct. `parts` must hold the whole column.
+    fn holds(&self, parts: &[&ArrayRef]) -> Result<bool, ArrowError> {
+        let (mut at, mut nulls) = (0, 0);
+        for part in parts {
+            let end = at + part.len();
+            let (from, to) = (self.rows.start.max(at), self.rows.end.min(end));
+            if from < to {
+                let values = part.slice(from - at, to - from);
+                nulls += values.null_count() as u64;
+                let below = cmp::lt(&values, &Scalar::new(Arc::clone(&self.min)))?;
+                let above = cmp::gt(&values, &Scalar::new(Arc::clone(&self.max)))?;
+                if below.true_count() + above.true_count() > 0 {
+                    return Ok(false);
+                }
+            }
+            at = end;
+        }
+        Ok(self.nulls.is_none_or(|said| said == nulls))
+    }
+}
+
+/// The statistics of several ranges of rows, in the order of the rows.
+struct RangeStatistics {
+    mins: ArrayRef,
+    maxes: ArrayRef,
+    nulls: UInt64Array,
+}
+
+impl RangeStatistics {
+    fn of(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
+        let nulls = self.nulls.is_valid(index).then(|| self.nulls.value(index));
+        ClaimedStatistics { rows, min: self.mins.slice(index, 1), max: self.maxes.slice(index, 1), nulls }
+    }
+}
+
+/// Returns all row group and page statistics of a column, read with the same code that the lake's
+/// queries prune with.
+fn ranges(
+    file: &Bytes,
+    metadata: &ParquetMetaData,
+    schema: &Schema,
+    name: &str,
+) -> Result<Vec<ClaimedStatistics>, ParquetError> {
+    let parquet = metadata.file_metadata().schema_descr();
+    let converter = StatisticsConverter::try_new(name, schema, parquet)?;
+    let groups = metadata.row_groups();
+    let by_group = RangeStatistics {
+        mins: converter.row_group_mins(groups)?,
+        maxes: converter.row_group_maxes(groups)?,
+        nulls: converter.row_group_null_counts(groups)?,
+    };
+    let (mut all, mut first) = (Vec::new(), 0);
+    for (index, group) in groups.iter().enumerate() {
+        let rows =
+            usize::try_from(group.num_rows()).map_err(|e| ParquetError::External(e.into()))?;
+        all.push(by_group.of(index, first..first + rows));
+        if let (Some(columns), Some(offsets)) = (metadata.column_index(), metadata.offset_index()) {
+            let this = [index];
+            let by_page = RangeStatistics {
+                mins: converter.data_page_mins(columns, offsets, &this)?,
+                maxes: converter.data_page_maxes(columns, offsets, &this)?,
+                nulls: converter.data_page_null_counts(columns, offsets, &this)?,
+            };
+            let said = converter.data_page_row_counts(offsets, groups, &this)?;
+            let said: Vec<usize> =
+                said.iter().flatten().flatten().filter_map(|n| usize::try_from(n).ok()).collect();
+            let column = converter.parquet_column_index().map(|column| group.column(column));
+            if column.map(|column| page_rows(file, column, rows)).transpose()? != Some(said.clone())
+            {
+                return Err(ParquetError::General("its page index does not match its pages".to_owned()));
+            }
+            let mut at = first;
+            for (page, rows) in said.into_iter().enumerate() {
+                all.push(by_page.of(page, at..at + rows));
+                at += rows;
+            }
+        }
+        first += rows;
+    }
+    Ok(all)
+}
+
+/// Returns the row count of each page, from the page headers.
+fn page_rows(
+    file: &Bytes,
+    column: &ColumnChunkMetaData,
+    rows: usize,
+) -> Result<Vec<usize>, ParquetError> {
+    let mut pages = SerializedPageReader::new(Arc::new(file.clone()), column, rows, None)?;
+    let mut counts = Vec::new();
+    while let Some(page) = pages.peek_next_page()? {
+        if !page.is_dict {
+            counts.push(page.num_rows.or(page.num_levels).unwrap_or_default());
+        }
+        pages.skip_next_page()?;
+    }
+    Ok(counts)
+}

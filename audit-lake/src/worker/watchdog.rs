@@ -1,0 +1,63 @@
+//! Detects a stuck worker.
+//!
+//! If a query's work continues after the query has ended, DataFusion is in code that cannot be
+//! interrupted, and only exiting the process stops it. That is safe: a worker is stateless, and the
+//! lake uses the other workers meanwhile.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::resident_memory;
+use crate::resident_memory::{LOOK_EVERY, PROCESS_BYTES_MAX};
+use crate::task_tracker::{GRACE, WORKED_MIN, QueryTasks};
+
+/// The longest that all threads may be too busy to notice even the end of a request.
+const DEAF_MAX: Duration = Duration::from_secs(30);
+
+/// The requests that have ended while their work is still running.
+#[derive(Clone, Default)]
+pub(super) struct StuckWorkDetector(Arc<Mutex<Vec<AbandonedWork>>>);
+
+struct AbandonedWork {
+    end: BoxFuture<'static, ()>,
+    since: Instant,
+    /// The process's CPU time when the request ended.
+    busy: Duration,
+}
+
+fn busy() -> Duration {
+    resident_memory::busy(std::process::id()).unwrap_or_default()
+}
+
+impl StuckWorkDetector {
+    /// Notes that the request of `work` has ended.
+    pub(super) fn add(&self, work: QueryTasks) {
+        let end = async move { work.end().await }.boxed();
+        self.0.lock().push(AbandonedWork { end, since: Instant::now(), busy: busy() });
+        self.is_any_overdue();
+    }
+
+    fn is_any_overdue(&self) -> bool {
+        let mut all = self.0.lock();
+        all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
+        all.iter().any(|it| it.since.elapsed() > GRACE && busy() >= it.busy + WORKED_MIN)
+    }
+
+    /// Blocks until this process is running abandoned work, is unresponsive, or has grown too
+    /// large.
+    pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
+        let mut asked = (runtime.spawn(async {}), Instant::now());
+        let is_too_large =
+            || resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > PROCESS_BYTES_MAX);
+        while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX && !is_too_large() {
+            std::thread::sleep(5 * LOOK_EVERY);
+            if asked.0.is_finished() {
+                asked = (runtime.spawn(async {}), Instant::now());
+            }
+        }
+    }
+}
