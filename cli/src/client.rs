@@ -14,7 +14,7 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, endpoints, v1};
 
 use crate::failure::{Failure, Result, chain, file};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,10 +23,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// An interceptor that adds the bearer token to each request.
 #[derive(Clone)]
-pub(crate) struct Bearer(MetadataValue<Ascii>);
+pub(crate) struct BearerInterceptor(MetadataValue<Ascii>);
 
-impl Bearer {
-    async fn of(settings: &Settings) -> Result<Self> {
+impl BearerInterceptor {
+    async fn of(settings: &ClientSettings) -> Result<Self> {
         let token = settings.session().await?;
         let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
             .parse()
@@ -36,7 +36,7 @@ impl Bearer {
     }
 }
 
-impl tonic::service::Interceptor for Bearer {
+impl tonic::service::Interceptor for BearerInterceptor {
     fn call(
         &mut self,
         mut request: tonic::Request<()>,
@@ -47,22 +47,22 @@ impl tonic::service::Interceptor for Bearer {
 }
 
 /// A connected admin client.
-pub(crate) type Admin = AdminServiceClient<InterceptedService<RetryingChannel, Bearer>>;
+pub(crate) type AdminClient = AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// Connects to the admin service. Logs in first if this machine has a login key and no valid token.
-pub(crate) async fn connect(settings: &Settings) -> Result<Admin> {
-    let bearer = Bearer::of(settings).await?;
+pub(crate) async fn connect(settings: &ClientSettings) -> Result<AdminClient> {
+    let bearer = BearerInterceptor::of(settings).await?;
     let channel = channel(settings).await?;
     Ok(AdminServiceClient::with_interceptor(channel, bearer)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
 /// Connects to the admin service without a token, in order to log in.
-pub(crate) async fn anonymous(settings: &Settings) -> Result<AdminServiceClient<RetryingChannel>> {
+pub(crate) async fn anonymous(settings: &ClientSettings) -> Result<AdminServiceClient<RetryingChannel>> {
     Ok(AdminServiceClient::new(channel(settings).await?))
 }
 
-async fn channel(settings: &Settings) -> Result<RetryingChannel> {
+async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     let list = settings.control_plane()?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
     for url in endpoints::urls(list) {
@@ -83,7 +83,7 @@ async fn channel(settings: &Settings) -> Result<RetryingChannel> {
 }
 
 /// Builds the endpoint for one control plane URL. Any control plane node may answer at that URL.
-fn endpoint(settings: &Settings, url: &str) -> Result<Endpoint> {
+fn endpoint(settings: &ClientSettings, url: &str) -> Result<Endpoint> {
     let ca_path = settings.ca()?;
     let ca = std::fs::read(ca_path).map_err(|error| file(ca_path, error))?;
     let endpoint = Endpoint::from_shared(url.to_owned())
@@ -108,23 +108,23 @@ async fn connected(url: &str, endpoint: &Endpoint) -> Result<Channel> {
 }
 
 /// A connected client of the cluster membership service.
-pub(crate) type Cluster = ClusterServiceClient<InterceptedService<RetryingChannel, Bearer>>;
+pub(crate) type ClusterClient = ClusterServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// Connects to the cluster membership service.
-pub(crate) async fn cluster(settings: &Settings) -> Result<Cluster> {
-    let bearer = Bearer::of(settings).await?;
+pub(crate) async fn cluster(settings: &ClientSettings) -> Result<ClusterClient> {
+    let bearer = BearerInterceptor::of(settings).await?;
     Ok(ClusterServiceClient::with_interceptor(channel(settings).await?, bearer))
 }
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn joining(settings: &Settings) -> Result<ClusterServiceClient<RetryingChannel>> {
+pub(crate) async fn joining(settings: &ClientSettings) -> Result<ClusterServiceClient<RetryingChannel>> {
     Ok(ClusterServiceClient::new(channel(settings).await?))
 }
 
 /// Submits one command.
 pub(crate) async fn submit(
-    admin: &mut Admin,
+    admin: &mut AdminClient,
     command: v1::command::Command,
 ) -> Result<v1::SubmitReply> {
     Ok(admin.submit(v1::Command { command: Some(command) }).await?.into_inner())

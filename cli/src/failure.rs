@@ -10,7 +10,7 @@ pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 /// The outcome of a command that ran to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum CommandOutcome {
     /// Success. Exit code 0.
     Done,
     /// A negative answer, such as a failed check. Exit code 1.

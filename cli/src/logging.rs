@@ -6,13 +6,13 @@ use crate::failure::{Failure, Result};
 
 /// A writer that escapes control characters, so that input from peers and clients cannot forge a
 /// log line.
-struct Lines<W> {
+struct SingleLineWriter<W> {
     to: W,
     /// True if the subscriber emits ANSI colours, whose escape sequences are then kept.
     colours: bool,
 }
 
-impl<W: Write> Write for Lines<W> {
+impl<W: Write> Write for SingleLineWriter<W> {
     /// Writes one complete event. The subscriber formats each event before it writes it.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let (line, end) = match event {
@@ -62,7 +62,7 @@ pub(crate) fn start(is_server: bool) -> Result<()> {
     let colours = io::stderr().is_terminal();
     let logging = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(move || Lines { to: io::stderr(), colours })
+        .with_writer(move || SingleLineWriter { to: io::stderr(), colours })
         .with_ansi(colours);
     match std::env::var("WRIT_LOG_FORMAT").as_deref() {
         Err(_) | Ok("" | "text") => logging.with_target(false).init(),
@@ -100,7 +100,7 @@ mod tests {
     fn what_others_say_makes_no_line_of_its_own() {
         let written = Written::default();
         let to = written.clone();
-        let lines = move || Lines { to: to.clone(), colours: false };
+        let lines = move || SingleLineWriter { to: to.clone(), colours: false };
         let subscriber = tracing_subscriber::fmt().with_writer(lines).with_ansi(false);
         tracing::subscriber::with_default(subscriber.finish(), || {
             let reason = "no\n2026-12-23T00:00:00Z \u{1b}[31mINFO the control plane answers\r";
@@ -116,14 +116,14 @@ mod tests {
     fn a_full_disk_is_no_error_for_who_logs() {
         let mut full: &mut [u8] = &mut [];
         assert!(full.write_all(b"stopping\n").is_err(), "control");
-        Lines { to: full, colours: false }.write_all(b"stopping\n").expect("passed over");
+        SingleLineWriter { to: full, colours: false }.write_all(b"stopping\n").expect("passed over");
     }
 
     #[test]
     fn colours_stay_and_nothing_else_moves_the_cursor() {
         let mut written = Vec::new();
         let event = b"\x1b[2m12:00\x1b[0m said \x1b[1A\x1b[2K\x07\n";
-        Lines { to: &mut written, colours: true }.write_all(event).expect("written");
+        SingleLineWriter { to: &mut written, colours: true }.write_all(event).expect("written");
         assert_eq!(written, b"\x1b[2m12:00\x1b[0m said \\x1b[1A\\x1b[2K\\x07\n");
     }
 }

@@ -6,11 +6,11 @@ mod client;
 mod commands;
 mod dev;
 mod failure;
-mod lake_client;
+mod pg_client;
 mod logging;
 mod output;
 mod planes;
-mod session;
+mod login_key;
 mod settings;
 mod token_exchange;
 
@@ -20,8 +20,8 @@ use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::args::{Cli, Command};
-use crate::failure::{Answer, Failure, Result};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::settings::ClientSettings;
 
 /// Parsing an uncached statement makes many small allocations. mimalloc halves their cost.
 #[global_allocator]
@@ -52,8 +52,8 @@ fn main() -> ExitCode {
         Err(error) => Err(Failure::no(format!("cannot start the runtime: {error}"))),
     };
     match outcome {
-        Ok(Answer::Done) => ExitCode::SUCCESS,
-        Ok(Answer::No) => ExitCode::from(1),
+        Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
+        Ok(CommandOutcome::No) => ExitCode::from(1),
         Err(failure) => {
             eprintln!("writ: {failure}");
             ExitCode::from(failure.code())
@@ -74,7 +74,7 @@ fn runtime(command: &Command) -> tokio::runtime::Builder {
     runtime.enable_all();
     match command {
         Command::LakeSql(_)
-        | Command::Lake(args::Lake { command: Some(args::LakeCommand::Worker(_)), .. }) => {
+        | Command::Lake(args::LakeArgs { command: Some(args::LakeCommand::Worker(_)), .. }) => {
             planes::lake::prepare_sql(&mut runtime)
         }
         _ => runtime.thread_stack_size(WORKER_STACK_BYTES),
@@ -82,22 +82,22 @@ fn runtime(command: &Command) -> tokio::runtime::Builder {
     runtime
 }
 
-async fn run(cli: Cli) -> Result<Answer> {
+async fn run(cli: Cli) -> Result<CommandOutcome> {
     // Shells run this at startup, so a broken login or token file must not make it fail.
     if let Command::Completions { shell } = cli.command {
         return Ok(commands::completions::run(shell));
     }
-    let settings = Settings::resolve(&cli.connection)?;
+    let settings = ClientSettings::resolve(&cli.connection)?;
     match cli.command {
         Command::ControlPlane(server) => planes::run_control_plane(&server.config).await,
         Command::Edge(edge) => planes::run_edge(&edge.server.config, edge.take_over).await,
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
         Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
         Command::Dev(dev) => dev::run(dev).await,
-        Command::Login(login) => commands::identity::login(&settings, &login).await,
-        Command::Whoami => commands::identity::whoami(&settings).await,
-        Command::Connect(connect) => commands::identity::connect(&settings, &connect).await,
-        Command::Token(token) => commands::identity::token(&settings, token).await,
+        Command::Login(login) => commands::auth::login(&settings, &login).await,
+        Command::Whoami => commands::auth::whoami(&settings).await,
+        Command::Connect(connect) => commands::auth::connect(&settings, &connect).await,
+        Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => commands::edges::join_token(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
         Command::Policy { command } => commands::policy::run(&settings, command).await,

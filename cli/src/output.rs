@@ -33,10 +33,10 @@ pub(crate) fn note(text: &str) {
 
 /// A progress reporter that prints at most one line every five seconds.
 #[cfg(feature = "lake")]
-pub(crate) struct Progress(std::cell::Cell<std::time::Instant>);
+pub(crate) struct ProgressReporter(std::cell::Cell<std::time::Instant>);
 
 #[cfg(feature = "lake")]
-impl Progress {
+impl ProgressReporter {
     const SAID_EVERY: std::time::Duration = std::time::Duration::from_secs(5);
 
     pub(crate) fn new() -> Self {
@@ -53,7 +53,7 @@ impl Progress {
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// Tables and sentences, for people.
     Table,
     /// One JSON document, for programs.
@@ -65,27 +65,27 @@ pub(crate) const CELL_CHARS_MAX: usize = 72;
 
 /// Prints `rows` (JSON objects) as JSON, or as a table of `columns` (title, key). An empty table is
 /// replaced by the message `none`.
-pub(crate) fn rows(format: Format, columns: &[(&str, &str)], rows: &[Value], none: &str) {
+pub(crate) fn rows(format: OutputFormat, columns: &[(&str, &str)], rows: &[Value], none: &str) {
     match format {
-        Format::Json => document(&Value::Array(rows.to_vec())),
-        Format::Table if rows.is_empty() => say!("{none}"),
-        Format::Table => say!("{}", table(columns, rows)),
+        OutputFormat::Json => document(&Value::Array(rows.to_vec())),
+        OutputFormat::Table if rows.is_empty() => say!("{none}"),
+        OutputFormat::Table => say!("{}", table(columns, rows)),
     }
 }
 
 /// Prints one object: as JSON, or as `title  value` lines of the `fields` that are not empty.
-pub(crate) fn object(format: Format, fields: &[(&str, &str)], value: &Value) {
+pub(crate) fn object(format: OutputFormat, fields: &[(&str, &str)], value: &Value) {
     match format {
-        Format::Json => document(value),
-        Format::Table => say!("{}", lines(fields, value)),
+        OutputFormat::Json => document(value),
+        OutputFormat::Table => say!("{}", lines(fields, value)),
     }
 }
 
 /// Prints a short sentence for people, or `value` for programs.
-pub(crate) fn sentence(format: Format, text: &str, value: &Value) {
+pub(crate) fn sentence(format: OutputFormat, text: &str, value: &Value) {
     match format {
-        Format::Json => document(value),
-        Format::Table => say!("{text}"),
+        OutputFormat::Json => document(value),
+        OutputFormat::Table => say!("{text}"),
     }
 }
 

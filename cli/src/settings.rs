@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 use std::io::Write;
 use writ_proto::token::Audience;
 
-use crate::args::Connection;
+use crate::args::GlobalOptions;
 use crate::failure::{Failure, Result, file};
-use crate::output::{Format, now_micros};
-use crate::session::{self, LoginKey};
+use crate::output::{OutputFormat, now_micros};
+use crate::login_key;
+use crate::login_key::LoginKey;
 
 /// A saved token that expires sooner than this is renewed before use, in microseconds.
 const SESSION_LEFT_MICROS_MIN: i64 = 60 * 1_000_000;
 
 /// The login that `writ login` saves.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct SavedLogin {
     /// URL of the control plane.
     pub(crate) control_plane: Option<String>,
     /// The CA file.
@@ -31,7 +32,7 @@ pub(crate) struct Stored {
     pub(crate) key: Option<String>,
 }
 
-impl Stored {
+impl SavedLogin {
     /// Saves the login atomically, because another `writ` process may be reading it.
     pub(crate) fn keep(&self) -> Result<()> {
         let path =
@@ -45,7 +46,7 @@ impl Stored {
 
 /// The client settings of one invocation.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub(crate) struct ClientSettings {
     control_plane: Option<String>,
     ca: Option<PathBuf>,
     /// The token from a variable, a flag or a token file.
@@ -53,9 +54,9 @@ pub(crate) struct Settings {
     /// The file that the token came from. Long-running commands reread it to pick up a rotated
     /// token.
     token_file: Option<PathBuf>,
-    stored: Stored,
+    stored: SavedLogin,
     /// Table or JSON.
-    pub(crate) format: Format,
+    pub(crate) format: OutputFormat,
 }
 
 /// Returns the path of the saved login: `~/.config/writ/login.toml`, or under `XDG_CONFIG_HOME`.
@@ -84,10 +85,10 @@ pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
     write().map_err(|error| file(path, error))
 }
 
-impl Settings {
+impl ClientSettings {
     /// Resolves the settings from flags, variables (which clap reads) and the saved login.
-    pub(crate) fn resolve(connection: &Connection) -> Result<Self> {
-        let stored = stored_path().map_or_else(|| Ok(Stored::default()), |path| load(&path))?;
+    pub(crate) fn resolve(connection: &GlobalOptions) -> Result<Self> {
+        let stored = stored_path().map_or_else(|| Ok(SavedLogin::default()), |path| load(&path))?;
         let given = given_token(connection);
         let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
@@ -96,7 +97,7 @@ impl Settings {
             token: token_file.as_deref().map(private_text).transpose()?.or(given),
             token_file,
             stored,
-            format: if connection.json { Format::Json } else { Format::Table },
+            format: if connection.json { OutputFormat::Json } else { OutputFormat::Table },
         })
     }
 
@@ -107,8 +108,8 @@ impl Settings {
             ca: Some(ca),
             token: Some(token),
             token_file: None,
-            stored: Stored::default(),
-            format: Format::Table,
+            stored: SavedLogin::default(),
+            format: OutputFormat::Table,
         }
     }
 
@@ -165,15 +166,15 @@ impl Settings {
         if let Some(kept) = kept.filter(lasts) {
             return Ok(kept.clone());
         }
-        let reply = session::log_in(self, principal, &LoginKey::read(key)?).await?;
-        Stored { token: Some(reply.token.clone()), ..self.stored.clone() }.keep()?;
+        let reply = login_key::log_in(self, principal, &LoginKey::read(key)?).await?;
+        SavedLogin { token: Some(reply.token.clone()), ..self.stored.clone() }.keep()?;
         Ok(reply.token)
     }
 }
 
 /// Returns the token from `--token` or `WRIT_TOKEN`. Warns about the flag, which is visible in the
 /// process list.
-fn given_token(connection: &Connection) -> Option<String> {
+fn given_token(connection: &GlobalOptions) -> Option<String> {
     if let Some(token) = &connection.token {
         eprintln!(
             "writ: everyone on this machine can read --token in the process list; use WRIT_TOKEN or --token-file"
@@ -200,17 +201,17 @@ fn missing(what: &str, variable: &str, flag: &str) -> Failure {
     ))
 }
 
-fn load(path: &Path) -> Result<Stored> {
+fn load(path: &Path) -> Result<SavedLogin> {
     match std::fs::read_to_string(path) {
         Ok(text) => toml::from_str(&text).map_err(|error| file(path, error.message())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Stored::default()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(SavedLogin::default()),
         Err(error) => Err(file(path, error)),
     }
 }
 
 /// The claims of a token.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Claimed {
+pub(crate) struct UnverifiedClaims {
     /// The principal.
     pub(crate) sub: String,
     /// The audience.
@@ -220,7 +221,7 @@ pub(crate) struct Claimed {
 }
 
 /// Decodes a token's claims without verifying them. Only servers make decisions based on claims.
-pub(crate) fn claims(token: &str) -> Option<Claimed> {
+pub(crate) fn claims(token: &str) -> Option<UnverifiedClaims> {
     let body = token.split('.').nth(1)?;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(body).ok()?;
     serde_json::from_slice(&bytes).ok()
@@ -234,7 +235,7 @@ mod tests {
     fn claims_are_read_from_the_middle_part() {
         let body = r#"{"sub":"user:dana","aud":"lake","exp":7}"#;
         let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);
-        let claimed = Claimed { sub: "user:dana".to_owned(), aud: Audience::Lake, exp: 7 };
+        let claimed = UnverifiedClaims { sub: "user:dana".to_owned(), aud: Audience::Lake, exp: 7 };
         assert_eq!(claims(&format!("h.{body}.s")), Some(claimed));
         assert_eq!(claims("hunter2"), None);
         assert_eq!(claims("a.%%%.c"), None);

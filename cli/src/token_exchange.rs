@@ -6,10 +6,10 @@ use writ_proto::v1;
 
 use crate::client;
 use crate::failure::{Failure, Result};
-use crate::settings::{Settings, claims};
+use crate::settings::{ClientSettings, claims};
 
 /// The credentials for an edge or the lake.
-pub(crate) struct Password {
+pub(crate) struct PgCredentials {
     /// The principal.
     pub(crate) principal: String,
     /// A token whose audience is that edge or lake.
@@ -17,12 +17,12 @@ pub(crate) struct Password {
 }
 
 /// Returns credentials for the lake.
-pub(crate) async fn for_lake(settings: &Settings) -> Result<Password> {
+pub(crate) async fn for_lake(settings: &ClientSettings) -> Result<PgCredentials> {
     exchange(settings, async |_| Ok(Audience::Lake)).await
 }
 
 /// Returns credentials for the edges that serve `database`.
-pub(crate) async fn for_database(settings: &Settings, database: &str) -> Result<Password> {
+pub(crate) async fn for_database(settings: &ClientSettings, database: &str) -> Result<PgCredentials> {
     exchange(settings, async |admin| {
         let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
         let found = known.into_iter().find(|d| d.name == database).ok_or_else(|| {
@@ -38,19 +38,19 @@ pub(crate) async fn for_database(settings: &Settings, database: &str) -> Result<
 /// Exchanges the current token for one with `audience`. A token that is not for the control plane
 /// is assumed to be the right one already, and is returned unchanged.
 async fn exchange(
-    settings: &Settings,
-    audience: impl AsyncFnOnce(&mut client::Admin) -> Result<Audience>,
-) -> Result<Password> {
+    settings: &ClientSettings,
+    audience: impl AsyncFnOnce(&mut client::AdminClient) -> Result<Audience>,
+) -> Result<PgCredentials> {
     let token = settings.session().await?;
     let claimed = claims(&token)
         .ok_or_else(|| Failure::usage("this is not a Writ token; get one with `writ login`"))?;
     let principal = claimed.sub;
     if claimed.aud != Audience::ControlPlane {
-        return Ok(Password { principal, token });
+        return Ok(PgCredentials { principal, token });
     }
     let mut admin = client::connect(settings).await?;
     let audience = audience(&mut admin).await?.to_string();
     let request = v1::IssueTokenRequest { audience, ..Default::default() };
     let token = admin.issue_token(request).await?.into_inner().token;
-    Ok(Password { principal, token })
+    Ok(PgCredentials { principal, token })
 }

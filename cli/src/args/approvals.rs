@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Approvals {
+pub(crate) enum ApprovalsCommand {
     /// List pending approval requests
     List {
         /// Include requests that are no longer pending

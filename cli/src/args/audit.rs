@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Audit {
+pub(crate) enum AuditCommand {
     /// Run a SQL query on the audit lake
     Sql {
         /// SQL query, such as "SELECT count(*) FROM statements"
@@ -29,7 +29,7 @@ pub(crate) enum Audit {
         lake: LakeAddress,
     },
     /// Stream statements to a SIEM as OCSF events
-    Stream(Stream),
+    Stream(StreamArgs),
     /// Verify offline that the audit log is complete and unaltered
     ///
     /// Exits with 1 if verification fails.
@@ -52,7 +52,7 @@ pub(crate) enum Audit {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Stream {
+pub(crate) struct StreamArgs {
     /// Receiver: syslog+tls://HOST:PORT, or https://HOST/PATH for newline-delimited JSON
     #[arg(long, env = "WRIT_STREAM_TO", hide_env_values = true, value_name = "URL")]
     pub(crate) to: String,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Cluster {
+pub(crate) enum ClusterCommand {
     /// Show the nodes, the leader and the state of the event log
     ///
     /// Exits with 1 if there is no leader, or if events cannot be shipped to the lake.

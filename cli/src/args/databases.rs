@@ -8,7 +8,7 @@ use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Databases {
+pub(crate) enum DatabasesCommand {
     /// List databases
     List,
     /// Add a database to an environment, or replace an existing entry
@@ -25,7 +25,7 @@ pub(crate) enum Databases {
         name: String,
     },
     /// Print SQL that creates a restricted role, which can read only unmasked columns
-    Harden(Harden),
+    Harden(HardenArgs),
     /// Show or override the classification of columns
     Classify {
         /// Name of the database
@@ -54,7 +54,7 @@ pub(crate) enum Databases {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Harden {
+pub(crate) struct HardenArgs {
     /// Name of the database
     pub(crate) name: String,
     /// Check the role's privileges instead of printing the script; exit with 1 if they differ
@@ -114,10 +114,10 @@ pub(crate) struct AddDatabase {
     ///
     /// To trust a private CA, add `--tag tls_ca_file=FILE` with a PEM file on the edge's machine.
     #[arg(long, default_value = "verify-full")]
-    pub(crate) tls: Tls,
+    pub(crate) tls: TlsMode,
     /// Connection pooling mode
     #[arg(long, default_value = "session")]
-    pub(crate) pooling: Pooling,
+    pub(crate) pooling: PoolingMode,
     /// Size of each edge's connection pool, with --pooling transaction
     #[arg(long, value_name = "N", default_value_t = SHARED_CONNECTIONS, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) connections_max: u16,
@@ -168,7 +168,7 @@ pub(crate) struct RestrictedLogin {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Tls {
+pub(crate) enum TlsMode {
     /// Do not use TLS
     Disable,
     /// Use TLS, but do not verify the server's certificate
@@ -178,7 +178,7 @@ pub(crate) enum Tls {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Pooling {
+pub(crate) enum PoolingMode {
     /// Each session has its own server connection
     Session,
     /// Sessions share server connections, one transaction at a time

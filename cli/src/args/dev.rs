@@ -6,15 +6,15 @@ use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Dev {
+pub(crate) struct DevArgs {
     #[command(subcommand)]
     pub(crate) command: Option<DevCommand>,
     #[command(flatten)]
-    pub(crate) start: DevStart,
+    pub(crate) start: DevStartArgs,
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct DevStart {
+pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
     /// First of six consecutive ports to use [default: same as the last run, or 7400]

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Edges {
+pub(crate) enum EdgesCommand {
     /// List edges and lakes with their state and configuration epoch
     ///
     /// SPOOL BYTES ALLOCATED is the size of the edge's audit spool on disk, including preallocated
@@ -58,9 +58,9 @@ pub(crate) enum Edges {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct JoinToken {
+pub(crate) struct JoinTokenArgs {
     /// Kind of node to enroll
-    pub(crate) kind: NodeSort,
+    pub(crate) kind: JoinNodeKind,
     /// Environment that the edge will serve (required for an edge)
     #[arg(long, required_if_eq("kind", "edge"), default_value = "", hide_default_value = true)]
     pub(crate) environment: String,
@@ -73,7 +73,7 @@ pub(crate) struct JoinToken {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum NodeSort {
+pub(crate) enum JoinNodeKind {
     Edge,
     Lake,
 }

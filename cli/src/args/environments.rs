@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Environments {
+pub(crate) enum EnvironmentsCommand {
     /// List the environments of the databases that you may connect to
     List,
     /// Add an environment, or replace the settings of an existing one
@@ -30,7 +30,7 @@ pub(crate) struct AddEnvironment {
     pub(crate) staleness_max: u64,
     /// What an edge does when its configuration is stale
     #[arg(long, default_value = "read-only")]
-    pub(crate) when_stale: Stale,
+    pub(crate) when_stale: StaleBehavior,
     /// CA certificates to trust for client certificate authentication (PEM)
     #[arg(long, value_name = "FILE")]
     pub(crate) client_ca: Option<PathBuf>,
@@ -54,7 +54,7 @@ pub(crate) enum ClientNames {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Stale {
+pub(crate) enum StaleBehavior {
     /// Refuse all statements
     Refuse,
     /// Allow only reads

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Identities {
+pub(crate) enum IdentitiesCommand {
     /// List users, services and agents
     List,
     /// Add a user, a service or an agent
@@ -72,12 +72,12 @@ pub(crate) enum Identities {
     /// Manage the passwords of services
     Password {
         #[command(subcommand)]
-        command: Password,
+        command: PasswordCommand,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Password {
+pub(crate) enum PasswordCommand {
     /// List a service's passwords
     List {
         /// Service ID, such as service:billing

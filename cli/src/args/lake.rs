@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::Server;
+use super::ServerArgs;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub(crate) struct Lake {
+pub(crate) struct LakeArgs {
     /// Configuration file (TOML); `WRIT_*` environment variables override it
     #[arg(long, value_name = "FILE", required = true)]
     pub(crate) config: Option<PathBuf>,
@@ -19,18 +19,18 @@ pub(crate) struct Lake {
 #[derive(Debug, Subcommand)]
 pub(crate) enum LakeCommand {
     /// Run a worker, which executes parts of a lake's large queries
-    Worker(Server),
+    Worker(ServerArgs),
     /// Erase SQL text and bind values from a stopped lake
     ///
     /// The records still show who did what and when, and all proofs stay valid.
     ///
     /// This is a dry run unless you add --yes.
-    Erase(Erase),
+    Erase(EraseArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").required(true).multiple(true)))]
-pub(crate) struct Erase {
+pub(crate) struct EraseArgs {
     /// The lake's configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,

@@ -24,18 +24,18 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use approvals::Approvals;
-pub(crate) use audit::{Audit, LakeAddress, Stream};
-pub(crate) use cluster::Cluster;
-pub(crate) use databases::{AddDatabase, Databases, Harden, Pooling, Tls};
-pub(crate) use dev::{Dev, DevCommand, DevStart, Plane};
-pub(crate) use edges::{Edges, JoinToken, NodeSort};
-pub(crate) use environments::{AddEnvironment, ClientNames, Environments, Stale};
+pub(crate) use approvals::ApprovalsCommand;
+pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
+pub(crate) use cluster::ClusterCommand;
+pub(crate) use databases::{AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, TlsMode};
+pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs, Plane};
+pub(crate) use edges::{EdgesCommand, JoinTokenArgs, JoinNodeKind};
+pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
-pub(crate) use identities::{Identities, Password};
-pub(crate) use lake::{Erase, Lake, LakeCommand};
-pub(crate) use policy::Policy;
-pub(crate) use tokens::Token;
+pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
+pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
+pub(crate) use policy::PolicyCommand;
+pub(crate) use tokens::TokenCommand;
 
 /// The heading under which `--help` lists the global options.
 const GLOBAL_OPTIONS: &str = "Global options";
@@ -45,14 +45,14 @@ const GLOBAL_OPTIONS: &str = "Global options";
 #[command(name = "writ", version, about, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
 /// The global options, which every command accepts.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Connection {
+pub(crate) struct GlobalOptions {
     /// Control plane URL; separate several with commas
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "WRIT_CONTROL_PLANE", value_name = "URL")]
     pub(crate) control_plane: Option<String>,
@@ -73,70 +73,70 @@ pub(crate) struct Connection {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a control plane node
-    ControlPlane(Server),
+    ControlPlane(ServerArgs),
     /// Run an edge, the proxy in front of the databases
-    Edge(EdgeServer),
+    Edge(EdgeServerArgs),
     /// Run the lake, which stores audit records and answers SQL queries on them
-    Lake(Lake),
+    Lake(LakeArgs),
     /// Run the lake's SQL query process (internal; started by the lake)
     #[command(hide = true)]
-    LakeSql(LakeSql),
+    LakeSql(LakeSqlArgs),
     /// Run all of Writ locally with a sample database
-    Dev(Dev),
+    Dev(DevArgs),
     /// Log in with an invitation or a token
     ///
     /// An invitation registers a key on this machine, which then renews your token automatically.
     ///
     /// Without an invitation or a key, the given token is checked and saved.
-    Login(Login),
+    Login(LoginArgs),
     /// Show the principal that you are logged in as
     Whoami,
     /// Connect to a database with psql through an edge
-    Connect(Connect),
+    Connect(ConnectArgs),
     /// Issue, list and revoke tokens
     #[command(subcommand)]
-    Token(Token),
+    Token(TokenCommand),
     /// Issue a join token to enroll an edge or a lake
-    JoinToken(JoinToken),
+    JoinToken(JoinTokenArgs),
     /// Request, review and decide approvals
     Approvals {
         #[command(subcommand)]
-        command: Approvals,
+        command: ApprovalsCommand,
     },
     /// Check, apply and inspect Cedar policies
     Policy {
         #[command(subcommand)]
-        command: Policy,
+        command: PolicyCommand,
     },
     /// Manage users, services and agents
     Identities {
         #[command(subcommand)]
-        command: Identities,
+        command: IdentitiesCommand,
     },
     /// Manage environments
     Environments {
         #[command(subcommand)]
-        command: Environments,
+        command: EnvironmentsCommand,
     },
     /// Manage databases and the classification of their columns
     Databases {
         #[command(subcommand)]
-        command: Databases,
+        command: DatabasesCommand,
     },
     /// Manage edges and lakes, and the sessions on edges
     Edges {
         #[command(subcommand)]
-        command: Edges,
+        command: EdgesCommand,
     },
     /// Manage the control plane cluster and its backups
     Cluster {
         #[command(subcommand)]
-        command: Cluster,
+        command: ClusterCommand,
     },
     /// Query, stream and verify the audit log
     Audit {
         #[command(subcommand)]
-        command: Audit,
+        command: AuditCommand,
     },
     /// Export and verify evidence packs for auditors
     Evidence {
@@ -170,29 +170,29 @@ impl Command {
     pub(crate) fn keeps_data(&self) -> bool {
         let restores = matches!(
             self,
-            Self::Cluster { command: Cluster::Backup { .. } | Cluster::Restore { .. } }
+            Self::Cluster { command: ClusterCommand::Backup { .. } | ClusterCommand::Restore { .. } }
         );
         self.is_server() || restores || matches!(self, Self::Dev(_) | Self::Lake(_))
     }
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Server {
+pub(crate) struct ServerArgs {
     /// Configuration file (TOML); `WRIT_*` environment variables override it
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct LakeSql {
+pub(crate) struct LakeSqlArgs {
     /// Directory that holds the lake's tables
     pub(crate) tables: PathBuf,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct EdgeServer {
+pub(crate) struct EdgeServerArgs {
     #[command(flatten)]
-    pub(crate) server: Server,
+    pub(crate) server: ServerArgs,
     /// Replace the running edge process without downtime
     ///
     /// Takes over from the process that uses the same `data_dir`, or starts normally if there is
@@ -204,7 +204,7 @@ pub(crate) struct EdgeServer {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Login {
+pub(crate) struct LoginArgs {
     /// Redeem an invitation; omit the value to read it from standard input
     #[arg(long, value_name = "INVITATION", num_args = 0..=1, default_missing_value = "")]
     pub(crate) invitation: Option<String>,
@@ -214,7 +214,7 @@ pub(crate) struct Login {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Connect {
+pub(crate) struct ConnectArgs {
     /// Name of the database
     pub(crate) database: String,
     /// Address of an edge that serves the database

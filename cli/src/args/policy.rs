@@ -6,7 +6,7 @@ use clap::Subcommand;
 use writ_model::PrincipalId;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Policy {
+pub(crate) enum PolicyCommand {
     /// Compile policy files locally and report errors
     Check {
         /// Cedar files, or directories that contain them

@@ -6,7 +6,7 @@ use writ_proto::token::Audience;
 use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Token {
+pub(crate) enum TokenCommand {
     /// Issue a token for yourself, your agent or (as an administrator) a service
     Issue {
         /// Principal that the token is for, such as agent:copilot [default: yourself]

@@ -5,13 +5,14 @@ use tokio_stream::StreamExt;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::Approvals;
-use crate::client::{self, Admin};
-use crate::failure::{Answer, Result};
-use crate::output::{CELL_CHARS_MAX, Format, distance, moment, now_micros, object, rows, sentence};
-use crate::settings::Settings;
+use crate::args::ApprovalsCommand;
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Result};
+use crate::output::{CELL_CHARS_MAX, OutputFormat, distance, moment, now_micros, object, rows, sentence};
+use crate::settings::ClientSettings;
 
-use super::changes::{self, Change};
+use super::script_approvals;
+use super::script_approvals::ScriptRequest;
 
 /// Maximum number of consecutive empty lines in a statement that are shown verbatim.
 const GAP_LINES_MAX: usize = 3;
@@ -19,33 +20,33 @@ const GAP_LINES_MAX: usize = 3;
 const GAP_BLANKS_MAX: usize = 200;
 
 /// Runs a `writ approvals` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Approvals) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: ApprovalsCommand) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     match command {
-        Approvals::Request { file, database, edge, wait } => {
-            changes::request(settings, &mut admin, &Change { file, database, edge }, wait).await
+        ApprovalsCommand::Request { file, database, edge, wait } => {
+            script_approvals::request(settings, &mut admin, &ScriptRequest { file, database, edge }, wait).await
         }
-        Approvals::List { all } => list(settings, &mut admin, all).await,
-        Approvals::Show { id } => show(settings, &mut admin, id).await,
-        Approvals::Approve { id, sessions, reason } => {
+        ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
+        ApprovalsCommand::Show { id } => show(settings, &mut admin, id).await,
+        ApprovalsCommand::Approve { id, sessions, reason } => {
             let sessions = sessions.unwrap_or_default();
             vote(settings, &mut admin, v1::VoteApproval { id, approve: true, reason, sessions })
                 .await
         }
-        Approvals::Deny { id, reason } => {
+        ApprovalsCommand::Deny { id, reason } => {
             let vote_no = v1::VoteApproval { id, approve: false, reason, sessions: 0 };
             vote(settings, &mut admin, vote_no).await
         }
-        Approvals::Revoke { id, reason } => {
+        ApprovalsCommand::Revoke { id, reason } => {
             let revoke = v1::RevokeApproval { id: id.clone(), reason };
             client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
             say(settings, &mut admin, id).await
         }
-        Approvals::Watch => watch(settings, &mut admin).await,
+        ApprovalsCommand::Watch => watch(settings, &mut admin).await,
     }
 }
 
-async fn list(settings: &Settings, admin: &mut Admin, all: bool) -> Result<Answer> {
+async fn list(settings: &ClientSettings, admin: &mut AdminClient, all: bool) -> Result<CommandOutcome> {
     let reply = admin.list_approvals(v1::ListApprovalsRequest { all }).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
@@ -63,19 +64,19 @@ async fn list(settings: &Settings, admin: &mut Admin, all: bool) -> Result<Answe
     let is_cut = |value: &Value| {
         value["statement"].as_str().is_some_and(|text| text.chars().count() > CELL_CHARS_MAX)
     };
-    if settings.format == Format::Table && list.iter().any(is_cut) {
+    if settings.format == OutputFormat::Table && list.iter().any(is_cut) {
         // C4: an approver must know when a statement was truncated.
         crate::output::say!(
             "statements that end in … are truncated; to see one in full: writ approvals show ID"
         );
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
-async fn show(settings: &Settings, admin: &mut Admin, id: String) -> Result<Answer> {
+async fn show(settings: &ClientSettings, admin: &mut AdminClient, id: String) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let mut value = row(approval, now_micros());
-    if settings.format == Format::Table {
+    if settings.format == OutputFormat::Table {
         value["statement"] = json!(closed_up(value["statement"].as_str().unwrap_or_default()));
         value["columns"] =
             value["columns"].as_array().into_iter().flatten().map(column_line).collect();
@@ -112,7 +113,7 @@ async fn show(settings: &Settings, admin: &mut Admin, id: String) -> Result<Answ
         ("Deadline", "deadline"),
     ];
     object(settings.format, &fields, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Replaces long runs of whitespace with a marker, so that SQL cannot hide from an approver behind
@@ -169,18 +170,18 @@ fn session_line(session: &Value) -> Value {
     json!(format!("{at} {status:<9} {name}  {}", word("from")))
 }
 
-async fn vote(settings: &Settings, admin: &mut Admin, vote: v1::VoteApproval) -> Result<Answer> {
+async fn vote(settings: &ClientSettings, admin: &mut AdminClient, vote: v1::VoteApproval) -> Result<CommandOutcome> {
     let id = vote.id.clone();
     client::submit(admin, Command::VoteApproval(vote)).await?;
     say(settings, admin, id).await
 }
 
 /// Prints the current status of a request.
-async fn say(settings: &Settings, admin: &mut Admin, id: String) -> Result<Answer> {
+async fn say(settings: &ClientSettings, admin: &mut AdminClient, id: String) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let text = outcome(&approval);
     sentence(settings.format, &text, &row(approval, now_micros()));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn outcome(approval: &v1::Approval) -> String {
@@ -212,14 +213,14 @@ fn outcome(approval: &v1::Approval) -> String {
     text
 }
 
-async fn watch(settings: &Settings, admin: &mut Admin) -> Result<Answer> {
+async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
     while let Some(approval) = changes.next().await {
         let value = row(approval?, now_micros());
         let word = |key: &str| crate::output::word(value.get(key));
         match settings.format {
-            Format::Json => crate::output::document_line(&value),
-            Format::Table => crate::output::say!(
+            OutputFormat::Json => crate::output::document_line(&value),
+            OutputFormat::Table => crate::output::say!(
                 "{}  {:<9} {} on {}: {} (waiting {}, {})",
                 word("id"),
                 word("status"),
@@ -231,7 +232,7 @@ async fn watch(settings: &Settings, admin: &mut Admin) -> Result<Answer> {
             ),
         }
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {

@@ -7,12 +7,13 @@ use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
 use writ_proto::peer::PeerRole;
 
-use super::questions::{self, Asked};
-use crate::args::{Audit, LakeAddress};
-use crate::failure::{Answer, Failure, Result};
-use crate::lake_client::{self, Target};
-use crate::output::{Format, grid, note};
-use crate::settings::{Settings, claims};
+use super::questions::{self, PreparedQuestion};
+use crate::args::{AuditCommand, LakeAddress};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::pg_client;
+use crate::pg_client::PgTarget;
+use crate::output::{OutputFormat, grid, note};
+use crate::settings::{ClientSettings, claims};
 use crate::token_exchange;
 
 /// The name of the lake's only database.
@@ -39,28 +40,28 @@ const NOW_US: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
 pub(super) const BEFORE_ALL: i64 = -1;
 
 /// Runs a `writ audit` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Audit) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: AuditCommand) -> Result<CommandOutcome> {
     match command {
-        Audit::Sql { query, lake } => sql(settings, &query, &lake).await,
-        Audit::Ask { question: None, .. } => {
+        AuditCommand::Sql { query, lake } => sql(settings, &query, &lake).await,
+        AuditCommand::Ask { question: None, .. } => {
             questions::list(settings.format);
-            Ok(Answer::Done)
+            Ok(CommandOutcome::Done)
         }
-        Audit::Ask { question: Some(name), values, lake } => {
+        AuditCommand::Ask { question: Some(name), values, lake } => {
             question(settings, &name, &values, &lake).await
         }
-        Audit::Tail { lake } => tail(settings, &lake).await,
-        Audit::Stream(stream) => super::stream::run(settings, &stream).await,
-        Audit::Verify { dir, key, checkpoint, days } => {
+        AuditCommand::Tail { lake } => tail(settings, &lake).await,
+        AuditCommand::Stream(stream) => super::stream::run(settings, &stream).await,
+        AuditCommand::Verify { dir, key, checkpoint, days } => {
             super::verify::run(settings, &dir, key.as_deref(), (&checkpoint, days))
         }
     }
 }
 
-async fn target(settings: &Settings, lake: &LakeAddress) -> Result<Target> {
+async fn target(settings: &ClientSettings, lake: &LakeAddress) -> Result<PgTarget> {
     // A URL takes precedence, and carries its own credentials.
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
-        return Target::parse(url);
+        return PgTarget::parse(url);
     }
     let address = lake.lake.as_deref().ok_or_else(|| {
         Failure::usage(
@@ -74,7 +75,7 @@ async fn target(settings: &Settings, lake: &LakeAddress) -> Result<Target> {
             Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT"))
         })?;
     let password = token_exchange::for_lake(settings).await?;
-    Ok(Target {
+    Ok(PgTarget {
         host: host.to_owned(),
         port,
         user: password.principal,
@@ -85,12 +86,12 @@ async fn target(settings: &Settings, lake: &LakeAddress) -> Result<Target> {
 }
 
 /// A query result: column names and rows.
-pub(super) struct Rows {
+pub(super) struct QueryRows {
     pub(super) titles: Vec<String>,
     pub(super) rows: Vec<Vec<Option<String>>>,
 }
 
-impl Rows {
+impl QueryRows {
     /// Converts each row to a JSON object.
     fn objects(self) -> Vec<Value> {
         let Self { titles, rows } = self;
@@ -116,9 +117,9 @@ impl Rows {
     }
 }
 
-async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<Rows> {
+async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
     let messages =
-        client.simple_query(query).await.map_err(|e| Failure::no(lake_client::explain(&e)))?;
+        client.simple_query(query).await.map_err(|e| Failure::no(pg_client::explain(&e)))?;
     let mut titles = Vec::new();
     let mut rows = Vec::new();
     for message in messages {
@@ -133,15 +134,15 @@ async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<Rows> {
             _ => {}
         }
     }
-    Ok(Rows { titles, rows })
+    Ok(QueryRows { titles, rows })
 }
 
 /// Connects to the lake's SQL endpoint as the current principal.
 pub(super) async fn connect(
-    settings: &Settings,
+    settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    lake_client::connect(&target(settings, lake).await?, PeerRole::Lake).await
+    pg_client::connect(&target(settings, lake).await?, PeerRole::Lake).await
 }
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
@@ -154,11 +155,11 @@ pub(super) async fn scope(client: &tokio_postgres::Client) -> Option<String> {
 /// Connects like [`connect`], and prints a note if the session sees only some records, so that an
 /// empty result is not mistaken for proof.
 pub(super) async fn connect_and_tell(
-    settings: &Settings,
+    settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
     let target = target(settings, lake).await?;
-    let client = lake_client::connect(&target, PeerRole::Lake).await?;
+    let client = pg_client::connect(&target, PeerRole::Lake).await?;
     let whose = |token: &str| claims(token).map(|claimed| claimed.sub);
     if let (Some(given), Some(asks)) =
         (settings.given_token().and_then(whose), whose(&target.password))
@@ -176,31 +177,31 @@ pub(super) async fn connect_and_tell(
     Ok(client)
 }
 
-async fn sql(settings: &Settings, query: &str, lake: &LakeAddress) -> Result<Answer> {
+async fn sql(settings: &ClientSettings, query: &str, lake: &LakeAddress) -> Result<CommandOutcome> {
     let rows = ask(&connect_and_tell(settings, lake).await?, query).await?;
     match settings.format {
-        Format::Json => crate::output::document(&Value::Array(rows.objects())),
-        Format::Table => rows.show(false),
+        OutputFormat::Json => crate::output::document(&Value::Array(rows.objects())),
+        OutputFormat::Table => rows.show(false),
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Answers a predefined question, and prints the SQL that it ran.
 async fn question(
-    settings: &Settings,
+    settings: &ClientSettings,
     name: &str,
     values: &[String],
     lake: &LakeAddress,
-) -> Result<Answer> {
-    let Asked { question, query, one_more, limit } = questions::find(name, values)?;
+) -> Result<CommandOutcome> {
+    let PreparedQuestion { question, query, one_more, limit } = questions::find(name, values)?;
     let mut rows = ask(&connect_and_tell(settings, lake).await?, &one_more).await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     match settings.format {
-        Format::Json => crate::output::document(
+        OutputFormat::Json => crate::output::document(
             &json!({ "question": question.title, "sql": query, "rows": rows.objects(), "more": more }),
         ),
-        Format::Table => {
+        OutputFormat::Table => {
             crate::output::say!("{}\n", question.title);
             let hint = rows.rows.is_empty().then(|| questions::of_no_rows(values)).flatten();
             rows.show(more);
@@ -210,7 +211,7 @@ async fn question(
             crate::output::say!("\n{query};");
         }
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
@@ -224,7 +225,7 @@ fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
 
 /// A reader's position in the lake.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct LakePosition {
     /// The `lake_index` of the last row received.
     pub(super) index: i64,
     /// A time by which the lake held all rows up to `index`, on the lake's clock, in microseconds
@@ -233,20 +234,20 @@ pub(super) struct Place {
 }
 
 /// A cursor that yields each row once, in ingestion order. Records that arrive late are not missed.
-pub(super) struct Cursor {
+pub(super) struct LakeCursor {
     /// A query whose first column is `lake_index`.
     rows: String,
-    pub(super) last: Place,
+    pub(super) last: LakePosition,
     /// True if the last poll reached the end.
     has_all: bool,
 }
 
-impl Cursor {
+impl LakeCursor {
     /// Creates a cursor that starts after `after`. If the lake was restored from a copy since then,
     /// it has reused indexes, and the cursor starts at the first reused one.
     pub(super) async fn new(
         rows: String,
-        after: Place,
+        after: LakePosition,
         client: &tokio_postgres::Client,
     ) -> Result<Self> {
         let mut index = after.index.min(newest(client).await?.unwrap_or(BEFORE_ALL));
@@ -262,7 +263,7 @@ impl Cursor {
                 index = first - 1;
             }
         }
-        Ok(Self { rows, last: Place { index, by_us }, has_all: false })
+        Ok(Self { rows, last: LakePosition { index, by_us }, has_all: false })
     }
 
     /// Waits for the next rows.
@@ -278,7 +279,7 @@ impl Cursor {
             let found = ask(client, &newer).await?;
             self.has_all = found.rows.len() < TAIL_ROWS_MAX;
             if let Some(index) = found.rows.last().and_then(|row| first_number(row)) {
-                self.last = Place { index, by_us: number(client, NOW_US).await? };
+                self.last = LakePosition { index, by_us: number(client, NOW_US).await? };
                 return Ok(found.objects());
             }
         }
@@ -286,10 +287,10 @@ impl Cursor {
 }
 
 /// Prints statements as they are recorded.
-async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
+async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
     let client = connect_and_tell(settings, lake).await?;
-    let mut place = Place { index: i64::MAX, by_us: None };
-    let (mut first, mut pauses) = (Some(client), Pauses::default());
+    let mut place = LakePosition { index: i64::MAX, by_us: None };
+    let (mut first, mut pauses) = (Some(client), ReconnectBackoff::default());
     loop {
         let before = place.index;
         let follow = async {
@@ -297,7 +298,7 @@ async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
                 Some(client) => client,
                 None => connect_and_tell(settings, lake).await?,
             };
-            let mut cursor = Cursor::new(TAILED.to_owned(), place, &client).await?;
+            let mut cursor = LakeCursor::new(TAILED.to_owned(), place, &client).await?;
             loop {
                 place = cursor.last;
                 cursor
@@ -315,9 +316,9 @@ async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
 /// Exponential backoff for reconnecting to the lake, which is needed when the lake restarts or the
 /// session's token expires. Holds the last delay and the time at which it ended.
 #[derive(Default)]
-pub(super) struct Pauses(Option<(Duration, Instant)>);
+pub(super) struct ReconnectBackoff(Option<(Duration, Instant)>);
 
-impl Pauses {
+impl ReconnectBackoff {
     /// Prints the failure and sleeps. The delay grows with each attempt that made no progress.
     pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
         let pause = self.next(got_further, Instant::now());
@@ -353,8 +354,8 @@ fn first_number(row: &[Option<String>]) -> Option<i64> {
     row.first()?.as_deref()?.parse().ok()
 }
 
-fn print_statement(format: Format, row: &Value) {
-    if format == Format::Json {
+fn print_statement(format: OutputFormat, row: &Value) {
+    if format == OutputFormat::Json {
         crate::output::document_line(row);
         return;
     }
@@ -377,7 +378,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_only_while_attempts_fail_at_once() {
-        let (mut pauses, begin) = (Pauses::default(), Instant::now());
+        let (mut pauses, begin) = (ReconnectBackoff::default(), Instant::now());
         let attempts =
             [(0, false), (1, false), (3, false), (3_600, false), (3_601, false), (3_603, true)];
         let next = |(second, got_further)| {

@@ -6,33 +6,33 @@ use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 use writ_proto::v1;
 
-use crate::args::Cluster;
+use crate::args::ClusterCommand;
 use crate::client;
 use crate::commands::identities;
-use crate::failure::{Answer, Failure, Result};
-use crate::output::{Format, moment, object, rows};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, moment, object, rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// Runs a `writ cluster` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Cluster) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: ClusterCommand) -> Result<CommandOutcome> {
     match command {
-        Cluster::Status => status(settings).await,
-        Cluster::Invite { config } => members::invite(settings, &planes::load(&config)?).await,
-        Cluster::Join { config } => members::join(settings, &planes::load(&config)?).await,
-        Cluster::Promote { node: id } => {
+        ClusterCommand::Status => status(settings).await,
+        ClusterCommand::Invite { config } => members::invite(settings, &planes::load(&config)?).await,
+        ClusterCommand::Join { config } => members::join(settings, &planes::load(&config)?).await,
+        ClusterCommand::Promote { node: id } => {
             client::cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
             done(settings, id, "is now a voter")
         }
-        Cluster::Transfer { node: id } => {
+        ClusterCommand::Transfer { node: id } => {
             client::cluster(settings).await?.lead_by_node(v1::NodeRequest { id }).await?;
             done(settings, id, "is now the leader")
         }
-        Cluster::Remove { node: id } => {
+        ClusterCommand::Remove { node: id } => {
             client::cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
             done(settings, id, "is removed; its ID will not be reused")
         }
-        Cluster::Finalize => {
+        ClusterCommand::Finalize => {
             match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     return Err(Failure::no(
@@ -43,35 +43,35 @@ pub(crate) async fn run(settings: &Settings, command: Cluster) -> Result<Answer>
             }
             let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
             crate::output::sentence(settings.format, said, &json!({ "final": true }));
-            Ok(Answer::Done)
+            Ok(CommandOutcome::Done)
         }
-        Cluster::Recover { config, id } => recover(settings, &config, &id).await,
-        Cluster::Backup { file, config, new_recovery_key } => {
+        ClusterCommand::Recover { config, id } => recover(settings, &config, &id).await,
+        ClusterCommand::Backup { file, config, new_recovery_key } => {
             backups::make(settings, &planes::load(&config)?, &file, new_recovery_key).await
         }
-        Cluster::Restore { file, config, without_lake } => {
+        ClusterCommand::Restore { file, config, without_lake } => {
             backups::restore(settings, &planes::load(&config)?, &file, without_lake).await
         }
-        Cluster::Events { from, follow } => events(settings, from, follow).await,
+        ClusterCommand::Events { from, follow } => events(settings, from, follow).await,
     }
 }
 
 #[allow(clippy::unnecessary_wraps)] // as all commands answer
-fn done(settings: &Settings, node: u64, what: &str) -> Result<Answer> {
+fn done(settings: &ClientSettings, node: u64, what: &str) -> Result<CommandOutcome> {
     let value = json!({ "node": node });
     crate::output::sentence(settings.format, &format!("node {node} {what}"), &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Invites a user on the strength of access to the control plane's keys. Anyone who can read the
 /// keys could sign anything anyway; this way, the recovery is recorded in the event log.
-async fn recover(settings: &Settings, config: &Path, id: &str) -> Result<Answer> {
+async fn recover(settings: &ClientSettings, config: &Path, id: &str) -> Result<CommandOutcome> {
     let config: ControlPlaneFile = planes::load(config)?;
     let machine = planes::on_its_machine(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
     identities::invited(settings, &reply);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn member(member: &v1::Member, is_led: bool) -> Value {
@@ -108,7 +108,7 @@ fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     }
 }
 
-async fn status(settings: &Settings) -> Result<Answer> {
+async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.cluster_status(v1::Empty {}).await?.into_inner();
     let is_led = reply.leader != 0;
     let needed = reply.members.iter().filter(|member| member.voter).count() / 2 + 1;
@@ -142,7 +142,7 @@ async fn status(settings: &Settings) -> Result<Answer> {
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
     let fields: Vec<_> = fields.iter().filter(shown).copied().collect();
     object(settings.format, &fields, &value);
-    if settings.format == Format::Table {
+    if settings.format == OutputFormat::Table {
         crate::output::say!("");
         rows(
             settings.format,
@@ -159,18 +159,18 @@ async fn status(settings: &Settings) -> Result<Answer> {
     }
     // Exit with 1 if the cluster has no leader, or if its events do not reach the lake.
     let is_well = is_led && reply.unrecorded.is_empty();
-    Ok(if is_well { Answer::Done } else { Answer::No })
+    Ok(if is_well { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// Prints one event per line, also with `--json`, so that the output can be followed and piped.
-async fn events(settings: &Settings, from: u64, follow: bool) -> Result<Answer> {
+async fn events(settings: &ClientSettings, from: u64, follow: bool) -> Result<CommandOutcome> {
     let request = v1::ListEventsRequest { from, follow };
     let mut events = client::connect(settings).await?.list_events(request).await?.into_inner();
     while let Some(event) = events.next().await {
         let event = row(event?);
         match settings.format {
-            Format::Json => crate::output::document_line(&event),
-            Format::Table => {
+            OutputFormat::Json => crate::output::document_line(&event),
+            OutputFormat::Table => {
                 let word = |key: &str| crate::output::word(event.get(key));
                 crate::output::say!(
                     "{:>6}  {}  {:<20} {:<24} {}",
@@ -183,7 +183,7 @@ async fn events(settings: &Settings, from: u64, follow: bool) -> Result<Answer> 
             }
         }
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn row(event: v1::Event) -> Value {

@@ -4,12 +4,12 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use crate::args::Cli;
-use crate::failure::Answer;
+use crate::failure::CommandOutcome;
 
 /// Prints the completion script for `shell`.
-pub(crate) fn run(shell: Shell) -> Answer {
+pub(crate) fn run(shell: Shell) -> CommandOutcome {
     crate::output::line(script(shell).trim_end());
-    Answer::Done
+    CommandOutcome::Done
 }
 
 /// Generates the script in memory, because `clap_complete` panics if it writes to a closed pipe.

@@ -9,11 +9,11 @@ use writ_model::credential::VaultRef;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{AddDatabase, Databases, Pooling, Tls};
-use crate::client::{self, Admin};
-use crate::failure::{Answer, Failure, Result};
+use crate::args::{AddDatabase, DatabasesCommand, PoolingMode, TlsMode};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{rows, sentence};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// How long to wait for an edge to reach a new database. This includes reading the catalog, and the
 /// edge's next heartbeat, which it sends every two seconds.
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
 /// steps.
-pub(crate) fn done(settings: &Settings, what: &str, reply: v1::SubmitReply) -> Result<Answer> {
+pub(crate) fn done(settings: &ClientSettings, what: &str, reply: v1::SubmitReply) -> Result<CommandOutcome> {
     let v1::SubmitReply { first_event, last_event, epoch, waiting: _, left_to_do } = reply;
     let value = json!({
         "first_event": first_event, "last_event": last_event, "epoch": epoch, "left_to_do": left_to_do,
@@ -37,20 +37,20 @@ pub(crate) fn done(settings: &Settings, what: &str, reply: v1::SubmitReply) -> R
         text.push_str(left);
     }
     sentence(settings.format, &text, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Runs `writ databases …`.
-pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: DatabasesCommand) -> Result<CommandOutcome> {
     match command {
-        Databases::List => list(settings).await,
-        Databases::Add(add) => {
+        DatabasesCommand::List => list(settings).await,
+        DatabasesCommand::Add(add) => {
             let (name, environment) = (add.name.clone(), add.environment.clone());
             let command = database(*add)?;
             let mut admin = client::connect(settings).await?;
             let reply = client::submit(&mut admin, command).await?;
             let reach = reach(&mut admin, &name, &environment, reply.epoch).await?;
-            if reach == Reach::Pooler {
+            if reach == DatabaseReachability::Pooler {
                 return Err(Failure::no(format!(
                     "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
                      (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
@@ -70,17 +70,17 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
             }
             Ok(reach.answer())
         }
-        Databases::Harden(harden) => super::harden::run(settings, harden).await,
-        Databases::Remove { name } => {
+        DatabasesCommand::Harden(harden) => super::harden::run(settings, harden).await,
+        DatabasesCommand::Remove { name } => {
             let what = format!("{name} is removed");
             let mut admin = client::connect(settings).await?;
             let command = Command::RemoveDatabase(v1::RemoveDatabase { name });
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
-        Databases::Classify { name, column: None, all, .. } => {
+        DatabasesCommand::Classify { name, column: None, all, .. } => {
             show(settings, name, None, all).await
         }
-        Databases::Classify { name, column: Some(column), reset: true, .. } => {
+        DatabasesCommand::Classify { name, column: Some(column), reset: true, .. } => {
             let [schema, relation, column_name] = parts(&column)?;
             let reset =
                 v1::ResetClassification { database: name, schema, relation, column: column_name };
@@ -89,10 +89,10 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
             let command = Command::ResetClassification(reset);
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
-        Databases::Classify { name, column: Some(column), set: None, harmless: false, .. } => {
+        DatabasesCommand::Classify { name, column: Some(column), set: None, harmless: false, .. } => {
             show(settings, name, Some(column), true).await
         }
-        Databases::Classify { name, column: Some(column), set, reason, ahead, .. } => {
+        DatabasesCommand::Classify { name, column: Some(column), set, reason, ahead, .. } => {
             let tag = set.unwrap_or_default();
             let what = match tag.as_str() {
                 "" => format!("{column} is harmless"),
@@ -106,7 +106,7 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
 }
 
 /// Returns the name of another entry with the same host, port and database name.
-async fn another_entry(admin: &mut Admin, name: &str) -> Result<Option<String>> {
+async fn another_entry(admin: &mut AdminClient, name: &str) -> Result<Option<String>> {
     let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let place = |d: &v1::Database| (d.host.clone(), d.port, d.dbname.clone());
     let own = all.iter().find(|database| database.name == name).map(place);
@@ -116,7 +116,7 @@ async fn another_entry(admin: &mut Admin, name: &str) -> Result<Option<String>> 
 
 /// The result of the edges' attempts to connect to a database.
 #[derive(Debug, PartialEq, Eq)]
-enum Reach {
+enum DatabaseReachability {
     /// This edge has read the database's catalog.
     By(String),
     /// None of these connected edges has read the catalog yet.
@@ -127,7 +127,7 @@ enum Reach {
     NoEdge,
 }
 
-impl Reach {
+impl DatabaseReachability {
     /// Returns the edge that reached the database.
     fn by(&self) -> Option<&str> {
         match self {
@@ -138,10 +138,10 @@ impl Reach {
 
     /// Returns the outcome of `writ databases add`. Adding a database before the environment has an
     /// edge is a success.
-    fn answer(&self) -> Answer {
+    fn answer(&self) -> CommandOutcome {
         match self {
-            Self::By(_) | Self::NoEdge => Answer::Done,
-            Self::Not(_) | Self::Pooler => Answer::No,
+            Self::By(_) | Self::NoEdge => CommandOutcome::Done,
+            Self::Not(_) | Self::Pooler => CommandOutcome::No,
         }
     }
 
@@ -181,19 +181,19 @@ impl Reach {
 }
 
 /// Polls until an edge has reached the database, for at most [`REACH_WITHIN`].
-async fn reach(admin: &mut Admin, name: &str, environment: &str, epoch: u64) -> Result<Reach> {
+async fn reach(admin: &mut AdminClient, name: &str, environment: &str, epoch: u64) -> Result<DatabaseReachability> {
     let began = Instant::now();
     loop {
         let edges = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
-        let reach = Reach::of(edges, name, environment, epoch);
-        if !matches!(reach, Reach::Not(_)) || began.elapsed() > REACH_WITHIN {
+        let reach = DatabaseReachability::of(edges, name, environment, epoch);
+        if !matches!(reach, DatabaseReachability::Not(_)) || began.elapsed() > REACH_WITHIN {
             return Ok(reach);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-async fn list(settings: &Settings) -> Result<Answer> {
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_databases(v1::Empty {}).await?.into_inner();
     let list: Vec<Value> = reply.databases.into_iter().map(row).collect();
     let columns = [
@@ -205,7 +205,7 @@ async fn list(settings: &Settings) -> Result<Answer> {
         ("TLS", "tls"),
     ];
     rows(settings.format, &columns, &list, "no databases yet; add one with `writ databases add`");
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn row(database: v1::Database) -> Value {
@@ -263,9 +263,9 @@ fn credential(
 fn database(add: AddDatabase) -> Result<Command> {
     let certificate = add.client_certificate_file.zip(add.client_key_file);
     let tls = match add.tls {
-        Tls::Disable => v1::UpstreamTls::Disable,
-        Tls::Require => v1::UpstreamTls::Require,
-        Tls::VerifyFull => v1::UpstreamTls::VerifyFull,
+        TlsMode::Disable => v1::UpstreamTls::Disable,
+        TlsMode::Require => v1::UpstreamTls::Require,
+        TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
     let database = v1::Database {
         dbname: add.dbname.unwrap_or_else(|| add.name.clone()),
@@ -287,8 +287,8 @@ fn database(add: AddDatabase) -> Result<Command> {
         }),
         tls: tls.into(),
         shared_connections: match add.pooling {
-            Pooling::Session => 0,
-            Pooling::Transaction => add.connections_max.into(),
+            PoolingMode::Session => 0,
+            PoolingMode::Transaction => add.connections_max.into(),
         },
         target_session_attrs: add.target_session_attrs.to_string(),
         label: add.label.to_string(),
@@ -312,11 +312,11 @@ fn tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
 }
 
 async fn show(
-    settings: &Settings,
+    settings: &ClientSettings,
     name: String,
     only: Option<String>,
     all: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     let request = v1::ShowClassificationRequest { database: name };
     let reply = client::connect(settings).await?.show_classification(request).await?.into_inner();
     let known = !reply.columns.is_empty();
@@ -340,7 +340,7 @@ async fn show(
     };
     rows(settings.format, &columns, &list, none);
     let found = only.is_none() || !list.is_empty();
-    Ok(if found { Answer::Done } else { Answer::No })
+    Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 fn column_row(column: v1::ColumnClassification) -> Value {
@@ -409,20 +409,20 @@ mod tests {
             unreached: unreached.iter().map(|name| (*name).to_owned()).collect(),
             ..v1::EdgeStatus::default()
         };
-        let of = |edges: &[v1::EdgeStatus]| Reach::of(edges.to_vec(), "shop", "prod", 7);
+        let of = |edges: &[v1::EdgeStatus]| DatabaseReachability::of(edges.to_vec(), "shop", "prod", 7);
         let elsewhere = edge("e-0", "staging", 7, &[]);
-        assert_eq!(of(std::slice::from_ref(&elsewhere)), Reach::NoEdge);
+        assert_eq!(of(std::slice::from_ref(&elsewhere)), DatabaseReachability::NoEdge);
         let (cannot, old) = (edge("e-1", "prod", 7, &["shop"]), edge("e-2", "prod", 6, &[]));
         let not = of(&[elsewhere, cannot.clone(), old]);
-        assert_eq!(not, Reach::Not(vec!["e-1".into(), "e-2".into()]), "one has not heard of it");
-        assert_eq!(of(&[cannot, edge("e-3", "prod", 8, &["other"])]), Reach::By("e-3".into()));
+        assert_eq!(not, DatabaseReachability::Not(vec!["e-1".into(), "e-2".into()]), "one has not heard of it");
+        assert_eq!(of(&[cannot, edge("e-3", "prod", 8, &["other"])]), DatabaseReachability::By("e-3".into()));
     }
 
     #[test]
     fn adding_fails_only_if_a_connected_edge_does_not_reach_the_database() {
-        assert_eq!(Reach::Not(vec!["e-1".into()]).answer(), Answer::No);
-        assert_eq!(Reach::By("e-1".into()).answer(), Answer::Done);
-        assert_eq!(Reach::NoEdge.answer(), Answer::Done);
+        assert_eq!(DatabaseReachability::Not(vec!["e-1".into()]).answer(), CommandOutcome::No);
+        assert_eq!(DatabaseReachability::By("e-1".into()).answer(), CommandOutcome::Done);
+        assert_eq!(DatabaseReachability::NoEdge.answer(), CommandOutcome::Done);
     }
 
     #[test]

@@ -7,27 +7,27 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::sessions;
-use crate::args::{Edges, JoinToken, NodeSort};
+use crate::args::{EdgesCommand, JoinTokenArgs, JoinNodeKind};
 use crate::client;
-use crate::failure::{Answer, Failure, Result};
+use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ago, moment, now_micros, rows, sentence};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// Runs `writ edges …`.
-pub(crate) async fn run(settings: &Settings, command: Edges) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: EdgesCommand) -> Result<CommandOutcome> {
     match command {
-        Edges::List => list(settings).await,
-        Edges::Top { edge } => sessions::top(settings, edge).await,
-        Edges::Drain { edge, deadline, reason, wait } => {
+        EdgesCommand::List => list(settings).await,
+        EdgesCommand::Top { edge } => sessions::top(settings, edge).await,
+        EdgesCommand::Drain { edge, deadline, reason, wait } => {
             drain(settings, edge, deadline, reason, wait).await
         }
-        Edges::Resume { edge } => resume(settings, edge).await,
-        Edges::Remove { node } => remove(settings, node).await,
-        Edges::Kill { session, reason } => sessions::kill(settings, &session, &reason).await,
+        EdgesCommand::Resume { edge } => resume(settings, edge).await,
+        EdgesCommand::Remove { node } => remove(settings, node).await,
+        EdgesCommand::Kill { session, reason } => sessions::kill(settings, &session, &reason).await,
     }
 }
 
-async fn list(settings: &Settings) -> Result<Answer> {
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_edges(v1::Empty {}).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> =
@@ -50,19 +50,19 @@ async fn list(settings: &Settings) -> Result<Answer> {
         &list,
         "no edges yet; get a join token with `writ join-token edge`",
     );
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Interval at which the nodes' status is polled. Edges send a heartbeat every two seconds.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 async fn drain(
-    settings: &Settings,
+    settings: &ClientSettings,
     edge: String,
     deadline: Option<u64>,
     reason: String,
     wait: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let drain = v1::DrainEdge { id: edge.clone(), deadline_ms: deadline.unwrap_or(0), reason };
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
@@ -76,19 +76,19 @@ async fn drain(
     let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
     let text = format!("{edge} {done} (event {})", reply.last_event);
     sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Returns true if a heartbeat after `said_before` reports that the edge is draining and has no
 /// sessions.
-async fn is_drained(admin: &mut client::Admin, edge: &str, said_before: i64) -> Result<bool> {
+async fn is_drained(admin: &mut client::AdminClient, edge: &str, said_before: i64) -> Result<bool> {
     let status = drained(admin, edge).await?;
     let news = status.last_seen_micros > said_before;
     Ok(news && status.connected && status.draining && status.sessions == 0)
 }
 
 /// Returns the status of an edge that is being drained. Fails if it was removed or resumed.
-async fn drained(admin: &mut client::Admin, edge: &str) -> Result<v1::EdgeStatus> {
+async fn drained(admin: &mut client::AdminClient, edge: &str) -> Result<v1::EdgeStatus> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.into_iter().find(|status| status.id == edge);
     let status = found.ok_or_else(|| Failure::no(format!("{edge} was removed")))?;
@@ -98,7 +98,7 @@ async fn drained(admin: &mut client::Admin, edge: &str) -> Result<v1::EdgeStatus
     Ok(status)
 }
 
-async fn resume(settings: &Settings, edge: String) -> Result<Answer> {
+async fn resume(settings: &ClientSettings, edge: String) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let command = Command::ResumeEdge(v1::ResumeEdge { id: edge.clone() });
     let reply = client::submit(&mut admin, command).await?;
@@ -107,17 +107,17 @@ async fn resume(settings: &Settings, edge: String) -> Result<Answer> {
         event => format!("{edge} accepts sessions again (event {event})"),
     };
     sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
-async fn remove(settings: &Settings, node: String) -> Result<Answer> {
+async fn remove(settings: &ClientSettings, node: String) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let command = Command::RemoveEdge(v1::RemoveEdge { id: node.clone() });
     let reply = client::submit(&mut admin, command).await?;
     let text =
         format!("{node} was removed and no longer serves clients (event {})", reply.last_event);
     sentence(settings.format, &text, &json!({"node": node, "event": reply.last_event}));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// How long nodes have to apply a new epoch before they are reported.
@@ -125,7 +125,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the name and state of each node that has not applied `epoch` within [`TAKEN_WITHIN`].
 /// Revoked access may still work on those nodes.
-pub(crate) async fn not_obeying(admin: &mut client::Admin, epoch: u64) -> Result<Vec<String>> {
+pub(crate) async fn not_obeying(admin: &mut client::AdminClient, epoch: u64) -> Result<Vec<String>> {
     let until = tokio::time::Instant::now() + TAKEN_WITHIN;
     loop {
         let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
@@ -199,10 +199,10 @@ fn row(edge: v1::EdgeStatus, epoch: u64, now: i64) -> Value {
 }
 
 /// Prints a join token alone on its line.
-pub(crate) async fn join_token(settings: &Settings, join: &JoinToken) -> Result<Answer> {
+pub(crate) async fn join_token(settings: &ClientSettings, join: &JoinTokenArgs) -> Result<CommandOutcome> {
     let kind = match join.kind {
-        NodeSort::Edge => v1::NodeKind::Edge,
-        NodeSort::Lake => v1::NodeKind::Lake,
+        JoinNodeKind::Edge => v1::NodeKind::Edge,
+        JoinNodeKind::Lake => v1::NodeKind::Lake,
     };
     let request = v1::IssueJoinTokenRequest {
         kind: kind.into(),
@@ -214,7 +214,7 @@ pub(crate) async fn join_token(settings: &Settings, join: &JoinToken) -> Result<
     let value =
         json!({ "join_token": reply.join_token, "expires_at": moment(reply.expires_at_micros) });
     sentence(settings.format, &reply.join_token, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 #[cfg(test)]

@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{AddEnvironment, ClientNames, Environments, Stale};
+use crate::args::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 use crate::client;
-use crate::failure::{Answer, Result, file};
-use crate::output::{Format, moment, rows, span};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Result, file};
+use crate::output::{OutputFormat, moment, rows, span};
+use crate::settings::ClientSettings;
 
 use super::databases::done;
 
 /// Runs a `writ environments` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Environments) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: EnvironmentsCommand) -> Result<CommandOutcome> {
     match command {
-        Environments::List => list(settings).await,
-        Environments::Add(add) => set(settings, add).await,
-        Environments::Confirm { change } => {
+        EnvironmentsCommand::List => list(settings).await,
+        EnvironmentsCommand::Add(add) => set(settings, add).await,
+        EnvironmentsCommand::Confirm { change } => {
             let what = format!("client authentication change {change} is confirmed");
             let confirm = Command::ConfirmLogins(v1::ConfirmLogins { change });
             let mut admin = client::connect(settings).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn run(settings: &Settings, command: Environments) -> Result<An
     }
 }
 
-async fn list(settings: &Settings) -> Result<Answer> {
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let reply = admin.list_environments(v1::Empty {}).await?.into_inner();
     let v1::ListEnvironmentsReply { environments, waiting } = reply;
@@ -49,10 +49,10 @@ async fn list(settings: &Settings) -> Result<Answer> {
     ];
     let none = "no environments yet; add one with `writ environments add`";
     rows(settings.format, &columns, &list, none);
-    if settings.format == Format::Table {
+    if settings.format == OutputFormat::Table {
         waiting.iter().for_each(|waiting| crate::output::note(&explained(waiting)));
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Converts a pending change of client authentication to JSON, for the administrator who confirms
@@ -99,7 +99,7 @@ fn names(certificates: &v1::ClientCertificates) -> &'static str {
     }
 }
 
-async fn set(settings: &Settings, add: AddEnvironment) -> Result<Answer> {
+async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOutcome> {
     let AddEnvironment {
         name,
         staleness_max,
@@ -140,13 +140,13 @@ fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificate
 pub(crate) fn environment(
     name: String,
     staleness_max_ms: u64,
-    when_stale: Stale,
+    when_stale: StaleBehavior,
     logins: v1::Logins,
 ) -> Command {
     let when_stale = match when_stale {
-        Stale::Refuse => v1::WhenStale::Refuse,
-        Stale::ReadOnly => v1::WhenStale::ReadOnly,
-        Stale::GoOn => v1::WhenStale::GoOn,
+        StaleBehavior::Refuse => v1::WhenStale::Refuse,
+        StaleBehavior::ReadOnly => v1::WhenStale::ReadOnly,
+        StaleBehavior::GoOn => v1::WhenStale::GoOn,
     };
     let when_stale = when_stale.into();
     let logins = Some(logins);

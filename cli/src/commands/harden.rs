@@ -4,16 +4,16 @@ use serde_json::{Value, json};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use writ_proto::v1;
 
-use super::identity::connect_to_edge;
-use crate::args::Harden;
-use crate::failure::{Answer, Failure, Result};
-use crate::output::{Format, note, rows};
-use crate::settings::Settings;
-use crate::{client, lake_client};
+use super::auth::connect_to_edge;
+use crate::args::HardenArgs;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, note, rows};
+use crate::settings::ClientSettings;
+use crate::{client, pg_client};
 
 /// Runs `writ databases harden`.
-pub(crate) async fn run(settings: &Settings, harden: Harden) -> Result<Answer> {
-    let Harden { name, check, role, edge } = harden;
+pub(crate) async fn run(settings: &ClientSettings, harden: HardenArgs) -> Result<CommandOutcome> {
+    let HardenArgs { name, check, role, edge } = harden;
     let mut admin = client::connect(settings).await?;
     let entries = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let entry = entries.into_iter().find(|entry| entry.name == name);
@@ -37,10 +37,10 @@ pub(crate) async fn run(settings: &Settings, harden: Harden) -> Result<Answer> {
     } else {
         let script = script(&session, &role).await?;
         match settings.format {
-            Format::Json => println!("{}", json!({ "role": role, "script": script })),
+            OutputFormat::Json => println!("{}", json!({ "role": role, "script": script })),
             _ => print!("{script}"),
         }
-        Answer::Done
+        CommandOutcome::Done
     };
     if in_use.as_ref() != Some(&role) && !entry.username.is_empty() {
         note(&format!(
@@ -59,11 +59,11 @@ pub(crate) async fn script(session: &Client, role: &str) -> Result<String> {
 }
 
 async fn report(
-    settings: &Settings,
+    settings: &ClientSettings,
     session: &Client,
     database: &str,
     role: &str,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     let found = call(session, "hardening_check", role).await?;
     let row = |row: &SimpleQueryRow| {
         let problem = row.get(0).unwrap_or_default();
@@ -73,13 +73,13 @@ async fn report(
     let none = format!("{role} can read the unmasked columns of {database} and nothing else");
     rows(settings.format, &[("OBJECT", "object"), ("PROBLEM", "description")], &list, &none);
     if list.is_empty() {
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     note(&format!(
         "To reset the role's own grants, apply the output of `writ databases harden {database}`. \
          Revoke memberships, attributes and grants to PUBLIC by hand."
     ));
-    Ok(Answer::No)
+    Ok(CommandOutcome::No)
 }
 
 fn describe(problem: &str) -> &str {
@@ -98,7 +98,7 @@ fn describe(problem: &str) -> &str {
 
 async fn call(session: &Client, function: &str, role: &str) -> Result<Vec<SimpleQueryRow>> {
     let answer = session.simple_query(&format!("SELECT * FROM writ.{function}('{role}')")).await;
-    let messages = answer.map_err(|error| Failure::no(lake_client::explain(&error)))?;
+    let messages = answer.map_err(|error| Failure::no(pg_client::explain(&error)))?;
     let row = |message| match message {
         SimpleQueryMessage::Row(row) => Some(row),
         _ => None,

@@ -4,18 +4,18 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::Identities;
+use crate::args::IdentitiesCommand;
 use crate::client;
-use crate::failure::{Answer, Result};
+use crate::failure::{CommandOutcome, Result};
 use crate::output::{moment, rows, sentence};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 use super::databases::done;
 use super::{edges, passwords};
 
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
-pub(crate) fn invited(settings: &Settings, reply: &v1::InviteReply) {
+pub(crate) fn invited(settings: &ClientSettings, reply: &v1::InviteReply) {
     let v1::InviteReply { invitation, name, expires_at_micros, confirmed } = reply;
     let ends = moment(*expires_at_micros);
     let value = json!({ "invitation": invitation, "name": name, "expires_at": ends, "confirmed": confirmed });
@@ -31,10 +31,10 @@ pub(crate) fn invited(settings: &Settings, reply: &v1::InviteReply) {
 }
 
 /// Runs a `writ identities` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: IdentitiesCommand) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let (what, command) = match command {
-        Identities::List => {
+        IdentitiesCommand::List => {
             let reply = admin.list_identities(v1::Empty {}).await?.into_inner();
             let list: Vec<Value> = reply.principals.into_iter().map(row).collect();
             let columns = [
@@ -45,9 +45,9 @@ pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answ
                 ("DISABLED", "disabled"),
             ];
             rows(settings.format, &columns, &list, "no identities yet");
-            return Ok(Answer::Done);
+            return Ok(CommandOutcome::Done);
         }
-        Identities::Add { id, name, groups, on_behalf_of } => {
+        IdentitiesCommand::Add { id, name, groups, on_behalf_of } => {
             let display_name = if name.is_empty() { id.clone() } else { name };
             let principal = v1::Principal {
                 id: id.clone(),
@@ -60,34 +60,34 @@ pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answ
             let add = v1::AddPrincipal { principal: Some(principal) };
             (format!("{id} is added"), Command::AddPrincipal(add))
         }
-        Identities::Disable { id } => return disable(settings, &mut admin, id).await,
-        Identities::Enable { id } => {
+        IdentitiesCommand::Disable { id } => return disable(settings, &mut admin, id).await,
+        IdentitiesCommand::Enable { id } => {
             (format!("{id} is enabled"), Command::EnablePrincipal(v1::EnablePrincipal { id }))
         }
-        Identities::Groups { id, groups, none: _ } => {
+        IdentitiesCommand::Groups { id, groups, none: _ } => {
             (format!("{id} has new groups"), Command::SetGroups(v1::SetGroups { id, groups }))
         }
-        Identities::Invite { id, valid } => {
+        IdentitiesCommand::Invite { id, valid } => {
             let request = v1::InviteRequest { principal: id, valid_ms: valid.unwrap_or(0) };
             let reply = admin.invite(request).await?.into_inner();
             invited(settings, &reply);
-            return Ok(Answer::Done);
+            return Ok(CommandOutcome::Done);
         }
-        Identities::Confirm { invitation } => (
+        IdentitiesCommand::Confirm { invitation } => (
             format!("{invitation} is confirmed"),
             Command::ConfirmInvitation(v1::ConfirmInvitation { invitation }),
         ),
-        Identities::Review { answers } => {
-            return super::reviews::run(settings, answers.as_deref()).await;
+        IdentitiesCommand::Review { answers } => {
+            return super::access_reviews::run(settings, answers.as_deref()).await;
         }
-        Identities::Password { command } => return passwords::run(settings, command).await,
+        IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
     done(settings, &what, client::submit(&mut admin, command).await?)
 }
 
 /// Disables a principal, and reports the nodes that have not applied the change, because disabling
 /// is usually urgent.
-async fn disable(settings: &Settings, admin: &mut client::Admin, id: String) -> Result<Answer> {
+async fn disable(settings: &ClientSettings, admin: &mut client::AdminClient, id: String) -> Result<CommandOutcome> {
     let what = format!("{id} is disabled; its sessions and those of its agents are ended");
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;

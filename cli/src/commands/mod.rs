@@ -2,7 +2,7 @@
 
 pub(crate) mod approvals;
 pub(crate) mod audit;
-mod changes;
+mod script_approvals;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod databases;
@@ -11,13 +11,13 @@ pub(crate) mod environments;
 pub(crate) mod evidence;
 pub(crate) mod harden;
 pub(crate) mod identities;
-pub(crate) mod identity;
+pub(crate) mod auth;
 pub(crate) mod passwords;
 pub(crate) mod policy;
 mod policy_names;
 mod questions;
-mod reviews;
-mod sees;
+mod access_reviews;
+mod policy_visibility;
 mod sessions;
 mod stream;
 mod verify;

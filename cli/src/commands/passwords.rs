@@ -15,11 +15,11 @@ use writ_model::password::{ITERATIONS, KEY_BYTES, PasswordKeys, SALT_BYTES};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::Password;
+use crate::args::PasswordCommand;
 use crate::client;
-use crate::failure::{Answer, Failure, Result};
-use crate::output::{Format, moment, rows, sentence};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, moment, rows, sentence};
+use crate::settings::ClientSettings;
 
 use super::databases::done;
 
@@ -31,11 +31,11 @@ const CHARS_MIN: usize = 16;
 const BYTES_MAX: usize = 900;
 
 /// Runs a `writ identities password` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Password) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: PasswordCommand) -> Result<CommandOutcome> {
     match command {
-        Password::List { id } => list(settings, id).await,
-        Password::Set { id, environments, stdin } => set(settings, id, environments, stdin).await,
-        Password::Remove { id, number } => {
+        PasswordCommand::List { id } => list(settings, id).await,
+        PasswordCommand::Set { id, environments, stdin } => set(settings, id, environments, stdin).await,
+        PasswordCommand::Remove { id, number } => {
             let mut admin = client::connect(settings).await?;
             let what =
                 format!("password {number} of {id} is removed; sessions that it opened continue");
@@ -45,7 +45,7 @@ pub(crate) async fn run(settings: &Settings, command: Password) -> Result<Answer
     }
 }
 
-async fn list(settings: &Settings, id: String) -> Result<Answer> {
+async fn list(settings: &ClientSettings, id: String) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let request = v1::ListPasswordsRequest { id };
     let reply = admin.list_passwords(request).await?.into_inner();
@@ -64,15 +64,15 @@ async fn list(settings: &Settings, id: String) -> Result<Answer> {
         &list,
         "no password; set one with `writ identities password set`",
     );
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 async fn set(
-    settings: &Settings,
+    settings: &ClientSettings,
     id: String,
     environments: Vec<String>,
     stdin: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let request = v1::ListPasswordsRequest { id: id.clone() };
     let known = admin.list_passwords(request).await?.into_inner();
@@ -101,17 +101,17 @@ async fn set(
     let mut value = json!({ "id": id, "epoch": reply.epoch });
     if !made {
         sentence(settings.format, &how, &value);
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     value["password"] = json!(password.expose());
-    if settings.format == Format::Json {
+    if settings.format == OutputFormat::Json {
         sentence(settings.format, &how, &value);
     } else {
         // Print only the password on standard output, so that a script can redirect it.
         eprintln!("{how}\nThe password will not be shown again:");
         crate::output::say!("{}", password.expose());
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn random<const N: usize>() -> [u8; N] {

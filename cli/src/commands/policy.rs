@@ -6,20 +6,20 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::Policy;
+use crate::args::PolicyCommand;
 use crate::client;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::output::{Format, sentence};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{OutputFormat, sentence};
+use crate::settings::ClientSettings;
 
 use super::databases::done;
-use super::{policy_names, sees};
+use super::{policy_names, policy_visibility};
 
 /// Runs a `writ policy` subcommand.
-pub(crate) async fn run(settings: &Settings, command: Policy) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: PolicyCommand) -> Result<CommandOutcome> {
     match command {
-        Policy::Check { paths } => check(settings, &read(&paths)?),
-        Policy::Apply { paths } => {
+        PolicyCommand::Check { paths } => check(settings, &read(&paths)?),
+        PolicyCommand::Apply { paths } => {
             let files = read(&paths)?;
             compile(&files)?;
             let what = format!(
@@ -35,11 +35,11 @@ pub(crate) async fn run(settings: &Settings, command: Policy) -> Result<Answer> 
             let command = Command::ApplyPolicies(v1::ApplyPolicies { policies: Some(policies) });
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
-        Policy::Sees { who, database, column, policies } => {
+        PolicyCommand::Sees { who, database, column, policies } => {
             let policies = (!policies.is_empty()).then(|| read(&policies)).transpose()?;
-            sees::run(settings, sees::Asked { who, database, column, policies }).await
+            policy_visibility::run(settings, policy_visibility::VisibilityQuery { who, database, column, policies }).await
         }
-        Policy::Show { default_pack } => show(settings, default_pack).await,
+        PolicyCommand::Show { default_pack } => show(settings, default_pack).await,
     }
 }
 
@@ -89,22 +89,22 @@ fn compile(files: &[v1::PolicyFile]) -> Result<usize> {
     crate::planes::compile_policies(&files)
 }
 
-fn check(settings: &Settings, files: &[v1::PolicyFile]) -> Result<Answer> {
+fn check(settings: &ClientSettings, files: &[v1::PolicyFile]) -> Result<CommandOutcome> {
     match compile(files) {
         Ok(count) => {
             let text = format!("{count} policy files compile, including the default pack");
             sentence(settings.format, &text, &json!({ "ok": true, "files": count }));
-            Ok(Answer::Done)
+            Ok(CommandOutcome::Done)
         }
         Err(failure) => {
             let text = failure.to_string();
             sentence(settings.format, &text, &json!({ "ok": false, "problem": text }));
-            Ok(Answer::No)
+            Ok(CommandOutcome::No)
         }
     }
 }
 
-async fn show(settings: &Settings, default_pack: bool) -> Result<Answer> {
+async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOutcome> {
     let mut files = if default_pack && !settings.has_login() {
         crate::output::note("note: you are not logged in, so only the default pack is shown");
         Vec::new()
@@ -118,16 +118,16 @@ async fn show(settings: &Settings, default_pack: bool) -> Result<Answer> {
         let pack = pack.into_iter().map(|p| v1::PolicyFile { name: p.name, text: p.text });
         files.splice(0..0, pack);
     }
-    if settings.format == Format::Json {
+    if settings.format == OutputFormat::Json {
         let list: Vec<Value> =
             files.iter().map(|f| json!({ "name": f.name, "text": f.text })).collect();
         crate::output::document_line(&Value::Array(list));
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     for f in files {
         crate::output::say!("// ---- {}\n{}", f.name, f.text.trim_end());
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use writ_proto::v1;
 
-use crate::client::Admin;
+use crate::client::AdminClient;
 use crate::failure::Result;
 
 /// The entity types that are named by a path, with the number of path segments.
@@ -29,9 +29,9 @@ fn named(text: &str) -> BTreeSet<(&'static str, usize, String)> {
 }
 
 /// The classified tables of each database, as `schema/table`.
-type There = BTreeMap<String, BTreeSet<String>>;
+type KnownTables = BTreeMap<String, BTreeSet<String>>;
 
-fn slip(there: &There, (kind, parts, name): &(&str, usize, String)) -> Option<String> {
+fn slip(there: &KnownTables, (kind, parts, name): &(&str, usize, String)) -> Option<String> {
     let mut path = name.split('/');
     let (database, schema) = (path.next().unwrap_or_default(), path.next());
     if schema.is_some_and(|schema| OF_SERVER.contains(&schema)) && there.contains_key(database) {
@@ -59,13 +59,13 @@ fn slip(there: &There, (kind, parts, name): &(&str, usize, String)) -> Option<St
 }
 
 /// Returns a warning for each unknown name in `files`.
-pub(super) async fn slips(admin: &mut Admin, files: &[v1::PolicyFile]) -> Result<Vec<String>> {
+pub(super) async fn slips(admin: &mut AdminClient, files: &[v1::PolicyFile]) -> Result<Vec<String>> {
     let named: BTreeSet<_> = files.iter().flat_map(|file| named(&file.text)).collect();
     if named.is_empty() {
         return Ok(Vec::new());
     }
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    let mut there = There::new();
+    let mut there = KnownTables::new();
     for database in databases.into_iter().map(|database| database.name) {
         let is_meant = named.iter().any(|(_, parts, name)| {
             *parts > 1 && name.split('/').next() == Some(database.as_str())
@@ -89,7 +89,7 @@ mod tests {
     fn names_that_nothing_has_are_told_with_the_nearest() {
         let tables = ["public/customers", "public/orders", "hr/pay"].map(str::to_owned);
         let there =
-            There::from([("shop".to_owned(), tables.into()), ("new".to_owned(), BTreeSet::new())]);
+            KnownTables::from([("shop".to_owned(), tables.into()), ("new".to_owned(), BTreeSet::new())]);
         let told = |text: &str| -> Vec<String> {
             named(text).iter().filter_map(|one| slip(&there, one)).collect()
         };

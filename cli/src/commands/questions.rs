@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use writ_audit::questions::{self, LIMIT, QuestionParameter, QUESTIONS, AuditQuestion};
 
 use crate::failure::{Failure, Result};
-use crate::output::{Format, document, say};
+use crate::output::{OutputFormat, document, say};
 
 /// Parameters that nearly every question takes. The list mentions them only once.
 const COMMON: [&str; 3] = ["since", "until", "limit"];
@@ -15,7 +15,7 @@ const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "en
 
 /// A question with its parameters filled in.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PreparedQuestion {
     pub(super) question: &'static AuditQuestion,
     /// The SQL shown to the user.
     pub(super) query: String,
@@ -26,7 +26,7 @@ pub(super) struct Asked {
 }
 
 /// Looks up a question by name or number, and fills in `values` (`name=value`).
-pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
+pub(super) fn find(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     let usage = |error: questions::QuestionError| Failure::usage(error.to_string());
     let question = questions::find(which).map_err(usage)?;
     let mut pairs = Vec::new();
@@ -44,12 +44,12 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
     }
     let query = question.sql(&pairs).map_err(usage)?;
     let Some(limit) = question.limit(&pairs) else {
-        return Ok(Asked { question, one_more: query.clone(), query, limit: usize::MAX });
+        return Ok(PreparedQuestion { question, one_more: query.clone(), query, limit: usize::MAX });
     };
     let more = limit.saturating_add(1).to_string();
     pairs.push((LIMIT, &more));
     let one_more = question.sql(&pairs).map_err(usage)?;
-    Ok(Asked { question, query, one_more, limit: usize::try_from(limit).unwrap_or(usize::MAX) })
+    Ok(PreparedQuestion { question, query, one_more, limit: usize::try_from(limit).unwrap_or(usize::MAX) })
 }
 
 /// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
@@ -64,14 +64,14 @@ pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
 }
 
 /// Prints the list of questions.
-pub(super) fn list(format: Format) {
+pub(super) fn list(format: OutputFormat) {
     match format {
-        Format::Json => {
+        OutputFormat::Json => {
             let all =
                 QUESTIONS.iter().enumerate().map(|(place, question)| object(place + 1, question));
             document(&Value::Array(all.collect()));
         }
-        Format::Table => say!("{}", text()),
+        OutputFormat::Table => say!("{}", text()),
     }
 }
 

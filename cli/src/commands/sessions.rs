@@ -5,9 +5,9 @@ use writ_proto::v1;
 use writ_proto::v1::SessionState;
 
 use crate::client;
-use crate::failure::{Answer, Result};
-use crate::output::{Format, age, moment, now_micros, object, rows, sentence};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Result};
+use crate::output::{OutputFormat, age, moment, now_micros, object, rows, sentence};
+use crate::settings::ClientSettings;
 
 const COLUMNS: [(&str, &str); 9] = [
     ("SESSION", "session"),
@@ -22,7 +22,7 @@ const COLUMNS: [(&str, &str); 9] = [
 ];
 
 /// Prints the sessions of all edges, or of one.
-pub(crate) async fn top(settings: &Settings, edge: Option<String>) -> Result<Answer> {
+pub(crate) async fn top(settings: &ClientSettings, edge: Option<String>) -> Result<CommandOutcome> {
     let request = v1::ListSessionsRequest { edge: edge.clone().unwrap_or_default() };
     let reply = client::connect(settings).await?.list_sessions(request).await?.into_inner();
     let now = now_micros();
@@ -33,11 +33,11 @@ pub(crate) async fn top(settings: &Settings, edge: Option<String>) -> Result<Ans
         .collect();
     let notes: Vec<String> = reply.edges.iter().filter_map(note).collect();
     match settings.format {
-        Format::Table => {
+        OutputFormat::Table => {
             rows(settings.format, &COLUMNS, &list, "no sessions");
             notes.iter().for_each(|note| crate::output::note(note));
         }
-        Format::Json => {
+        OutputFormat::Json => {
             let edges: Vec<Value> = reply.edges.iter().map(edge_row).collect();
             let all = json!({"sessions": list, "edges": edges, "deadline_ms": reply.deadline_ms});
             object(settings.format, &[], &all);
@@ -45,11 +45,11 @@ pub(crate) async fn top(settings: &Settings, edge: Option<String>) -> Result<Ans
     }
     // Exit with 1 if the requested edge did not answer.
     let silent = edge.is_some() && reply.edges.iter().any(|of| !of.problem.is_empty());
-    Ok(if silent { Answer::No } else { Answer::Done })
+    Ok(if silent { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
 /// Terminates one session.
-pub(crate) async fn kill(settings: &Settings, session: &str, reason: &str) -> Result<Answer> {
+pub(crate) async fn kill(settings: &ClientSettings, session: &str, reason: &str) -> Result<CommandOutcome> {
     let request = v1::KillSessionRequest { session: session.to_owned(), reason: reason.to_owned() };
     let reply = client::connect(settings).await?.kill_session(request).await?.into_inner();
     let live = reply.session.unwrap_or_default();
@@ -65,7 +65,7 @@ pub(crate) async fn kill(settings: &Settings, session: &str, reason: &str) -> Re
         reply.event
     );
     sentence(settings.format, &text, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Returns a note if the edge's list of sessions is incomplete.

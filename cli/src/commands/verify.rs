@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::failure::{Answer, Failure, Result};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::settings::ClientSettings;
 
 #[cfg(feature = "lake")]
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
@@ -12,12 +12,12 @@ const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 /// set, reads only the records of that many days.
 #[cfg(feature = "lake")]
 pub(crate) fn run(
-    settings: &Settings,
+    settings: &ClientSettings,
     dir: &Path,
     key: Option<&Path>,
     (kept, days): (&[PathBuf], Option<u32>),
-) -> Result<Answer> {
-    use crate::output::{Progress, now_micros, sentence};
+) -> Result<CommandOutcome> {
+    use crate::output::{ProgressReporter, now_micros, sentence};
     use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
     use writ_audit_lake::{checkpoints, keys, verify};
     use writ_model::Timestamp;
@@ -25,7 +25,7 @@ pub(crate) fn run(
     let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
     let kept = kept.iter().map(read).collect::<Result<Vec<_>>>()?;
     let own_key = key.is_none();
-    let said = Progress::new();
+    let said = ProgressReporter::new();
     let copy = copy_of_bucket(dir, &|done, all| said.say("copied file", done, all))?;
     let dir = copy.as_ref().map_or(dir, |(copy, _)| copy.path());
     let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
@@ -62,7 +62,7 @@ pub(crate) fn run(
         );
     }
     sentence(settings.format, &text, &json);
-    Ok(if report.is_intact() { Answer::Done } else { Answer::No })
+    Ok(if report.is_intact() { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// If `dir` is a bucket URL, downloads the bucket into a temporary directory. Returns that
@@ -88,10 +88,10 @@ fn copy_of_bucket(
 /// Fails, because this build does not include the lake.
 #[cfg(not(feature = "lake"))]
 pub(crate) fn run(
-    _settings: &Settings,
+    _settings: &ClientSettings,
     _dir: &Path,
     _key: Option<&Path>,
     _extent: (&[PathBuf], Option<u32>),
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     Err(Failure::no("this build has no lake; build it with `--features lake`"))
 }

@@ -7,13 +7,13 @@ use std::path::Path;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::files::{Choices, SECRETS};
-use super::postgres::{Postgres, RESTRICTED_ROLE};
-use crate::args::Stale;
-use crate::client::{Admin, submit};
+use super::state_files::{DevSettings, SECRETS};
+use super::postgres::{PrivatePostgres, RESTRICTED_ROLE};
+use crate::args::StaleBehavior;
+use crate::client::{AdminClient, submit};
 use crate::commands::environments::environment;
 use crate::failure::{Failure, Result};
-use crate::lake_client::Target;
+use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// The environment of `writ dev`. The default guardrails are strictest in `prod`.
@@ -24,7 +24,7 @@ const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 const JOIN_VALID_MS: u64 = 10 * 60 * 1_000;
 
 /// A sample principal.
-pub(super) struct Sample {
+pub(super) struct SamplePrincipal {
     /// The suffix of its variables in `dev.env`.
     pub(super) role: &'static str,
     pub(super) id: &'static str,
@@ -35,7 +35,7 @@ pub(super) struct Sample {
 }
 
 /// The sample principals in creation order. An agent comes after the user that it acts for.
-pub(super) const SAMPLES: [Sample; 7] = [
+pub(super) const SAMPLES: [SamplePrincipal; 7] = [
     sample("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
     sample("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
     sample("DBA1", "user:dbora", "Dbora (DBA)", &["dba"], ""),
@@ -51,19 +51,19 @@ const fn sample(
     display_name: &'static str,
     groups: &'static [&'static str],
     on_behalf_of: &'static str,
-) -> Sample {
-    Sample { role, id, display_name, groups, on_behalf_of }
+) -> SamplePrincipal {
+    SamplePrincipal { role, id, display_name, groups, on_behalf_of }
 }
 
 /// Registers whatever is missing, and returns the database's name.
-pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Result<String> {
+pub(super) async fn run(admin: &mut AdminClient, dir: &Path, choices: &DevSettings) -> Result<String> {
     let database = database(dir, choices)?;
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
         let logins = v1::Logins::default();
         let name = ENVIRONMENT.to_owned();
-        ensure(admin, environment(name, STALENESS_MAX_MS, Stale::ReadOnly, logins)).await?;
+        ensure(admin, environment(name, STALENESS_MAX_MS, StaleBehavior::ReadOnly, logins)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLES {
@@ -94,7 +94,7 @@ pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Res
 
 /// Submits a command that an interrupted run may have submitted already, and ignores the resulting
 /// conflict.
-async fn ensure(admin: &mut Admin, command: Command) -> Result<()> {
+async fn ensure(admin: &mut AdminClient, command: Command) -> Result<()> {
     match admin.submit(v1::Command { command: Some(command) }).await {
         Ok(_) => Ok(()),
         Err(status)
@@ -109,7 +109,7 @@ async fn ensure(admin: &mut Admin, command: Command) -> Result<()> {
     }
 }
 
-fn add(sample: &Sample) -> Command {
+fn add(sample: &SamplePrincipal) -> Command {
     let principal = v1::Principal {
         id: sample.id.to_owned(),
         display_name: sample.display_name.to_owned(),
@@ -121,10 +121,10 @@ fn add(sample: &Sample) -> Command {
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
+fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     let (target, password_file, tls) = match &choices.database_url {
         None => {
-            let postgres = Postgres::new(dir, choices);
+            let postgres = PrivatePostgres::new(dir, choices);
             (postgres.direct()?, postgres.password_file(), v1::UpstreamTls::Disable)
         }
         Some(url) => {
@@ -140,7 +140,7 @@ fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
     // Roles are created only in the private PostgreSQL.
     let restricted = choices.database_url.is_none().then(|| v1::RestrictedLogin {
         username: RESTRICTED_ROLE.to_owned(),
-        credential: Some(in_file(&Postgres::new(dir, choices).restricted_password_file())),
+        credential: Some(in_file(&PrivatePostgres::new(dir, choices).restricted_password_file())),
     });
     Ok(v1::Database {
         name: target.dbname.clone(),
@@ -163,7 +163,7 @@ fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
 }
 
 /// Parses the libpq URL of an external database into a target and a TLS mode.
-fn theirs(url: &str) -> Result<(Target, v1::UpstreamTls)> {
+fn theirs(url: &str) -> Result<(PgTarget, v1::UpstreamTls)> {
     let parsed = url::Url::parse(url).map_err(|_| {
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
@@ -175,13 +175,13 @@ fn theirs(url: &str) -> Result<(Target, v1::UpstreamTls)> {
     };
     let mut plain = parsed;
     plain.set_query(Some("sslmode=disable"));
-    Ok((Target::parse(plain.as_str())?, tls))
+    Ok((PgTarget::parse(plain.as_str())?, tls))
 }
 
 /// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
 /// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
 pub(super) async fn join_token(
-    admin: &mut Admin,
+    admin: &mut AdminClient,
     kind: v1::NodeKind,
     name: &str,
     has_certificate: bool,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::args::Plane;
 use crate::failure::{Result, file};
-use crate::lake_client::Target;
+use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// Returns the name of the variable that holds a plane's process ID.
@@ -45,12 +45,12 @@ fn replace(dir: &Path, text: &str) -> Result<()> {
 
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
 /// password there, which keeps them out of the process list.
-pub(super) fn write_services(path: &Path, services: &[(String, Target)]) -> Result<()> {
+pub(super) fn write_services(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
     write_private(path, &services.iter().map(service).collect::<String>())
 }
 
-fn service((name, target): &(String, Target)) -> String {
-    let Target { host, port, user, password, dbname, ca } = target;
+fn service((name, target): &(String, PgTarget)) -> String {
+    let PgTarget { host, port, user, password, dbname, ca } = target;
     let tls = match ca {
         Some(ca) => format!("sslmode=verify-full\nsslrootcert={}\n", ca.display()),
         None => "sslmode=disable\n".to_owned(),

@@ -5,12 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::files::{self, RunFile, choices};
-use super::postgres::Postgres;
+use super::state_files;
+use super::state_files::{RunFile, choices};
+use super::postgres::PrivatePostgres;
 use super::{env, process, progress};
 use crate::args::Plane;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::planes::{self, Running};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::planes::{self, RunningPlane};
 
 /// Returns a plane's name, which is also the name of its subcommand and its files.
 pub(super) fn name(plane: Plane) -> &'static str {
@@ -31,14 +32,14 @@ fn log_path(dir: &Path, plane: Plane) -> PathBuf {
 }
 
 /// The planes that have been started.
-pub(super) enum Planes {
+pub(super) enum StartedPlanes {
     /// All planes run in this process, listed in start order.
-    InProcess(Vec<Running>),
+    InProcess(Vec<RunningPlane>),
     /// Each plane runs in a child process.
     Separate(Vec<(Plane, Child)>),
 }
 
-impl Planes {
+impl StartedPlanes {
     pub(super) fn new(separate: bool) -> Self {
         if separate { Self::Separate(Vec::new()) } else { Self::InProcess(Vec::new()) }
     }
@@ -136,26 +137,26 @@ pub(super) fn ended(what: &str, log: &Path) -> Failure {
 }
 
 /// Runs `writ dev stop`.
-pub(super) fn stop(dir: &Path) -> Result<Answer> {
+pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
     let choices = choices(dir)?;
     let run = RunFile::load(dir)?.unwrap_or_default();
     let running: Vec<u32> = run.pids().filter(|pid| process::alive(*pid, dir)).collect();
     for pid in &running {
         process::end(*pid, dir);
     }
-    Postgres::new(dir, &choices).stop()?;
+    PrivatePostgres::new(dir, &choices).stop()?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     match running.is_empty() {
         true => println!("Nothing was running; PostgreSQL is stopped."),
         false => println!("Stopped. The data stays in {}.", dir.display()),
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
-pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<Answer> {
-    let choices = files::choices(dir)?;
+pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
+    let choices = state_files::choices(dir)?;
     let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running(dir))?;
     let Some(old) = *run.plane(plane) else {
         return Err(Failure::usage(format!(
@@ -165,7 +166,7 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<Answer> {
     };
     if process::alive(old, dir) {
         println!("{} is already running as process {old}", name(plane));
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     let mut child = spawn(dir, plane)?;
     *run.plane(plane) = Some(child.id());
@@ -174,5 +175,5 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<Answer> {
     let check = || check_child(dir, plane, &mut child);
     super::ready::restarted(dir, &choices, plane, check).await?;
     println!("{} was restarted as process {}", name(plane), child.id());
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }

@@ -3,9 +3,9 @@
 
 mod bootstrap;
 mod env;
-mod files;
+mod state_files;
 mod launch;
-mod people;
+mod sample_logins;
 mod postgres;
 mod process;
 mod ready;
@@ -13,11 +13,11 @@ mod start;
 
 use std::path::{Path, PathBuf};
 
-use crate::args::{Dev, DevCommand};
-use crate::failure::{Answer, Failure, Result, file};
+use crate::args::{DevArgs, DevCommand};
+use crate::failure::{CommandOutcome, Failure, Result, file};
 
 /// Runs `writ dev` or one of its subcommands.
-pub(crate) async fn run(dev: Dev) -> Result<Answer> {
+pub(crate) async fn run(dev: DevArgs) -> Result<CommandOutcome> {
     match dev.command {
         None => start::run(&dev.start).await,
         Some(DevCommand::Stop(dir)) => launch::stop(&absolute(&dir.data_dir)?),

@@ -6,10 +6,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::files::{Choices, SECRETS, check_port, secret};
+use super::state_files::{DevSettings, SECRETS, check_port, secret};
 use super::progress;
 use crate::failure::{Failure, Result, file};
-use crate::lake_client::{self, Target};
+use crate::pg_client;
+use crate::pg_client::PgTarget;
 
 /// The database's superuser.
 const SUPERUSER: &str = "postgres";
@@ -27,13 +28,13 @@ const UNPRIVILEGED: [&str; 2] = ["postgres", "nobody"];
 
 /// An operating system user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Account {
+struct OsAccount {
     uid: u32,
     gid: u32,
 }
 
 /// Returns the user to run PostgreSQL as, or `None` for the current user.
-fn account() -> Result<Option<Account>> {
+fn account() -> Result<Option<OsAccount>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
@@ -49,10 +50,10 @@ pub(super) fn runs_as_another() -> Result<bool> {
     Ok(account()?.is_some())
 }
 
-fn find_account(users: &str, name: &str) -> Option<Account> {
+fn find_account(users: &str, name: &str) -> Option<OsAccount> {
     let line = users.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut numbers = line.split(':').skip(2);
-    Some(Account { uid: numbers.next()?.parse().ok()?, gid: numbers.next()?.parse().ok()? })
+    Some(OsAccount { uid: numbers.next()?.parse().ok()?, gid: numbers.next()?.parse().ok()? })
 }
 
 /// Returns PostgreSQL's data directory. It is inside `dir`, unless PostgreSQL's user cannot
@@ -70,7 +71,7 @@ pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
     Ok(Path::new("/var/lib").join(format!("writ-dev{name}")))
 }
 
-fn passable(dir: &Path, account: Account) -> bool {
+fn passable(dir: &Path, account: OsAccount) -> bool {
     // A directory that does not exist yet will be created with traverse permission.
     let Ok(meta) = std::fs::metadata(dir) else { return true };
     let needed = if meta.uid() == account.uid {
@@ -124,13 +125,13 @@ fn run(mut command: Command, what: &str) -> Result<()> {
 }
 
 /// The private PostgreSQL server of one `writ dev` directory.
-pub(super) struct Postgres<'a> {
+pub(super) struct PrivatePostgres<'a> {
     dir: &'a Path,
-    choices: &'a Choices,
+    choices: &'a DevSettings,
 }
 
-impl<'a> Postgres<'a> {
-    pub(super) fn new(dir: &'a Path, choices: &'a Choices) -> Self {
+impl<'a> PrivatePostgres<'a> {
+    pub(super) fn new(dir: &'a Path, choices: &'a DevSettings) -> Self {
         Self { dir, choices }
     }
 
@@ -150,20 +151,20 @@ impl<'a> Postgres<'a> {
 
     /// Applies the script of `writ databases harden`, and sets the restricted role's password.
     pub(super) async fn harden(&self, script: &str) -> Result<()> {
-        let shop = lake_client::plain(&self.superuser(SHOP)?).await?;
+        let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
         let password = secret(&self.restricted_password_file())?;
         let script = format!("{script} ALTER ROLE {RESTRICTED_ROLE} PASSWORD '{password}'");
         shop.batch_execute(&script).await.map_err(|e| sql(&e))
     }
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
-    pub(super) fn direct(&self) -> Result<Target> {
+    pub(super) fn direct(&self) -> Result<PgTarget> {
         self.target(APP_ROLE, &secret(&self.password_file())?, SHOP)
     }
 
-    fn target(&self, user: &str, password: &str, dbname: &str) -> Result<Target> {
+    fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
         let address = self.choices.postgres();
-        Ok(Target {
+        Ok(PgTarget {
             host: address.ip().to_string(),
             port: address.port(),
             user: user.to_owned(),
@@ -173,7 +174,7 @@ impl<'a> Postgres<'a> {
         })
     }
 
-    fn superuser(&self, dbname: &str) -> Result<Target> {
+    fn superuser(&self, dbname: &str) -> Result<PgTarget> {
         self.target(SUPERUSER, &secret(&self.dir.join(SECRETS).join("postgres.password"))?, dbname)
     }
 
@@ -274,7 +275,7 @@ impl<'a> Postgres<'a> {
     }
 
     async fn fill(&self) -> Result<()> {
-        let root = lake_client::plain(&self.superuser("postgres")?).await?;
+        let root = pg_client::plain(&self.superuser("postgres")?).await?;
         let count = |query: &'static str| {
             let root = &root;
             async move { root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sql(&e)) }
@@ -290,11 +291,11 @@ impl<'a> Postgres<'a> {
         if count("SELECT 1 FROM pg_database WHERE datname = 'shop'").await? == 0 {
             let create = format!("CREATE DATABASE {SHOP} OWNER {APP_ROLE}");
             root.batch_execute(&create).await.map_err(|e| sql(&e))?;
-            let shop = lake_client::plain(&self.superuser(SHOP)?).await?;
+            let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
             let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
             shop.batch_execute(&own).await.map_err(|e| sql(&e))?;
         }
-        let shop = lake_client::plain(&self.direct()?).await?;
+        let shop = pg_client::plain(&self.direct()?).await?;
         let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
         if there.map_err(|e| sql(&e))?.is_empty() {
             progress("PostgreSQL: loading the sample shop");
@@ -306,7 +307,7 @@ impl<'a> Postgres<'a> {
 }
 
 fn sql(error: &tokio_postgres::Error) -> Failure {
-    Failure::no(format!("the sample database: {}", lake_client::explain(error)))
+    Failure::no(format!("the sample database: {}", pg_client::explain(error)))
 }
 
 #[cfg(test)]
@@ -317,7 +318,7 @@ mod tests {
     fn an_account_is_found_by_its_exact_name() {
         let users =
             "postgres2:x:1:2::/:\npostgres:x:101:103:,,,:/var/lib/postgresql:/bin/bash\nbroken:x\n";
-        assert_eq!(find_account(users, "postgres"), Some(Account { uid: 101, gid: 103 }));
+        assert_eq!(find_account(users, "postgres"), Some(OsAccount { uid: 101, gid: 103 }));
         assert_eq!(find_account(users, "broken"), None);
         assert_eq!(find_account(users, "nobody"), None);
     }
@@ -325,7 +326,7 @@ mod tests {
     #[test]
     fn a_closed_directory_is_not_passable_for_others() {
         let dir = tempfile::tempdir().expect("a directory");
-        let stranger = Account { uid: u32::MAX - 7, gid: u32::MAX - 7 };
+        let stranger = OsAccount { uid: u32::MAX - 7, gid: u32::MAX - 7 };
         let set =
             |mode| std::fs::set_permissions(dir.path(), Permissions::from_mode(mode)).expect("set");
         set(0o700);

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 
-use super::files::Choices;
-use super::people;
+use super::state_files::DevSettings;
+use super::sample_logins;
 use crate::args::Plane;
-use crate::client::Admin;
+use crate::client::AdminClient;
 use crate::failure::{Failure, Result};
-use crate::lake_client::{self, Target};
+use crate::pg_client;
+use crate::pg_client::PgTarget;
 
 /// How long a plane may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +47,7 @@ where
 }
 
 /// Succeeds if the node of this kind is connected and has acknowledged the newest epoch.
-pub(super) async fn node(mut admin: Admin, kind: v1::NodeKind) -> Result<()> {
+pub(super) async fn node(mut admin: AdminClient, kind: v1::NodeKind) -> Result<()> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.iter().find(|edge| edge.kind() == kind);
     match found {
@@ -59,7 +60,7 @@ pub(super) async fn node(mut admin: Admin, kind: v1::NodeKind) -> Result<()> {
 }
 
 /// Succeeds if the edge has classified the database's columns.
-pub(super) async fn classified(mut admin: Admin, database: String) -> Result<()> {
+pub(super) async fn classified(mut admin: AdminClient, database: String) -> Result<()> {
     let request = v1::ShowClassificationRequest { database };
     match admin.show_classification(request).await?.into_inner().columns.is_empty() {
         true => {
@@ -70,17 +71,17 @@ pub(super) async fn classified(mut admin: Admin, database: String) -> Result<()>
 }
 
 /// Succeeds if `target` executes a statement.
-pub(super) async fn answers(target: &Target, role: PeerRole) -> Result<()> {
-    let client = lake_client::connect(target, role).await?;
-    client.simple_query("SELECT 1").await.map_err(|e| Failure::no(lake_client::explain(&e)))?;
+pub(super) async fn answers(target: &PgTarget, role: PeerRole) -> Result<()> {
+    let client = pg_client::connect(target, role).await?;
+    client.simple_query("SELECT 1").await.map_err(|e| Failure::no(pg_client::explain(&e)))?;
     Ok(())
 }
 
 /// Succeeds if the edge has loaded the restricted role's grants. Until then, it masks every column
 /// for that role, even keys.
-pub(super) async fn reads_keys(analyst: &Target) -> Result<()> {
+pub(super) async fn reads_keys(analyst: &PgTarget) -> Result<()> {
     // If the sample was modified and this fails, there is nothing to wait for.
-    let Ok(client) = lake_client::connect(analyst, PeerRole::Edge).await else { return Ok(()) };
+    let Ok(client) = pg_client::connect(analyst, PeerRole::Edge).await else { return Ok(()) };
     let masked = "SELECT 1 FROM products HAVING count(DISTINCT id) < count(*)";
     match client.query(masked, &[]).await {
         Ok(rows) if !rows.is_empty() => {
@@ -94,7 +95,7 @@ pub(super) async fn reads_keys(analyst: &Target) -> Result<()> {
 /// connected.
 pub(super) async fn restarted(
     dir: &Path,
-    choices: &Choices,
+    choices: &DevSettings,
     plane: Plane,
     mut alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
@@ -109,9 +110,9 @@ pub(super) async fn restarted(
     };
     until(super::launch::name(plane), &mut alive, listens).await?;
     match kind {
-        None => until("the control plane", &mut alive, || people::admin(dir)).await.map(drop),
+        None => until("the control plane", &mut alive, || sample_logins::admin(dir)).await.map(drop),
         // An edge serves without its control plane, so do not wait if the control plane is down.
-        Some(kind) => match people::admin(dir).await {
+        Some(kind) => match sample_logins::admin(dir).await {
             Ok(admin) => {
                 until(super::launch::name(plane), &mut alive, || node(admin.clone(), kind)).await
             }

@@ -6,17 +6,20 @@ use std::process::Command;
 use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 
-use super::bootstrap::{self, ENVIRONMENT, SAMPLES, Sample};
+use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};
 use super::env::{self, EnvFile, pid_name};
-use super::files::{self, Choices, RunFile, SECRETS, choose};
-use super::launch::{self, Planes, config_path};
-use super::people::{self, Tokens};
-use super::postgres::{self, Postgres, RESTRICTED_ROLE};
+use super::state_files;
+use super::state_files::{DevSettings, RunFile, SECRETS, choose};
+use super::launch::{self, StartedPlanes, config_path};
+use super::sample_logins;
+use super::sample_logins::SampleTokens;
+use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
 use super::{process, progress, ready};
-use crate::args::{DevStart, Plane};
-use crate::client::Admin;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::lake_client::{self, Target};
+use crate::args::{DevStartArgs, Plane};
+use crate::client::AdminClient;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::pg_client;
+use crate::pg_client::PgTarget;
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
 use crate::{commands, logging};
 
@@ -33,9 +36,9 @@ const LAKE_DATABASE: &str = "lake";
 const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// Runs `writ dev`.
-pub(super) async fn run(args: &DevStart) -> Result<Answer> {
+pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute(&args.dir.data_dir)?;
-    files::make_directory(&dir, postgres::runs_as_another()?)?;
+    state_files::make_directory(&dir, postgres::runs_as_another()?)?;
     let running = RunFile::load(&dir)?.unwrap_or_default();
     if let Some(pid) = running.pids().find(|pid| process::alive(*pid, &dir)) {
         return Err(Failure::no(format!(
@@ -53,32 +56,32 @@ pub(super) async fn run(args: &DevStart) -> Result<Answer> {
     // `process::alive` recognizes this process by the open directory.
     let _held_open = std::fs::File::open(&dir).map_err(|error| file(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
-    let mut planes = Planes::new(args.separate);
+    let mut planes = StartedPlanes::new(args.separate);
     let up = tokio::select! {
         up = bring_up(&mut planes, &dir, &choices, args.detach) => up,
         ended = planes::asked_to_end() => ended.and(Err(Failure::no("interrupted before everything was ready"))),
     };
     if let Err(failure) = up {
         planes.stop(&dir).await;
-        let _ = Postgres::new(&dir, &choices).stop();
+        let _ = PrivatePostgres::new(&dir, &choices).stop();
         return Err(failure);
     }
     print!("{}", guide(&dir, &choices));
     if args.detach {
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     println!("\nPress Ctrl-C to stop.");
     planes::asked_to_end().await?;
     eprintln!("\nStopping");
     planes.stop(&dir).await;
-    Postgres::new(&dir, &choices).stop()?;
+    PrivatePostgres::new(&dir, &choices).stop()?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Runs `writ dev` again as a background process, and waits until it is ready.
-async fn detach(dir: &Path) -> Result<Answer> {
+async fn detach(dir: &Path) -> Result<CommandOutcome> {
     let log = dir.join("log/dev.log");
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
@@ -101,21 +104,21 @@ async fn detach(dir: &Path) -> Result<Answer> {
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    print!("{}", guide(dir, &files::choices(dir)?));
-    Ok(Answer::Done)
+    print!("{}", guide(dir, &state_files::choices(dir)?));
+    Ok(CommandOutcome::Done)
 }
 
-async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bool) -> Result<()> {
+async fn bring_up(planes: &mut StartedPlanes, dir: &Path, choices: &DevSettings, detach: bool) -> Result<()> {
     if choices.database_url.is_none() {
-        Postgres::new(dir, choices).start().await?;
+        PrivatePostgres::new(dir, choices).start().await?;
     }
     let mut admin = start_control_plane(planes, dir, choices).await?;
     progress("control plane: adding users, environment and database");
     let database = bootstrap::run(&mut admin, dir, choices).await?;
-    let tokens = people::tokens(dir).await?;
+    let tokens = sample_logins::tokens(dir).await?;
 
     let lake = lake_file(dir, choices, join(&mut admin, dir, Plane::Lake).await?);
-    files::write(&config_path(dir, Plane::Lake), &lake)?;
+    state_files::write(&config_path(dir, Plane::Lake), &lake)?;
     planes.start(dir, Plane::Lake).await?;
     let node = |kind| (admin.clone(), kind);
     let lake_node = node(v1::NodeKind::Lake);
@@ -127,7 +130,7 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
     .await?;
 
     let edge = edge_file(dir, choices, join(&mut admin, dir, Plane::Edge).await?);
-    files::write(&config_path(dir, Plane::Edge), &edge)?;
+    state_files::write(&config_path(dir, Plane::Edge), &edge)?;
     planes.start(dir, Plane::Edge).await?;
     progress(&format!("edge: classifying the columns of {database}"));
     ready::until(
@@ -143,12 +146,12 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
     )
     .await?;
 
-    let targets = Targets { dir, choices, database: &database, tokens: &tokens };
+    let targets = SampleTargets { dir, choices, database: &database, tokens: &tokens };
     let (developer, auditor) = (targets.edge("DEVELOPER")?, targets.lake("AUDITOR")?);
     let edge = || ready::answers(&developer, PeerRole::Edge);
     ready::until("the edge", || planes.check(dir), edge).await?;
     if choices.database_url.is_none() {
-        harden(&Postgres::new(dir, choices), &developer, &targets.edge("ANALYST")?).await?;
+        harden(&PrivatePostgres::new(dir, choices), &developer, &targets.edge("ANALYST")?).await?;
     }
     let lake = || ready::answers(&auditor, PeerRole::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
@@ -159,14 +162,14 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
 }
 
 /// Sets up the restricted role of the sample shop.
-async fn harden(postgres: &Postgres<'_>, developer: &Target, analyst: &Target) -> Result<()> {
+async fn harden(postgres: &PrivatePostgres<'_>, developer: &PgTarget, analyst: &PgTarget) -> Result<()> {
     progress("PostgreSQL: granting the unmasked columns to the restricted role");
-    let session = lake_client::connect(developer, PeerRole::Edge).await?;
+    let session = pg_client::connect(developer, PeerRole::Edge).await?;
     postgres.harden(&commands::harden::script(&session, RESTRICTED_ROLE).await?).await?;
     ready::until("the restricted role", || Ok(()), || ready::reads_keys(analyst)).await
 }
 
-async fn start_control_plane(planes: &mut Planes, dir: &Path, choices: &Choices) -> Result<Admin> {
+async fn start_control_plane(planes: &mut StartedPlanes, dir: &Path, choices: &DevSettings) -> Result<AdminClient> {
     let config = ControlPlaneFile {
         node_id: 1,
         data_dir: dir.join("control-plane"),
@@ -175,13 +178,13 @@ async fn start_control_plane(planes: &mut Planes, dir: &Path, choices: &Choices)
         lake_ingest: Some(choices.lake_ingest().to_string()),
         token_valid_seconds: 12 * 3_600,
     };
-    files::write(&config_path(dir, Plane::ControlPlane), &config)?;
+    state_files::write(&config_path(dir, Plane::ControlPlane), &config)?;
     planes.start(dir, Plane::ControlPlane).await?;
-    ready::until("the control plane", || planes.check(dir), || people::admin(dir)).await
+    ready::until("the control plane", || planes.check(dir), || sample_logins::admin(dir)).await
 }
 
 /// Returns a join token if the node needs one.
-async fn join(admin: &mut Admin, dir: &Path, plane: Plane) -> Result<Option<String>> {
+async fn join(admin: &mut AdminClient, dir: &Path, plane: Plane) -> Result<Option<String>> {
     let (kind, name) = match plane {
         Plane::Edge => (v1::NodeKind::Edge, EDGE),
         _ => (v1::NodeKind::Lake, LAKE),
@@ -194,7 +197,7 @@ fn host_names() -> Vec<String> {
     HOST_NAMES.iter().map(|name| (*name).to_owned()).collect()
 }
 
-fn control_plane_url(choices: &Choices) -> String {
+fn control_plane_url(choices: &DevSettings) -> String {
     format!("https://{HOST}:{}", choices.control_plane().port())
 }
 
@@ -207,7 +210,7 @@ fn ca_file(dir: &Path) -> PathBuf {
     dir.join("control-plane/ca.pem")
 }
 
-fn lake_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> LakeFile {
+fn lake_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> LakeFile {
     LakeFile {
         name: LAKE.to_owned(),
         data_dir: dir.join("lake"),
@@ -227,7 +230,7 @@ fn lake_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> LakeF
     }
 }
 
-fn edge_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> EdgeFile {
+fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> EdgeFile {
     EdgeFile {
         name: EDGE.to_owned(),
         environment: ENVIRONMENT.to_owned(),
@@ -262,21 +265,21 @@ fn edge_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> EdgeF
 }
 
 /// Builds the connection targets of the sample principals.
-struct Targets<'a> {
+struct SampleTargets<'a> {
     dir: &'a Path,
-    choices: &'a Choices,
+    choices: &'a DevSettings,
     database: &'a str,
-    tokens: &'a [Tokens],
+    tokens: &'a [SampleTokens],
 }
 
-impl Targets<'_> {
-    fn sample(&self, role: &str) -> Result<(&Sample, &Tokens)> {
+impl SampleTargets<'_> {
+    fn sample(&self, role: &str) -> Result<(&SamplePrincipal, &SampleTokens)> {
         let found = SAMPLES.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
         found.ok_or_else(|| Failure::no(format!("no sample principal {role}")))
     }
 
-    fn target(&self, sample: &Sample, password: &str, port: u16, dbname: &str) -> Target {
-        Target {
+    fn target(&self, sample: &SamplePrincipal, password: &str, port: u16, dbname: &str) -> PgTarget {
+        PgTarget {
             host: HOST.to_owned(),
             port,
             user: sample.id.rsplit(':').next().unwrap_or(sample.id).to_owned(),
@@ -286,12 +289,12 @@ impl Targets<'_> {
         }
     }
 
-    fn edge(&self, role: &str) -> Result<Target> {
+    fn edge(&self, role: &str) -> Result<PgTarget> {
         let (sample, tokens) = self.sample(role)?;
         Ok(self.target(sample, &tokens.edge, self.choices.edge().port(), self.database))
     }
 
-    fn lake(&self, role: &str) -> Result<Target> {
+    fn lake(&self, role: &str) -> Result<PgTarget> {
         let (sample, tokens) = self.sample(role)?;
         let password = tokens.lake.as_deref();
         let password =
@@ -301,8 +304,8 @@ impl Targets<'_> {
 
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
-    fn services(&self) -> Result<Vec<(String, Target)>> {
-        let edge = |sample: &Sample| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
+    fn services(&self) -> Result<Vec<(String, PgTarget)>> {
+        let edge = |sample: &SamplePrincipal| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
         let mut services = SAMPLES.iter().map(edge).collect::<Result<Vec<_>>>()?;
         services.push(("lake".to_owned(), self.lake("AUDITOR")?));
         Ok(services)
@@ -318,7 +321,7 @@ impl Targets<'_> {
         env.set("WRIT_CA", ca_file(dir).display());
         let direct = match &choices.database_url {
             Some(url) => url.clone(),
-            None => Postgres::new(dir, choices).direct()?.url(),
+            None => PrivatePostgres::new(dir, choices).direct()?.url(),
         };
         env.set("WRIT_DIRECT_URL", direct);
         env.set("PGSERVICEFILE", services_file(dir).display());
@@ -339,7 +342,7 @@ impl Targets<'_> {
     }
 }
 
-fn guide(dir: &Path, choices: &Choices) -> String {
+fn guide(dir: &Path, choices: &DevSettings) -> String {
     let at = dir.join("dev.env");
     let at = at.display();
     let ports = [
@@ -386,14 +389,14 @@ mod tests {
     fn dev_env_has_everything_that_is_promised() {
         let dir = tempfile::tempdir().expect("a directory");
         let choices = choose(dir.path(), Some(9000), None).expect("chosen");
-        let tokens = |sample: &Sample| Tokens {
+        let tokens = |sample: &SamplePrincipal| SampleTokens {
             control_plane: format!("token-of-{}", sample.role),
             edge: format!("password-of-{}", sample.role),
             lake: Some(format!("lake-password-of-{}", sample.role)),
         };
-        let tokens: Vec<Tokens> = SAMPLES.iter().map(tokens).collect();
+        let tokens: Vec<SampleTokens> = SAMPLES.iter().map(tokens).collect();
         let targets =
-            Targets { dir: dir.path(), choices: &choices, database: "shop", tokens: &tokens };
+            SampleTargets { dir: dir.path(), choices: &choices, database: "shop", tokens: &tokens };
         let run =
             RunFile { supervisor: None, control_plane: Some(1), edge: Some(2), lake: Some(3) };
         targets.env(run).expect("made").write(dir.path()).expect("written");
@@ -436,7 +439,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
         let path = services_file(dir.path());
-        let target = Target {
+        let target = PgTarget {
             host: "localhost".into(),
             port: 7401,
             user: "dana".into(),

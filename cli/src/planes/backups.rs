@@ -2,27 +2,27 @@
 
 use std::path::Path;
 
-use crate::failure::{Answer, Result};
+use crate::failure::{CommandOutcome, Result};
 #[cfg(feature = "control-plane")]
-use crate::output::Format;
-use crate::settings::Settings;
+use crate::output::OutputFormat;
+use crate::settings::ClientSettings;
 
 use super::ControlPlaneFile;
 
 /// Backs up the control plane that runs on this machine.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn make(
-    settings: &Settings,
+    settings: &ClientSettings,
     config: &ControlPlaneFile,
     file: &Path,
     renewed: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     use writ_control_plane::backup::{BackupWriter, keep_recovery_key};
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
     let mut backup = BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
-    let proof = writ_control_plane::backup_proof(&config.data_dir, super::glue::now());
+    let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());
     let machine = super::with_proof(config, proof.map_err(|e| failed(&e))?);
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
     let mut last = 0;
@@ -35,7 +35,7 @@ pub(crate) async fn make(
     let value = serde_json::json!({ "file": file, "last_event": last, "recovery_key": shown });
     let text = format!("{} contains the keys and the log up to event {last}", file.display());
     match &key {
-        Some(key) if settings.format == Format::Table => {
+        Some(key) if settings.format == OutputFormat::Table => {
             crate::output::note(&text);
             crate::output::note(
                 "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
@@ -48,23 +48,23 @@ pub(crate) async fn make(
     if let Some(key) = key {
         keep_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Restores the backup `file` into the data directory of `config`.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn restore(
-    settings: &Settings,
+    settings: &ClientSettings,
     config: &ControlPlaneFile,
     file: &Path,
     without_lake: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     use crate::failure::Failure;
     use crate::output::moment;
     use writ_control_plane::app::ControlPlanePorts;
     use writ_control_plane::backup::{LakeEndpoint, RestoreSummary, UnprovenEvents, restore};
 
-    let key = crate::commands::identity::paste("recovery key")?;
+    let key = crate::commands::auth::paste("recovery key")?;
     let key = key
         .parse()
         .map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| Failure::usage(e.to_string()))?;
@@ -99,27 +99,27 @@ pub(crate) async fn restore(
          Start the control plane. Edges and the lake reconnect automatically at its previous address"
     );
     crate::output::sentence(settings.format, &text, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn make(
-    _settings: &Settings,
+    _settings: &ClientSettings,
     _config: &ControlPlaneFile,
     _file: &Path,
     _renewed: bool,
-) -> Result<Answer> {
-    Err(super::glue::absent("control-plane"))
+) -> Result<CommandOutcome> {
+    Err(super::startup::absent("control-plane"))
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn restore(
-    _settings: &Settings,
+    _settings: &ClientSettings,
     _config: &ControlPlaneFile,
     _file: &Path,
     _without_lake: bool,
-) -> Result<Answer> {
-    Err(super::glue::absent("control-plane"))
+) -> Result<CommandOutcome> {
+    Err(super::startup::absent("control-plane"))
 }

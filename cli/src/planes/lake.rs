@@ -19,12 +19,12 @@ use writ_model::Timestamp;
 use writ_proto::node::NodeConfig;
 use writ_proto::v1::NodeKind;
 
-use super::glue::{Running, clock, now};
-use super::{LakeFile, WorkerFile, asked_to_end, load, notify};
-use crate::args::Erase;
-use crate::failure::{Answer, Failure, Result};
-use crate::output::{Progress, sentence};
-use crate::settings::Settings;
+use super::startup::{RunningPlane, clock, now};
+use super::{LakeFile, WorkerFile, asked_to_end, load, sd_notify};
+use crate::args::EraseArgs;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{ProgressReporter, sentence};
+use crate::settings::ClientSettings;
 
 /// Maximum length of an erasure's reason, in bytes. The reason is stored in each commit of the
 /// erasure and in every later snapshot of the table.
@@ -55,7 +55,7 @@ fn config(file: LakeFile) -> Result<LakeConfig> {
 }
 
 /// Starts a lake.
-pub(super) async fn start(file: LakeFile) -> Result<Running> {
+pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
     // `/proc/self/exe` is this binary, even if an upgrade has replaced the file on disk.
     let program =
         SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
@@ -63,17 +63,17 @@ pub(super) async fn start(file: LakeFile) -> Result<Running> {
         app::start(config(file)?, LakePorts { clock: clock(), sql: SqlHost::Process(program) })
             .await
             .map_err(|e| Failure::no(format!("lake: {e}")))?;
-    Ok(Running::Lake(Box::new(running)))
+    Ok(RunningPlane::Lake(Box::new(running)))
 }
 
 /// Runs the SQL process for the lake that spawned this process.
-pub(crate) async fn run_sql(tables: &Path) -> Result<Answer> {
+pub(crate) async fn run_sql(tables: &Path) -> Result<CommandOutcome> {
     let served = sql_process::serve(tables).await;
-    served.map(|()| Answer::Done).map_err(|e| Failure::no(format!("lake SQL process: {e}")))
+    served.map(|()| CommandOutcome::Done).map_err(|e| Failure::no(format!("lake SQL process: {e}")))
 }
 
 /// Runs a worker until it receives a shutdown signal.
-pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
+pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     let WorkerFile {
         name,
         data_dir,
@@ -102,8 +102,8 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
     let running = running.map_err(|error| failed(&error))?;
     running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
-    notify::ready();
-    asked_to_end().await.map(|()| Answer::Done)
+    sd_notify::ready();
+    asked_to_end().await.map(|()| CommandOutcome::Done)
 }
 
 /// Re-executes this program with its original arguments.
@@ -124,8 +124,8 @@ fn parsed<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<
 }
 
 /// Counts the matching records, and erases their SQL text and values if `--yes` was given.
-pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> {
-    let Erase { config: file, statement, principal, environment, before, reason, yes } = erase;
+pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Result<CommandOutcome> {
+    let EraseArgs { config: file, statement, principal, environment, before, reason, yes } = erase;
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
         return Err(Failure::usage(format!(
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
@@ -137,7 +137,7 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
         statement: parsed(statement.as_ref())?,
         before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
-    let (storage, progress) = (config(load(file)?)?.storage(), Progress::new());
+    let (storage, progress) = (config(load(file)?)?.storage(), ProgressReporter::new());
     let looked = |done, all| progress.say("scanned up to record", done, all);
     let eraser = Eraser::find(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;
@@ -152,7 +152,7 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
     let ErasureCounts { erasable, earlier, approvals } = tally;
     let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
     sentence(settings.format, &said(tally, *yes), &json);
-    Ok(if erasable == 0 { Answer::No } else { Answer::Done })
+    Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
 fn said(ErasureCounts { erasable, earlier, approvals }: ErasureCounts, is_done: bool) -> String {

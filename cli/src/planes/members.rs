@@ -1,18 +1,18 @@
 //! `writ cluster invite` and `writ cluster join`, which add a machine to the control plane.
 
-use crate::failure::{Answer, Result};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Result};
+use crate::settings::ClientSettings;
 
 use super::ControlPlaneFile;
 
 /// Issues a join token for a new node. Runs on an existing node.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn invite(settings: &Settings, config: &ControlPlaneFile) -> Result<Answer> {
+pub(crate) async fn invite(settings: &ClientSettings, config: &ControlPlaneFile) -> Result<CommandOutcome> {
     use crate::failure::Failure;
     use crate::output::moment;
     use writ_proto::v1;
 
-    let proof = writ_control_plane::node_proof(&config.data_dir, super::glue::now());
+    let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
     let machine = super::with_proof(config, proof.map_err(|e| Failure::no(e.to_string()))?);
     let mut cluster = crate::client::cluster(&machine).await?;
     let invited = cluster.invite_node(v1::InviteNodeRequest::default()).await?.into_inner();
@@ -23,12 +23,12 @@ pub(crate) async fn invite(settings: &Settings, config: &ControlPlaneFile) -> Re
         "{join_token}\nThis token lets one machine join until {ends} and receive all keys. Run `writ cluster join` on that machine"
     );
     crate::output::sentence(settings.format, &text, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Joins this machine to the cluster.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Result<Answer> {
+pub(crate) async fn join(settings: &ClientSettings, config: &ControlPlaneFile) -> Result<CommandOutcome> {
     use crate::failure::Failure;
     use writ_control_plane::PendingJoin;
 
@@ -37,7 +37,7 @@ pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Resu
         Failure::usage("host_names is empty: set the name at which the other nodes reach this node")
     })?;
     let joining = PendingJoin::new(&config.data_dir).map_err(failed)?;
-    let token = crate::commands::identity::paste("join token")?;
+    let token = crate::commands::auth::paste("join token")?;
     let request = joining.request(token, format!("{host}:{}", config.listen.port()));
     let reply = crate::client::joining(settings).await?.join_cluster(request).await?.into_inner();
     let id = joining.finish(&reply).map_err(failed)?;
@@ -46,17 +46,17 @@ pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Resu
         "this is node {id}. Start its control plane to replicate the log, then run `writ cluster promote {id}` to make it a voter"
     );
     crate::output::sentence(settings.format, &text, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn invite(_settings: &Settings, _config: &ControlPlaneFile) -> Result<Answer> {
-    Err(super::glue::absent("control-plane"))
+pub(crate) async fn invite(_settings: &ClientSettings, _config: &ControlPlaneFile) -> Result<CommandOutcome> {
+    Err(super::startup::absent("control-plane"))
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn join(_settings: &Settings, _config: &ControlPlaneFile) -> Result<Answer> {
-    Err(super::glue::absent("control-plane"))
+pub(crate) async fn join(_settings: &ClientSettings, _config: &ControlPlaneFile) -> Result<CommandOutcome> {
+    Err(super::startup::absent("control-plane"))
 }

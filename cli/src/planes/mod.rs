@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use writ_model::PrincipalId;
 
-use crate::args::{Lake, LakeCommand};
-use crate::failure::{Answer, Failure, Result, file};
-use crate::settings::Settings;
+use crate::args::{LakeArgs, LakeCommand};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::settings::ClientSettings;
 
 pub(crate) mod backups;
-mod glue;
+mod startup;
 #[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
-mod notify;
+mod sd_notify;
 
-pub(crate) use glue::{Running, compile_policies, default_pack};
+pub(crate) use startup::{RunningPlane, compile_policies, default_pack};
 
 /// The contents of `control-plane.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,20 +247,20 @@ fn spool_bytes_max() -> u64 {
 }
 
 /// A configuration file whose options can be overridden by environment variables.
-pub(crate) trait Options: DeserializeOwned {
+pub(crate) trait ConfigFile: DeserializeOwned {
     /// The variables' prefix. With `WRIT_EDGE_`, `WRIT_EDGE_LISTEN` overrides the option `listen`.
     const PREFIX: &'static str;
     /// The options' names.
     const NAMES: &'static [&'static str];
 }
 
-impl Options for ControlPlaneFile {
+impl ConfigFile for ControlPlaneFile {
     const PREFIX: &'static str = "WRIT_CONTROL_PLANE_";
     const NAMES: &'static [&'static str] =
         &["node_id", "data_dir", "listen", "host_names", "lake_ingest", "token_valid_seconds"];
 }
 
-impl Options for EdgeFile {
+impl ConfigFile for EdgeFile {
     const PREFIX: &'static str = "WRIT_EDGE_";
     const NAMES: &'static [&'static str] = &[
         "name",
@@ -295,7 +295,7 @@ impl Options for EdgeFile {
     ];
 }
 
-impl Options for LakeFile {
+impl ConfigFile for LakeFile {
     const PREFIX: &'static str = "WRIT_LAKE_";
     const NAMES: &'static [&'static str] = &[
         "name",
@@ -316,7 +316,7 @@ impl Options for LakeFile {
     ];
 }
 
-impl Options for WorkerFile {
+impl ConfigFile for WorkerFile {
     const PREFIX: &'static str = "WRIT_WORKER_";
     const NAMES: &'static [&'static str] = &[
         "name",
@@ -331,14 +331,14 @@ impl Options for WorkerFile {
 }
 
 /// Reads a configuration file and applies the overrides from environment variables.
-pub(crate) fn load<T: Options>(path: &Path) -> Result<T> {
+pub(crate) fn load<T: ConfigFile>(path: &Path) -> Result<T> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Failure::usage(file(path, error).to_string()))?;
     parse(&text, |name| std::env::var(name).ok())
         .map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
 }
 
-fn parse<T: Options>(
+fn parse<T: ConfigFile>(
     text: &str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> std::result::Result<T, String> {
@@ -359,36 +359,36 @@ fn scalar(text: String) -> toml::Value {
 
 /// Returns client settings that authenticate with a proof of access to the control plane's keys.
 /// The proof allows inviting `id`.
-pub(crate) fn on_its_machine(config: &ControlPlaneFile, id: &str) -> Result<Settings> {
+pub(crate) fn on_its_machine(config: &ControlPlaneFile, id: &str) -> Result<ClientSettings> {
     let id = id.parse::<PrincipalId>().map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(with_proof(config, glue::machine_proof(&config.data_dir, &id)?))
+    Ok(with_proof(config, startup::machine_proof(&config.data_dir, &id)?))
 }
 
 /// Returns client settings that present `proof` to the control plane described by `config`.
-fn with_proof(config: &ControlPlaneFile, proof: String) -> Settings {
+fn with_proof(config: &ControlPlaneFile, proof: String) -> ClientSettings {
     let host = config.host_names.first().map_or("localhost", String::as_str);
     let url = format!("https://{host}:{}", config.listen.port());
-    Settings::of(url, config.data_dir.join("ca.pem"), proof)
+    ClientSettings::of(url, config.data_dir.join("ca.pem"), proof)
 }
 
 /// Runs a control plane node until it receives a shutdown signal.
-pub(crate) async fn run_control_plane(config: &Path) -> Result<Answer> {
-    until_ended(glue::start_control_plane(load(config)?).await?).await
+pub(crate) async fn run_control_plane(config: &Path) -> Result<CommandOutcome> {
+    until_ended(startup::start_control_plane(load(config)?).await?).await
 }
 
 /// Runs an edge until it receives a shutdown signal.
-pub(crate) async fn run_edge(config: &Path, take_over: bool) -> Result<Answer> {
+pub(crate) async fn run_edge(config: &Path, take_over: bool) -> Result<CommandOutcome> {
     let mut file: EdgeFile = load(config)?;
     file.take_over |= take_over;
-    until_ended(glue::start_edge(file).await?).await
+    until_ended(startup::start_edge(file).await?).await
 }
 
 /// Runs a lake or a worker until it receives a shutdown signal, or erases records in a stopped
 /// lake.
 pub(crate) async fn run_lake(
-    settings: &Settings,
-    Lake { config, command }: Lake,
-) -> Result<Answer> {
+    settings: &ClientSettings,
+    LakeArgs { config, command }: LakeArgs,
+) -> Result<CommandOutcome> {
     match command {
         None => until_ended(lake::start(load(&config.unwrap_or_default())?).await?).await,
         Some(LakeCommand::Worker(worker)) => lake::run_worker(load(&worker.config)?).await,
@@ -397,22 +397,22 @@ pub(crate) async fn run_lake(
 }
 
 /// Starts `plane` in this process from its configuration file.
-pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<Running> {
+pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<RunningPlane> {
     match plane {
-        crate::args::Plane::ControlPlane => glue::start_control_plane(load(config)?).await,
-        crate::args::Plane::Edge => glue::start_edge(load(config)?).await,
+        crate::args::Plane::ControlPlane => startup::start_control_plane(load(config)?).await,
+        crate::args::Plane::Edge => startup::start_edge(load(config)?).await,
         crate::args::Plane::Lake => lake::start(load(config)?).await,
     }
 }
 
-async fn until_ended(mut running: Running) -> Result<Answer> {
-    notify::ready();
+async fn until_ended(mut running: RunningPlane) -> Result<CommandOutcome> {
+    sd_notify::ready();
     let ended = tokio::select! {
         asked = asked_to_end() => Ok(asked?),
         retired = running.retired() => retired,
     };
     running.shutdown().await;
-    ended.map(|()| Answer::Done)
+    ended.map(|()| CommandOutcome::Done)
 }
 
 /// Waits for SIGINT (Ctrl-C) or SIGTERM.

@@ -20,9 +20,9 @@ use super::directory::Beside;
 use crate::args::LakeAddress;
 use crate::commands::audit;
 use crate::failure::{Failure, Result};
-use crate::lake_client;
+use crate::pg_client;
 use crate::output::note;
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// So many records are asked for at once.
 const RECORDS_AT_ONCE: u64 = 20_000;
@@ -103,7 +103,7 @@ fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
 impl Lake {
     /// Connects as who asks.
     pub(super) async fn connect(
-        settings: &Settings,
+        settings: &ClientSettings,
         lake: &LakeAddress,
         purpose: &str,
     ) -> Result<Self> {
@@ -122,7 +122,7 @@ impl Lake {
         query: &str,
         mut take: impl FnMut(&SimpleQueryRow) -> Result<()>,
     ) -> Result<()> {
-        let failed = |error: tokio_postgres::Error| Failure::no(lake_client::explain(&error));
+        let failed = |error: tokio_postgres::Error| Failure::no(pg_client::explain(&error));
         let mut answer = pin!(self.client.simple_query_raw(query).await.map_err(failed)?);
         while let Some(message) = answer.try_next().await.map_err(failed)? {
             if let SimpleQueryMessage::Row(row) = message {

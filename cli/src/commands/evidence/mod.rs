@@ -14,9 +14,9 @@ use writ_evidence::{Anchor, Evidence, Framework, Limits, Moment, Setup, leavers}
 
 use self::directory::{Beside, Directory};
 use crate::args;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::output::{Format, now_micros, say, sentence};
-use crate::settings::Settings;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{OutputFormat, now_micros, say, sentence};
+use crate::settings::ClientSettings;
 
 /// This program, as packs name it.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
@@ -26,14 +26,14 @@ const LEAVER_HOURS: u32 = 24;
 const REVIEW_DAYS: u32 = 92;
 
 /// Runs one of them.
-pub(crate) async fn run(settings: &Settings, command: args::Evidence) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, command: args::Evidence) -> Result<CommandOutcome> {
     match command {
         args::Evidence::Export(export) => self::export(settings, &export).await,
         args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
         args::Evidence::Anchor { lake } => {
             let anchor = lake::Lake::connect(settings, &lake, "anchor").await?.anchor().await?;
             sentence(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
-            Ok(Answer::Done)
+            Ok(CommandOutcome::Done)
         }
         args::Evidence::Sample { dir, seed, size, from, trusted } => {
             let from = match from {
@@ -48,7 +48,7 @@ pub(crate) async fn run(settings: &Settings, command: args::Evidence) -> Result<
             };
             let drawn = sample(&Directory::new(&dir), &evidence, from, &seed, size);
             papers::show(settings.format, &drawn.map_err(Failure::no)?);
-            Ok(Answer::Done)
+            Ok(CommandOutcome::Done)
         }
     }
 }
@@ -116,7 +116,7 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
         .map_or(Ok(setup), |fault| Err(Failure::usage(format!("no pack is made: {fault}"))))
 }
 
-async fn export(settings: &Settings, export: &args::Export) -> Result<Answer> {
+async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
     let setup = setup(export, Moment::at(now_micros()))?;
     let borders = anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
     let beside = Beside::of(&export.out)?;
@@ -127,10 +127,10 @@ async fn export(settings: &Settings, export: &args::Export) -> Result<Answer> {
     let evidence = lake.pack(&setup, (&seals, &gone), borders, &beside).await?;
     beside.done()?;
     summary(settings.format, &export.out, &evidence);
-    Ok(if evidence.doubts.is_empty() { Answer::Done } else { Answer::No })
+    Ok(if evidence.doubts.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-fn summary(format: Format, out: &Path, evidence: &Evidence) {
+fn summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
     let incomplete = evidence.incomplete();
     let exceptions = evidence.exceptions();
     let doubts: Vec<String> = evidence.doubts.iter().map(ToString::to_string).collect();
@@ -161,7 +161,7 @@ fn checked(dir: &Path, trusted: &args::Trusted) -> Result<Verdict> {
         .map_err(|error| Failure::no(format!("{} is no pack: {error}", dir.display())))
 }
 
-fn verify(settings: &Settings, dir: &Path, trusted: &args::Trusted) -> Result<Answer> {
+fn verify(settings: &ClientSettings, dir: &Path, trusted: &args::Trusted) -> Result<CommandOutcome> {
     let verdict = checked(dir, trusted)?;
     let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
     let sound = findings.is_empty();
@@ -200,5 +200,5 @@ fn verify(settings: &Settings, dir: &Path, trusted: &args::Trusted) -> Result<An
     let not_proven = verdict.evidence.as_ref().map(Evidence::not_proven).unwrap_or_default();
     let json = json!({ "intact": sound, "findings": findings, "not_proven": not_proven });
     sentence(settings.format, &text, &json);
-    Ok(if sound { Answer::Done } else { Answer::No })
+    Ok(if sound { CommandOutcome::Done } else { CommandOutcome::No })
 }

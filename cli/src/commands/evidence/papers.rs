@@ -3,15 +3,15 @@
 use serde_json::json;
 use writ_evidence::sample::{Approved, Paper, Sample};
 
-use crate::output::{Format, document, say};
+use crate::output::{OutputFormat, document, say};
 
 fn yes(is: bool) -> &'static str {
     if is { "yes" } else { "NO" }
 }
 
 /// Prints what was drawn: for people, or with the hashes of each proof.
-pub(super) fn show(format: Format, sample: &Sample) {
-    if format == Format::Json {
+pub(super) fn show(format: OutputFormat, sample: &Sample) {
+    if format == OutputFormat::Json {
         return document(&json!(sample));
     }
     let Sample { seed, population, papers } = sample;

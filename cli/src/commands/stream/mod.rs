@@ -11,13 +11,13 @@ use std::path::Path;
 use serde_json::Value;
 use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
 
-use super::audit::{self, BEFORE_ALL, Cursor, Pauses, Place};
-use crate::args::Stream;
-use crate::failure::{Answer, Failure, Result, file};
+use super::audit::{self, BEFORE_ALL, LakeCursor, ReconnectBackoff, LakePosition};
+use crate::args::StreamArgs;
+use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::note;
 use crate::planes::asked_to_end;
-use crate::settings::Settings;
-use receiver::Receiver;
+use crate::settings::ClientSettings;
+use receiver::SiemReceiver;
 
 /// Maximum size of one batch of events, in bytes. A batch that the receiver rejects as too large
 /// would stall the stream forever.
@@ -25,7 +25,7 @@ const SENT_BYTES_MAX: usize = 256 * 1024;
 
 /// Reads the position of the last delivered statement from the cursor file. Returns `None` if the
 /// file does not exist.
-fn read_place(path: &Path) -> Result<Option<Place>> {
+fn read_place(path: &Path) -> Result<Option<LakePosition>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| file(path, error))?,
@@ -38,11 +38,11 @@ fn read_place(path: &Path) -> Result<Option<Place>> {
     };
     let mut numbers = text.split_whitespace();
     let index = numbers.next().unwrap_or_default().parse().map_err(wrong)?;
-    Ok(Some(Place { index, by_us: numbers.next().map(str::parse).transpose().map_err(wrong)? }))
+    Ok(Some(LakePosition { index, by_us: numbers.next().map(str::parse).transpose().map_err(wrong)? }))
 }
 
 /// Writes the cursor file atomically.
-fn keep_place(path: &Path, place: Place) -> Result<()> {
+fn keep_place(path: &Path, place: LakePosition) -> Result<()> {
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
         let mut beside = tempfile::NamedTempFile::new_in(directory)?;
@@ -59,23 +59,23 @@ fn keep_place(path: &Path, place: Place) -> Result<()> {
 
 /// Streams until SIGINT or SIGTERM. Errors at startup end the command; later failures are retried
 /// indefinitely.
-pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> {
-    let receiver = Receiver::of(stream)?;
+pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Result<CommandOutcome> {
+    let receiver = SiemReceiver::of(stream)?;
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let newest = audit::newest(&client).await?;
     let mut place = match read_place(&stream.cursor)? {
-        Some(Place { index: kept, by_us: None }) if newest.is_some_and(|newest| kept > newest) => {
+        Some(LakePosition { index: kept, by_us: None }) if newest.is_some_and(|newest| kept > newest) => {
             let why = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
             return Err(file(&stream.cursor, format!("record {kept} does not exist: {why}")));
         }
         Some(kept) => kept,
-        None => Place { index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL), by_us: None },
+        None => LakePosition { index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL), by_us: None },
     };
     keep_place(&stream.cursor, place)?;
     drop(client);
     note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
     let send = async {
-        let mut pauses = Pauses::default();
+        let mut pauses = ReconnectBackoff::default();
         loop {
             let before = place.index;
             let Err(error) = follow(settings, stream, &receiver, &mut place).await;
@@ -83,7 +83,7 @@ pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> 
         }
     };
     tokio::select! {
-        asked = asked_to_end() => asked.map(|()| Answer::Done),
+        asked = asked_to_end() => asked.map(|()| CommandOutcome::Done),
         never = send => never,
     }
 }
@@ -101,13 +101,13 @@ fn rows() -> String {
 
 /// Sends the statements after `place`, and advances `place` after each delivered batch.
 async fn follow(
-    settings: &Settings,
-    stream: &Stream,
-    receiver: &Receiver,
-    place: &mut Place,
+    settings: &ClientSettings,
+    stream: &StreamArgs,
+    receiver: &SiemReceiver,
+    place: &mut LakePosition,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
-    let (mut cursor, mut has_sent) = (Cursor::new(rows(), *place, &client).await?, false);
+    let (mut cursor, mut has_sent) = (LakeCursor::new(rows(), *place, &client).await?, false);
     *place = cursor.last;
     keep_place(&stream.cursor, *place)?;
     loop {
@@ -120,7 +120,7 @@ async fn follow(
                 note(&format!("{receiver} is accepting events"));
             }
             let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
-            *place = Place { index, ..cursor.last };
+            *place = LakePosition { index, ..cursor.last };
             keep_place(&stream.cursor, *place)?;
             rest = later;
         }

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use url::{Position, Url};
 
-use crate::args::Stream;
+use crate::args::StreamArgs;
 use crate::failure::{Failure, Result, chain, file};
 
 const SYSLOG: &str = "syslog+tls";
@@ -33,10 +33,10 @@ const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Timeout for delivering one batch of events.
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
 
-type Error = Box<dyn std::error::Error>;
+type DeliveryError = Box<dyn std::error::Error>;
 
 /// A SIEM endpoint that receives events.
-pub(super) struct Receiver {
+pub(super) struct SiemReceiver {
     url: Url,
     name: ServerName<'static>,
     tls: TlsConnector,
@@ -44,7 +44,7 @@ pub(super) struct Receiver {
 }
 
 /// Omits the URL's path, which may contain a secret.
-impl fmt::Display for Receiver {
+impl fmt::Display for SiemReceiver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.url[..Position::BeforePath])
     }
@@ -56,7 +56,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     if all.is_empty() { Err(file(path, "no PEM certificate found")) } else { Ok(all) }
 }
 
-fn tls(stream: &Stream) -> Result<ClientConfig> {
+fn tls(stream: &StreamArgs) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let trusted = stream.receiver_ca.as_deref().unwrap_or(Path::new(SYSTEM_ROOTS));
     roots.add_parsable_certificates(certificates(trusted)?);
@@ -85,8 +85,8 @@ fn framed(event: &Value) -> String {
     format!("{} {message}", message.len())
 }
 
-impl Receiver {
-    pub(super) fn of(stream: &Stream) -> Result<Self> {
+impl SiemReceiver {
+    pub(super) fn of(stream: &StreamArgs) -> Result<Self> {
         let wrong = || {
             Failure::usage(format!(
                 "--to must be {SYSLOG}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
@@ -133,7 +133,7 @@ impl Receiver {
         &self,
         connection: TlsStream<TcpStream>,
         events: &[Value],
-    ) -> std::result::Result<(), Error> {
+    ) -> std::result::Result<(), DeliveryError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
         let mut request = Request::post(&self.url[Position::BeforePath..Position::AfterQuery])
             .header(HOST, self.url.authority())
@@ -155,7 +155,7 @@ impl Receiver {
 async fn syslog(
     mut connection: TlsStream<TcpStream>,
     events: &[Value],
-) -> std::result::Result<(), Error> {
+) -> std::result::Result<(), DeliveryError> {
     connection.write_all(events.iter().map(framed).collect::<String>().as_bytes()).await?;
     connection.shutdown().await?;
     match connection.read(&mut [0]).await {

@@ -9,18 +9,18 @@ use writ_model::sqlstate;
 use writ_proto::v1;
 
 use super::approvals::status_word;
-use super::identity::connect_to_edge;
-use crate::client::Admin;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::lake_client;
+use super::auth::connect_to_edge;
+use crate::client::AdminClient;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::pg_client;
 use crate::output::sentence;
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// Interval at which `--wait` polls for the decision.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// A script to request approval for.
-pub(super) struct Change {
+pub(super) struct ScriptRequest {
     /// The file that contains the SQL.
     pub(super) file: PathBuf,
     /// The database that the script will run on.
@@ -31,11 +31,11 @@ pub(super) struct Change {
 
 /// Submits the request through the edge. If `wait` is set, waits for the decision.
 pub(super) async fn request(
-    settings: &Settings,
-    admin: &mut Admin,
-    change: &Change,
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    change: &ScriptRequest,
     wait: bool,
-) -> Result<Answer> {
+) -> Result<CommandOutcome> {
     let text = std::fs::read_to_string(&change.file).map_err(|error| file(&change.file, error))?;
     let session = connect_to_edge(settings, &change.edge, &change.database).await?;
     let asked = format!("{REQUEST_START}{}{REQUEST_END}", text.replace('\'', "''"));
@@ -49,18 +49,18 @@ pub(super) async fn request(
     if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
         let what = format!("nothing in {path} needs approval; you can run it now");
         sentence(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     let words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
     let Some(id) = words.filter_map(|word| word.strip_prefix("request=")).next() else {
-        return Err(Failure::no(lake_client::explain(&answer)));
+        return Err(Failure::no(pg_client::explain(&answer)));
     };
     if !wait {
         let what = format!(
             "{id} is requested. Once it is approved, run {path} unchanged within 8 hours: writ approvals show {id}"
         );
         sentence(settings.format, &what, &json!({ "id": id, "status": "pending" }));
-        return Ok(Answer::Done);
+        return Ok(CommandOutcome::Done);
     }
     eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
     let approval = decided(admin, id).await.map_err(|error| {
@@ -78,10 +78,10 @@ pub(super) async fn request(
         &format!("{id} is {word}{next}"),
         &json!({ "id": id, "status": word }),
     );
-    Ok(if approved { Answer::Done } else { Answer::No })
+    Ok(if approved { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-async fn decided(admin: &mut Admin, id: &str) -> Result<v1::Approval> {
+async fn decided(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
     loop {
         let request = v1::ShowApprovalRequest { id: id.to_owned() };
         let approval = admin.show_approval(request).await?.into_inner();

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Result};
 use super::{ControlPlaneFile, EdgeFile};
 
 /// A plane that runs in this process.
-pub(crate) enum Running {
+pub(crate) enum RunningPlane {
     #[cfg(feature = "control-plane")]
     ControlPlane(Box<writ_control_plane::app::RunningControlPlane>),
     #[cfg(feature = "edge")]
@@ -22,7 +22,7 @@ pub(crate) enum Running {
     Lake(Box<writ_audit_lake::app::RunningLake>),
 }
 
-impl Running {
+impl RunningPlane {
     /// Waits until another process has replaced this one and no work is left. Fails if the
     /// replacement was not requested.
     pub(crate) async fn retired(&mut self) -> Result<()> {
@@ -76,7 +76,7 @@ pub(super) fn now() -> Timestamp {
 
 /// Starts a control-plane node.
 #[cfg(feature = "control-plane")]
-pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Running> {
+pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
     let config = ControlPlaneConfig {
         node_id: file.node_id,
@@ -89,7 +89,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     let running = start(config, ControlPlanePorts::standard())
         .await
         .map_err(|e| Failure::no(format!("control plane: {e}")))?;
-    Ok(Running::ControlPlane(Box::new(running)))
+    Ok(RunningPlane::ControlPlane(Box::new(running)))
 }
 
 /// Creates a proof of access to the control plane's keys, for inviting `id`.
@@ -107,13 +107,13 @@ pub(super) fn machine_proof(_data_dir: &Path, _id: &PrincipalId) -> Result<Strin
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Running> {
+pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<RunningPlane> {
     Err(absent("control-plane"))
 }
 
 /// Starts an edge.
 #[cfg(feature = "edge")]
-pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
+pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use writ_edge_proxy::app::{EdgeProcessConfig, CredentialsConfig, EdgePorts, start};
     use writ_edge_proxy::telemetry::TracingSettings;
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
@@ -164,7 +164,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
     };
     let running = start(config, ports).await.map_err(|e| Failure::no(format!("edge: {e}")))?;
-    Ok(Running::Edge(Box::new(running)))
+    Ok(RunningPlane::Edge(Box::new(running)))
 }
 
 /// Generates a session ID from a ULID, which sorts by time and is unique without coordination.
@@ -180,7 +180,7 @@ fn session_id() -> writ_model::SessionId {
 
 /// Fails, because this build does not include the edge.
 #[cfg(not(feature = "edge"))]
-pub(super) async fn start_edge(_file: EdgeFile) -> Result<Running> {
+pub(super) async fn start_edge(_file: EdgeFile) -> Result<RunningPlane> {
     Err(absent("edge"))
 }
 

@@ -7,20 +7,21 @@ use std::path::Path;
 use writ_proto::token::Audience;
 use writ_proto::v1;
 
-use super::bootstrap::{ENVIRONMENT, SAMPLES, Sample};
+use super::bootstrap::{ENVIRONMENT, SAMPLES, SamplePrincipal};
 use super::launch::config_path;
 use crate::args::Plane;
-use crate::client::{self, Admin};
+use crate::client::{self, AdminClient};
 use crate::failure::{Failure, Result};
 use crate::planes::{self, ControlPlaneFile};
-use crate::session::{self, LoginKey};
-use crate::settings::{Settings, write_private};
+use crate::login_key;
+use crate::login_key::LoginKey;
+use crate::settings::{ClientSettings, write_private};
 
 /// The built-in administrator.
 const ADMIN: &str = "user:admin";
 
 /// The tokens of one sample principal.
-pub(super) struct Tokens {
+pub(super) struct SampleTokens {
     /// The token for the control plane.
     pub(super) control_plane: String,
     /// The token for the edge, used as a password.
@@ -30,18 +31,18 @@ pub(super) struct Tokens {
 }
 
 /// Returns a client that is logged in as the built-in administrator.
-pub(super) async fn admin(dir: &Path) -> Result<Admin> {
+pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
     Ok(log_in(dir, ADMIN).await?.0)
 }
 
 /// Logs in as `id`, and returns the client and its token.
-async fn log_in(dir: &Path, id: &str) -> Result<(Admin, String)> {
+async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
     let machine = planes::on_its_machine(&config, id)?;
     let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();
     let session = match &known {
-        Some(key) => session::log_in(&machine, id, &LoginKey::read(key)?).await.ok(),
+        Some(key) => login_key::log_in(&machine, id, &LoginKey::read(key)?).await.ok(),
         None => None,
     };
     let token = match session {
@@ -52,16 +53,16 @@ async fn log_in(dir: &Path, id: &str) -> Result<(Admin, String)> {
     Ok((client::connect(&machine.with_token(token.clone())).await?, token))
 }
 
-async fn invited(machine: &Settings, id: &str, path: &Path) -> Result<String> {
+async fn invited(machine: &ClientSettings, id: &str, path: &Path) -> Result<String> {
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let invitation = client::connect(machine).await?.invite(request).await?.into_inner().invitation;
     let key = LoginKey::fresh()?;
     write_private(path, &key.text())?;
-    Ok(session::redeem(machine, &invitation, &key).await?.token)
+    Ok(login_key::redeem(machine, &invitation, &key).await?.token)
 }
 
 /// Issues the tokens of each sample principal, in the order of [`SAMPLES`].
-pub(super) async fn tokens(dir: &Path) -> Result<Vec<Tokens>> {
+pub(super) async fn tokens(dir: &Path) -> Result<Vec<SampleTokens>> {
     let mut tokens = Vec::new();
     for sample in &SAMPLES {
         tokens.push(tokens_of(dir, sample).await?);
@@ -69,7 +70,7 @@ pub(super) async fn tokens(dir: &Path) -> Result<Vec<Tokens>> {
     Ok(tokens)
 }
 
-async fn tokens_of(dir: &Path, sample: &Sample) -> Result<Tokens> {
+async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens> {
     // An agent's tokens are issued by the user that it acts for.
     let person = if sample.on_behalf_of.is_empty() { sample.id } else { sample.on_behalf_of };
     let (mut client, session) = log_in(dir, person).await?;
@@ -83,10 +84,10 @@ async fn tokens_of(dir: &Path, sample: &Sample) -> Result<Tokens> {
         "AUDITOR" => Some(issue(&mut client, sample, &Audience::Lake).await?),
         _ => None,
     };
-    Ok(Tokens { control_plane, edge, lake })
+    Ok(SampleTokens { control_plane, edge, lake })
 }
 
-async fn issue(client: &mut Admin, sample: &Sample, audience: &Audience) -> Result<String> {
+async fn issue(client: &mut AdminClient, sample: &SamplePrincipal, audience: &Audience) -> Result<String> {
     let (principal, audience) = (sample.id.to_owned(), audience.to_string());
     let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
     Ok(client.issue_token(request).await?.into_inner().token)

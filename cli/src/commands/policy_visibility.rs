@@ -14,15 +14,15 @@ use writ_model::{
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_proto::v1;
 
-use crate::client::{self, Admin};
-use crate::failure::{Answer, Failure, Result};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{now_micros, rows};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 const AS_IT_IS: &str = "as it is";
 
 /// The arguments of `writ policy sees`.
-pub(crate) struct Asked {
+pub(crate) struct VisibilityQuery {
     /// The principal whose access is evaluated.
     pub(crate) who: PrincipalId,
     /// The database's name.
@@ -34,11 +34,11 @@ pub(crate) struct Asked {
     pub(crate) policies: Option<Vec<v1::PolicyFile>>,
 }
 
-/// Prints the principal's view of the columns. Returns `Answer::No` if a single column was
+/// Prints the principal's view of the columns. Returns `CommandOutcome::No` if a single column was
 /// requested and it is not readable unmasked.
-pub(crate) async fn run(settings: &Settings, asked: Asked) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, asked: VisibilityQuery) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let Asked { who, database, column, policies } = asked;
+    let VisibilityQuery { who, database, column, policies } = asked;
     let request = v1::ShowClassificationRequest { database: database.clone() };
     let known = admin.show_classification(request).await?.into_inner().columns;
     let known: Vec<_> = known.into_iter().map(ColumnClassification::try_from).collect();
@@ -53,7 +53,7 @@ pub(crate) async fn run(settings: &Settings, asked: Asked) -> Result<Answer> {
         .map_err(|error| Failure::no(error.to_string()))?;
     let actor = actor(&mut admin, &who).await?;
     let database = database_of(&mut admin, &database).await?;
-    let seen = Reader { policies, actor, database }.all(&known)?;
+    let seen = VisibilityEvaluator { policies, actor, database }.all(&known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(AS_IT_IS),
@@ -62,21 +62,21 @@ pub(crate) async fn run(settings: &Settings, asked: Asked) -> Result<Answer> {
     let columns = [("COLUMN", "column"), ("HOLDS", "holds"), ("SEES", "sees"), ("WHY", "why")];
     rows(settings.format, &columns, &seen, "no such columns yet");
     let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(AS_IT_IS));
-    Ok(if column.is_none() || all_seen { Answer::Done } else { Answer::No })
+    Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 fn unread(error: impl std::fmt::Display) -> Failure {
     Failure::no(format!("could not decode the control plane's response: {error}"))
 }
 
-async fn actor(admin: &mut Admin, who: &PrincipalId) -> Result<Actor> {
+async fn actor(admin: &mut AdminClient, who: &PrincipalId) -> Result<Actor> {
     let all = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     let all = all.into_iter().map(|p| Principal::try_from(p).map(|p| (p.id.clone(), p)));
     let all: BTreeMap<_, _> = all.collect::<std::result::Result<_, _>>().map_err(unread)?;
     resolve_actor(&all, who).map_err(|error| Failure::no(error.to_string()))
 }
 
-async fn database_of(admin: &mut Admin, name: &str) -> Result<Database> {
+async fn database_of(admin: &mut AdminClient, name: &str) -> Result<Database> {
     let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let found = all.into_iter().find(|database| database.name == name);
     let found = found.ok_or_else(|| {
@@ -86,13 +86,13 @@ async fn database_of(admin: &mut Admin, name: &str) -> Result<Database> {
 }
 
 /// Evaluates one principal's read access to one database under a policy set.
-struct Reader {
+struct VisibilityEvaluator {
     policies: Policies,
     actor: Actor,
     database: Database,
 }
 
-impl Reader {
+impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
     fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
@@ -227,7 +227,7 @@ mod tests {
             }),
             ..v1::Database::default()
         };
-        let reader = Reader {
+        let reader = VisibilityEvaluator {
             policies: policies.expect("they compile"),
             actor: Actor { principal, chain: vec![] },
             database: database.try_into().expect("a database"),

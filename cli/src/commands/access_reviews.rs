@@ -10,9 +10,9 @@ use writ_proto::v1::command::Command;
 
 use super::databases::done;
 use crate::client;
-use crate::failure::{Answer, Failure, Result, file};
+use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::{note, say};
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// Maximum number of accounts in one review command.
 const AT_ONCE: usize = 1_000;
@@ -22,14 +22,14 @@ const TITLE: &str = "who,answer,why,groups";
 
 /// The reviewer's decision on one account.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Said {
+struct ReviewAnswer {
     keep: bool,
     note: String,
 }
 
 /// Parses answers, one per line: principal, `keep` or `disable`, and a reason. Skips the header and
 /// lines without an answer.
-fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
+fn answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     let text = text.trim_start_matches('\u{feff}');
     let has_groups = text.starts_with(TITLE);
@@ -49,7 +49,7 @@ fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
                 )));
             }
         };
-        if answers.insert(id.to_owned(), Said { keep, note }).is_some() {
+        if answers.insert(id.to_owned(), ReviewAnswer { keep, note }).is_some() {
             return Err(Failure::usage(format!("{id} has two answers")));
         }
     }
@@ -96,7 +96,7 @@ fn of_others(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principal> {
 }
 
 /// Prompts for a decision on each account. An empty answer skips the account.
-fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Said>> {
+fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
         let keep = loop {
@@ -109,7 +109,7 @@ fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Said>> {
         };
         if let Some(keep) = keep {
             let note = if keep { String::new() } else { ask("  why?")? };
-            answers.insert(account.id.clone(), Said { keep, note });
+            answers.insert(account.id.clone(), ReviewAnswer { keep, note });
         }
     }
     let gone = answers.values().filter(|said| !said.keep).count();
@@ -121,7 +121,7 @@ fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Said>> {
 }
 
 /// Runs a review.
-pub(crate) async fn run(settings: &Settings, given: Option<&Path>) -> Result<Answer> {
+pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let me = admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
     let everyone = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
@@ -132,14 +132,14 @@ pub(crate) async fn run(settings: &Settings, given: Option<&Path>) -> Result<Ans
         None => {
             say!("{TITLE}");
             accounts.iter().for_each(|a| say!("{},,,{}", a.id, a.groups.join(" ")));
-            return Ok(Answer::Done);
+            return Ok(CommandOutcome::Done);
         }
     };
     let mut reviewed = Vec::new();
     for account in accounts {
         let v1::Principal { id, groups, on_behalf_of, .. } = account;
         match answers.remove(&id) {
-            Some(Said { keep, note }) => {
+            Some(ReviewAnswer { keep, note }) => {
                 reviewed.push(v1::ReviewedAccount { id, groups, on_behalf_of, keep, note });
             }
             None => note(&format!("{id} has no answer yet")),
@@ -193,7 +193,7 @@ mod tests {
     fn answers_are_read_as_people_write_them() {
         let text = "\u{feff}who,answer,why\nuser:dana,keep,\n\nuser:eve, disable, left, in May\nuser:ada,,\n";
         let read = answers(text).expect("answers");
-        let said = |keep, note: &str| Said { keep, note: note.to_owned() };
+        let said = |keep, note: &str| ReviewAnswer { keep, note: note.to_owned() };
         assert_eq!(read.get("user:eve"), Some(&said(false, "left, in May")));
         assert_eq!((read.get("user:dana"), read.len()), (Some(&said(true, "")), 2));
         let filled = answers(&format!("{TITLE}\nuser:eve,keep,\"here, still\",dba admins"))

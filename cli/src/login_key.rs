@@ -10,7 +10,7 @@ use writ_proto::v1;
 use crate::client;
 use crate::failure::{Failure, Result};
 use crate::output::now_micros;
-use crate::settings::Settings;
+use crate::settings::ClientSettings;
 
 /// The key ID in login proofs.
 const KEY_ID: &str = "login";
@@ -63,7 +63,7 @@ fn damaged() -> Failure {
 
 /// Redeems an invitation, which registers `key` as the invited user's login key.
 pub(crate) async fn redeem(
-    settings: &Settings,
+    settings: &ClientSettings,
     invitation: &str,
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {
@@ -76,7 +76,7 @@ pub(crate) async fn redeem(
 
 /// Logs in with `key`, and returns a new token.
 pub(crate) async fn log_in(
-    settings: &Settings,
+    settings: &ClientSettings,
     principal: &str,
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {

@@ -20,7 +20,7 @@ const PORTS: u16 = 6;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Choices {
+pub(super) struct DevSettings {
     /// The first port.
     pub(super) port_base: u16,
     /// The URL of an external database. `None` selects a private PostgreSQL with the sample shop.
@@ -29,7 +29,7 @@ pub(super) struct Choices {
     pub(super) postgres_dir: PathBuf,
 }
 
-impl Choices {
+impl DevSettings {
     fn port(&self, offset: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port_base + offset).into()
     }
@@ -90,9 +90,9 @@ pub(super) fn choose(
     dir: &Path,
     port_base: Option<u16>,
     database_url: Option<&str>,
-) -> Result<Choices> {
+) -> Result<DevSettings> {
     let path = dir.join("dev.toml");
-    let kept: Option<Choices> = read(&path)?;
+    let kept: Option<DevSettings> = read(&path)?;
     if let (Some(kept), Some(url)) = (&kept, database_url)
         && kept.database_url.as_deref() != Some(url)
     {
@@ -103,7 +103,7 @@ pub(super) fn choose(
     }
     let mut choices = match kept {
         Some(kept) => kept,
-        None => Choices {
+        None => DevSettings {
             port_base: PORT_BASE,
             database_url: database_url.map(str::to_owned),
             postgres_dir: super::postgres::data_dir(dir)?,
@@ -118,7 +118,7 @@ pub(super) fn choose(
 }
 
 /// Loads the settings of a directory that was started before.
-pub(super) fn choices(dir: &Path) -> Result<Choices> {
+pub(super) fn choices(dir: &Path) -> Result<DevSettings> {
     read(&dir.join("dev.toml"))?.ok_or_else(|| super::not_running(dir))
 }
 

@@ -7,36 +7,37 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{Connect, Login, Token};
+use crate::args::{ConnectArgs, LoginArgs, TokenCommand};
 use crate::client;
-use crate::failure::{Answer, Failure, Result, file};
-use crate::output::{Format, distance, moment, now_micros, object, rows, sentence};
-use crate::session::{self, LoginKey};
-use crate::settings::{Settings, Stored, stored_path};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{OutputFormat, distance, moment, now_micros, object, rows, sentence};
+use crate::login_key;
+use crate::login_key::LoginKey;
+use crate::settings::{ClientSettings, SavedLogin, stored_path};
 use crate::token_exchange;
 
 use super::databases::done;
 
 /// Logs in with an invitation, with this machine's login key, or with a token that the control
 /// plane accepts, and saves the result.
-pub(crate) async fn login(settings: &Settings, login: &Login) -> Result<Answer> {
+pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Result<CommandOutcome> {
     if login.forget {
         return forget();
     }
     let ca = settings.ca()?;
     let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
     let control_plane = settings.control_plane()?.to_owned();
-    let place = Stored { control_plane: Some(control_plane), ca: Some(ca), ..Stored::default() };
+    let place = SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..Stored::default() };
     let (stored, name, ends) = if let Some(invitation) = &login.invitation {
         let invitation = match invitation.as_str() {
             "" => paste("invitation")?,
             text => text.to_owned(),
         };
         let key = LoginKey::fresh()?;
-        let reply = session::redeem(settings, &invitation, &key).await?;
+        let reply = login_key::redeem(settings, &invitation, &key).await?;
         by_key(place, key.text(), reply)
     } else if let (None, Some((principal, key))) = (settings.given_token(), settings.login()) {
-        let reply = session::log_in(settings, principal, &LoginKey::read(key)?).await?;
+        let reply = login_key::log_in(settings, principal, &LoginKey::read(key)?).await?;
         by_key(place, key.to_owned(), reply)
     } else {
         let token = match settings.given_token() {
@@ -46,26 +47,26 @@ pub(crate) async fn login(settings: &Settings, login: &Login) -> Result<Answer> 
         let mut admin = client::connect(&settings.with_token(token.clone())).await?;
         let me = admin.who_am_i(v1::Empty {}).await?.into_inner();
         let name = me.principal.map(|p| p.id).unwrap_or_default();
-        (Stored { token: Some(token), ..place }, name, me.token_expires_at_micros)
+        (SavedLogin { token: Some(token), ..place }, name, me.token_expires_at_micros)
     };
     stored.keep()?;
     crate::output::say!("You are {name}. The token is valid until {}.", moment(ends));
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn by_key(place: Stored, key: String, reply: v1::LogInReply) -> (Stored, String, i64) {
+fn by_key(place: SavedLogin, key: String, reply: v1::LogInReply) -> (SavedLogin, String, i64) {
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let name = principal.clone();
-    let stored = Stored { token: Some(token), principal: Some(principal), key: Some(key), ..place };
+    let stored = SavedLogin { token: Some(token), principal: Some(principal), key: Some(key), ..place };
     (stored, name, expires_at_micros)
 }
 
-fn forget() -> Result<Answer> {
+fn forget() -> Result<CommandOutcome> {
     let path = stored_path()
         .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
     match std::fs::remove_file(&path) {
-        Ok(()) => Ok(Answer::Done),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Answer::Done),
+        Ok(()) => Ok(CommandOutcome::Done),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(CommandOutcome::Done),
         Err(error) => Err(file(&path, error)),
     }
 }
@@ -84,7 +85,7 @@ pub(crate) fn paste(what: &str) -> Result<String> {
 }
 
 /// Prints the principal behind the token.
-pub(crate) async fn whoami(settings: &Settings) -> Result<Answer> {
+pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> {
     let me = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
     let principal = me.principal.unwrap_or_default();
     let ends = me.token_expires_at_micros;
@@ -95,7 +96,7 @@ pub(crate) async fn whoami(settings: &Settings) -> Result<Answer> {
         "on_behalf_of": me.on_behalf_of,
         "token_expires_at": moment(ends),
     });
-    if settings.format == Format::Table {
+    if settings.format == OutputFormat::Table {
         value["token_expires_at"] =
             json!(format!("{} ({})", moment(ends), distance(ends, now_micros())));
     }
@@ -107,11 +108,11 @@ pub(crate) async fn whoami(settings: &Settings) -> Result<Answer> {
         ("Token expires", "token_expires_at"),
     ];
     object(settings.format, &fields, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Replaces this process with psql, connected through the edge.
-pub(crate) async fn connect(settings: &Settings, connect: &Connect) -> Result<Answer> {
+pub(crate) async fn connect(settings: &ClientSettings, connect: &ConnectArgs) -> Result<CommandOutcome> {
     let (host, port) = edge_address(&connect.edge)?;
     let password = token_exchange::for_database(settings, &connect.database).await?;
     let error = std::process::Command::new("psql")
@@ -129,13 +130,13 @@ pub(crate) async fn connect(settings: &Settings, connect: &Connect) -> Result<An
 
 /// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.
 pub(super) async fn connect_to_edge(
-    settings: &Settings,
+    settings: &ClientSettings,
     edge: &str,
     database: &str,
 ) -> Result<tokio_postgres::Client> {
     let (host, port) = edge_address(edge)?;
     let password = crate::token_exchange::for_database(settings, database).await?;
-    let target = crate::lake_client::Target {
+    let target = crate::pg_client::PgTarget {
         host: host.to_owned(),
         port,
         user: name(&password.principal).to_owned(),
@@ -143,7 +144,7 @@ pub(super) async fn connect_to_edge(
         dbname: database.to_owned(),
         ca: Some(settings.ca()?.into()),
     };
-    crate::lake_client::connect(&target, writ_proto::peer::PeerRole::Edge).await
+    crate::pg_client::connect(&target, writ_proto::peer::PeerRole::Edge).await
 }
 
 /// Splits an edge's address into host and port.
@@ -160,9 +161,9 @@ pub(super) fn name(principal: &str) -> &str {
 }
 
 /// Runs a `writ token` subcommand.
-pub(crate) async fn token(settings: &Settings, command: Token) -> Result<Answer> {
+pub(crate) async fn token(settings: &ClientSettings, command: TokenCommand) -> Result<CommandOutcome> {
     match command {
-        Token::Issue { principal, audience, valid } => {
+        TokenCommand::Issue { principal, audience, valid } => {
             let request = v1::IssueTokenRequest {
                 principal: principal.unwrap_or_default(),
                 valid_ms: valid.unwrap_or(0),
@@ -170,12 +171,12 @@ pub(crate) async fn token(settings: &Settings, command: Token) -> Result<Answer>
             };
             issue(settings, request).await
         }
-        Token::List => list(settings).await,
-        Token::Revoke { id, all } => revoke(settings, id, all).await,
+        TokenCommand::List => list(settings).await,
+        TokenCommand::Revoke { id, all } => revoke(settings, id, all).await,
     }
 }
 
-async fn list(settings: &Settings) -> Result<Answer> {
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_tokens(v1::Empty {}).await?.into_inner();
     let row = |token: v1::GivenToken| {
         let v1::GivenToken { id, principal, audience, by, given_at_micros, expires_at_micros } =
@@ -194,10 +195,10 @@ async fn list(settings: &Settings) -> Result<Answer> {
         ("ENDS", "expires_at"),
     ];
     rows(settings.format, &columns, &list, "no valid tokens; issue one with `writ token issue`");
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }
 
-async fn revoke(settings: &Settings, id: String, all: bool) -> Result<Answer> {
+async fn revoke(settings: &ClientSettings, id: String, all: bool) -> Result<CommandOutcome> {
     let (what, command) = match all {
         true => (
             format!("all tokens of {id} are revoked, and their sessions ended"),
@@ -213,9 +214,9 @@ async fn revoke(settings: &Settings, id: String, all: bool) -> Result<Answer> {
 }
 
 /// Issues a token and prints it alone on its line, so that it can be captured.
-async fn issue(settings: &Settings, request: v1::IssueTokenRequest) -> Result<Answer> {
+async fn issue(settings: &ClientSettings, request: v1::IssueTokenRequest) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.issue_token(request).await?.into_inner();
     let value = json!({ "token": reply.token, "expires_at": moment(reply.expires_at_micros) });
     sentence(settings.format, &reply.token, &value);
-    Ok(Answer::Done)
+    Ok(CommandOutcome::Done)
 }

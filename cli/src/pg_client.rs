@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The address and credentials of a PostgreSQL connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct PgTarget {
     /// Host name or address, checked against the server's certificate.
     pub(crate) host: String,
     /// TCP port.
@@ -35,7 +35,7 @@ pub(crate) struct Target {
     pub(crate) ca: Option<PathBuf>,
 }
 
-impl Target {
+impl PgTarget {
     /// Parses a libpq URL. Only the parameters that Writ itself writes are supported.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let bad = |what: &str| {
@@ -108,29 +108,29 @@ fn decode(text: &str) -> Option<String> {
 
 /// Connects to a plane, whose certificate must have `role`. The connection closes when the client
 /// is dropped.
-pub(crate) async fn connect(target: &Target, role: PeerRole) -> Result<tokio_postgres::Client> {
+pub(crate) async fn connect(target: &PgTarget, role: PeerRole) -> Result<tokio_postgres::Client> {
     let Some(ca) = &target.ca else { return plain(target).await };
     let mut config = config(target);
     config.ssl_mode(tokio_postgres::config::SslMode::Require);
-    let connected = config.connect(Rustls::new(ca, role)?).await;
+    let connected = config.connect(RustlsConnector::new(ca, role)?).await;
     let (client, connection) = connected.map_err(|error| failed(target, &error))?;
     tokio::spawn(connection);
     Ok(client)
 }
 
 /// Connects without TLS, for a database on this machine.
-pub(crate) async fn plain(target: &Target) -> Result<tokio_postgres::Client> {
+pub(crate) async fn plain(target: &PgTarget) -> Result<tokio_postgres::Client> {
     let connected = config(target).connect(tokio_postgres::NoTls).await;
     let (client, connection) = connected.map_err(|error| failed(target, &error))?;
     tokio::spawn(connection);
     Ok(client)
 }
 
-fn failed(target: &Target, error: &tokio_postgres::Error) -> Failure {
+fn failed(target: &PgTarget, error: &tokio_postgres::Error) -> Failure {
     Failure::no(format!("{}:{}: {}", target.host, target.port, explain(error)))
 }
 
-fn config(target: &Target) -> tokio_postgres::Config {
+fn config(target: &PgTarget) -> tokio_postgres::Config {
     let mut config = tokio_postgres::Config::new();
     config
         .host(&target.host)
@@ -154,9 +154,9 @@ pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
 
 /// A rustls connector that trusts one CA and requires one peer role.
 #[derive(Clone)]
-struct Rustls(Arc<rustls::ClientConfig>);
+struct RustlsConnector(Arc<rustls::ClientConfig>);
 
-impl Rustls {
+impl RustlsConnector {
     fn new(ca: &Path, role: PeerRole) -> Result<Self> {
         let pem = std::fs::read(ca).map_err(|error| file(ca, error))?;
         let verifier = peer::verifier(&pem, role).map_err(|error| file(ca, error))?;
@@ -166,42 +166,42 @@ impl Rustls {
     }
 }
 
-impl MakeTlsConnect<Socket> for Rustls {
-    type Stream = Stream;
-    type TlsConnect = Handshake;
+impl MakeTlsConnect<Socket> for RustlsConnector {
+    type Stream = RustlsStream;
+    type TlsConnect = RustlsHandshake;
     type Error = rustls::pki_types::InvalidDnsNameError;
-    fn make_tls_connect(&mut self, host: &str) -> std::result::Result<Handshake, Self::Error> {
+    fn make_tls_connect(&mut self, host: &str) -> std::result::Result<RustlsHandshake, Self::Error> {
         let name = ServerName::try_from(host)?.to_owned();
-        Ok(Handshake { name, config: Arc::clone(&self.0) })
+        Ok(RustlsHandshake { name, config: Arc::clone(&self.0) })
     }
 }
 
-struct Handshake {
+struct RustlsHandshake {
     name: ServerName<'static>,
     config: Arc<rustls::ClientConfig>,
 }
 
-impl TlsConnect<Socket> for Handshake {
-    type Stream = Stream;
+impl TlsConnect<Socket> for RustlsHandshake {
+    type Stream = RustlsStream;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<RustlsStream>> + Send>>;
     fn connect(self, stream: Socket) -> Self::Future {
         Box::pin(async move {
             let stream = TlsConnector::from(self.config).connect(self.name, stream).await?;
-            Ok(Stream(Box::new(stream)))
+            Ok(RustlsStream(Box::new(stream)))
         })
     }
 }
 
-struct Stream(Box<tokio_rustls::client::TlsStream<Socket>>);
+struct RustlsStream(Box<tokio_rustls::client::TlsStream<Socket>>);
 
-impl TlsStream for Stream {
+impl TlsStream for RustlsStream {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for RustlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -211,7 +211,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for RustlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn urls_round_trip() {
-        let target = Target {
+        let target = PgTarget {
             host: "127.0.0.1".into(),
             port: 7403,
             user: "user:audrey".into(),
@@ -241,17 +241,17 @@ mod tests {
             dbname: "lake".into(),
             ca: Some("/some dir/ca.pem".into()),
         };
-        assert_eq!(Target::parse(&target.url()).expect("a URL"), target);
-        let plain = Target { ca: None, ..target };
-        assert_eq!(Target::parse(&plain.url()).expect("a URL"), plain);
+        assert_eq!(PgTarget::parse(&target.url()).expect("a URL"), target);
+        let plain = PgTarget { ca: None, ..target };
+        assert_eq!(PgTarget::parse(&plain.url()).expect("a URL"), plain);
     }
 
     #[test]
     fn urls_that_would_not_check_the_server_are_usage_errors() {
-        assert_eq!(Target::parse("postgresql://u:p@h/db").expect_err("no CA").code(), 2);
-        assert_eq!(Target::parse("https://h/").expect_err("no PostgreSQL").code(), 2);
+        assert_eq!(PgTarget::parse("postgresql://u:p@h/db").expect_err("no CA").code(), 2);
+        assert_eq!(PgTarget::parse("https://h/").expect_err("no PostgreSQL").code(), 2);
         assert_eq!(
-            Target::parse("postgresql://u:%zz@h/db?sslmode=disable").expect_err("broken").code(),
+            PgTarget::parse("postgresql://u:%zz@h/db?sslmode=disable").expect_err("broken").code(),
             2
         );
     }
