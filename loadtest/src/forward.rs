@@ -8,20 +8,20 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// A listen address and the address to forward to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Route {
+pub(crate) struct ForwardRoute {
     from: SocketAddr,
     to: SocketAddr,
 }
 
 /// Parses `FROM=TO`.
-pub(crate) fn parse(text: &str) -> Result<Route, String> {
+pub(crate) fn parse(text: &str) -> Result<ForwardRoute, String> {
     let (from, to) = text.split_once('=').ok_or("write FROM=TO, two addresses with ports")?;
     let address = |text: &str| text.parse().map_err(|e| format!("`{text}`: {e}"));
-    Ok(Route { from: address(from)?, to: address(to)? })
+    Ok(ForwardRoute { from: address(from)?, to: address(to)? })
 }
 
 /// Forwards connections on a single thread until the process is killed.
-pub(crate) fn run(route: Route) -> Result<()> {
+pub(crate) fn run(route: ForwardRoute) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind(route.from).await.context("cannot listen")?;

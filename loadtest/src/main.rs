@@ -11,8 +11,8 @@ mod target;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
-use report::Report;
-use target::Target;
+use report::BenchmarkReport;
+use target::BenchmarkTarget;
 
 /// Measures PostgreSQL endpoints against each other.
 #[derive(Debug, Parser)]
@@ -21,13 +21,13 @@ struct Args {
     /// An endpoint: NAME=URL or NAME=URL,PID where PID is the proxy whose CPU time counts. The first is the baseline
     /// of throughput ratios.
     #[arg(long = "target", required_unless_present = "forward", value_parser = target::parse)]
-    targets: Vec<Target>,
+    targets: Vec<BenchmarkTarget>,
     /// Which target the others are compared with besides the first, in throughput and in CPU per transaction.
     #[arg(long)]
     peer: Option<String>,
     /// Measures nothing, and forwards bytes instead: FROM=TO, two addresses. What a proxy costs that does nothing.
     #[arg(long, value_parser = forward::parse)]
-    forward: Option<forward::Route>,
+    forward: Option<forward::ForwardRoute>,
     /// How many times each target is measured.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -63,7 +63,7 @@ fn main() -> Result<()> {
         return forward::run(route);
     }
     ensure!(args.rounds > 0, "--rounds must be at least 1");
-    let mut report = Report::default();
+    let mut report = BenchmarkReport::default();
     let measured = measure(&args, &mut report);
     // Print partial results even after a failure: they took minutes to collect.
     if args.json {
@@ -75,7 +75,7 @@ fn main() -> Result<()> {
 }
 
 /// Runs all pgbench modes, then the streaming benchmarks.
-fn measure(args: &Args, report: &mut Report) -> Result<()> {
+fn measure(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
     for mode in &args.modes {
         for &clients in &args.clients {
             let name = format!("{mode}, {clients} clients");
@@ -90,7 +90,7 @@ fn measure(args: &Args, report: &mut Report) -> Result<()> {
         }
     }
     if args.stream_rows > 0 {
-        for kind in [stream::Kind::Select, stream::Kind::CopyOut, stream::Kind::CopyIn] {
+        for kind in [stream::StreamingMode::Select, stream::StreamingMode::CopyOut, stream::StreamingMode::CopyIn] {
             eprintln!("stream: {}", kind.name());
             for _ in 0..args.rounds {
                 for target in &args.targets {

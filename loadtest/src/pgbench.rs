@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::cpu;
-use crate::report::Run;
-use crate::target::Target;
+use crate::report::RunResult;
+use crate::target::BenchmarkTarget;
 
 /// The largest client count at which every transaction's latency is logged. With more clients,
 /// logging would distort the result.
@@ -59,11 +59,11 @@ fn threads(mode: &str, clients: u32) -> u32 {
 /// Runs pgbench against `target`. Its tables must exist (`pgbench -i`).
 pub(crate) fn run(
     bin_dir: &Path,
-    target: &Target,
+    target: &BenchmarkTarget,
     mode: &str,
     clients: u32,
     seconds: u32,
-) -> Result<Run> {
+) -> Result<RunResult> {
     let scratch = tempfile::tempdir()?;
     let mut command = Command::new(bin_dir.join("pgbench"));
     command
@@ -87,7 +87,7 @@ pub(crate) fn run(
     let cpu_micros =
         before.zip(after).map(|(before, after)| (after - before) as f64 / transactions);
     let (p50_micros, p99_micros) = if logged { percentiles(scratch.path())? } else { (None, None) };
-    Ok(Run { per_second, cpu_micros, p50_micros, p99_micros })
+    Ok(RunResult { per_second, cpu_micros, p50_micros, p99_micros })
 }
 
 fn number_after(text: &str, label: &str) -> Result<f64> {

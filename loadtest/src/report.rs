@@ -5,11 +5,11 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use crate::target::Target;
+use crate::target::BenchmarkTarget;
 
 /// One measurement of one target.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Run {
+pub(crate) struct RunResult {
     /// Transactions or megabytes per second.
     pub(crate) per_second: f64,
     /// The proxy's CPU time per transaction, or per megabyte, in µs.
@@ -22,33 +22,33 @@ pub(crate) struct Run {
 
 /// All measurements, in the order they were made.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
-    runs: Vec<(String, String, Run)>,
+pub(crate) struct BenchmarkReport {
+    runs: Vec<(String, String, RunResult)>,
 }
 
 /// The minimum, median and maximum of a set of figures.
 #[derive(Debug, Clone, Copy)]
-struct Spread {
+struct MinMedianMax {
     min: f64,
     median: f64,
     max: f64,
 }
 
-fn spread(mut figures: Vec<f64>) -> Option<Spread> {
+fn spread(mut figures: Vec<f64>) -> Option<MinMedianMax> {
     figures.sort_by(f64::total_cmp);
     let median = *figures.get(figures.len() / 2)?;
-    Some(Spread { min: *figures.first()?, median, max: *figures.last()? })
+    Some(MinMedianMax { min: *figures.first()?, median, max: *figures.last()? })
 }
 
-impl Spread {
+impl MinMedianMax {
     fn show(&self, digits: usize) -> String {
         let Self { min, median, max } = self;
         format!("{min:.digits$} / {median:.digits$} / {max:.digits$}")
     }
 }
 
-impl Report {
-    pub(crate) fn add(&mut self, case: &str, target: &Target, run: Run) {
+impl BenchmarkReport {
+    pub(crate) fn add(&mut self, case: &str, target: &BenchmarkTarget, run: RunResult) {
         self.runs.push((case.to_owned(), target.name.clone(), run));
     }
 
@@ -66,8 +66,8 @@ impl Report {
         &self,
         case: &str,
         target: &str,
-        pick: impl Fn(&Run) -> Option<f64>,
-    ) -> Option<Spread> {
+        pick: impl Fn(&RunResult) -> Option<f64>,
+    ) -> Option<MinMedianMax> {
         let of_target = self.runs.iter().filter(|(c, t, _)| c == case && t == target);
         spread(of_target.filter_map(|(_, _, run)| pick(run)).collect())
     }
@@ -79,8 +79,8 @@ impl Report {
         case: &str,
         target: &str,
         base: &str,
-        pick: impl Fn(&Run) -> Option<f64>,
-    ) -> Option<Spread> {
+        pick: impl Fn(&RunResult) -> Option<f64>,
+    ) -> Option<MinMedianMax> {
         let rounds = |of: &str| -> Vec<f64> {
             let runs = self.runs.iter().filter(|(c, t, _)| c == case && t == of);
             runs.filter_map(|(_, _, run)| pick(run)).collect()
@@ -90,7 +90,7 @@ impl Report {
     }
 
     /// One row per case and target; ratios are to the first target and to `peer`, round by round.
-    pub(crate) fn to_markdown(&self, targets: &[Target], peer: Option<&str>) -> String {
+    pub(crate) fn to_markdown(&self, targets: &[BenchmarkTarget], peer: Option<&str>) -> String {
         let mut text = String::from(
             "| case | target | per second | to direct | to peer | CPU µs each | CPU to peer | p50 µs | p99 µs |\n|---|---|---|---|---|---|---|---|---|\n",
         );
@@ -103,10 +103,10 @@ impl Report {
                 let Some(speed) = self.figures(case, name, |r| Some(r.per_second)) else {
                     continue;
                 };
-                let figure = |pick: fn(&Run) -> Option<f64>| {
+                let figure = |pick: fn(&RunResult) -> Option<f64>| {
                     self.figures(case, name, pick).map(|spread| spread.median)
                 };
-                let to = |base: Option<&str>, pick: fn(&Run) -> Option<f64>| {
+                let to = |base: Option<&str>, pick: fn(&RunResult) -> Option<f64>| {
                     let base = base.filter(|base| *base != name);
                     base.and_then(|base| self.ratios(case, name, base, pick))
                         .map_or("–".to_owned(), |spread| spread.show(2))
@@ -129,7 +129,7 @@ impl Report {
 
     /// Returns every individual measurement as JSON.
     pub(crate) fn to_json(&self) -> Value {
-        let one = |(case, target, run): &(String, String, Run)| {
+        let one = |(case, target, run): &(String, String, RunResult)| {
             json!({
                 "case": case, "target": target, "per_second": run.per_second,
                 "cpu_micros": run.cpu_micros, "p50_micros": run.p50_micros, "p99_micros": run.p99_micros,
@@ -145,14 +145,14 @@ mod tests {
 
     #[test]
     fn ratios_are_of_rounds() {
-        let target = |name: &str| Target { name: name.into(), url: String::new(), pid: None };
-        let run = |per_second| Run {
+        let target = |name: &str| BenchmarkTarget { name: name.into(), url: String::new(), pid: None };
+        let run = |per_second| RunResult {
             per_second,
             cpu_micros: Some(per_second),
             p50_micros: None,
             p99_micros: None,
         };
-        let mut report = Report::default();
+        let mut report = BenchmarkReport::default();
         for (a, b) in [(100.0, 50.0), (110.0, 90.0), (300.0, 55.0)] {
             report.add("case", &target("a"), run(a));
             report.add("case", &target("b"), run(b));

@@ -8,12 +8,12 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::cpu;
-use crate::report::Run;
-use crate::target::Target;
+use crate::report::RunResult;
+use crate::target::BenchmarkTarget;
 
 /// The kind of statement that streams the rows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum StreamingMode {
     /// DataRow messages.
     Select,
     /// CopyData messages.
@@ -28,7 +28,7 @@ const COPY_TABLE: &str = "loadtest_rows";
 /// How many bytes are read from psql at a time.
 const READ_BYTES: usize = 1 << 20;
 
-impl Kind {
+impl StreamingMode {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Select => "SELECT stream (MB/s)",
@@ -51,10 +51,10 @@ impl Kind {
 }
 
 /// Streams `rows` rows through psql and counts the bytes that it prints or reads.
-pub(crate) fn run(bin_dir: &Path, target: &Target, kind: Kind, rows: u64) -> Result<Run> {
+pub(crate) fn run(bin_dir: &Path, target: &BenchmarkTarget, kind: StreamingMode, rows: u64) -> Result<RunResult> {
     let input = match kind {
-        Kind::CopyIn => copy_text(rows),
-        Kind::Select | Kind::CopyOut => String::new(),
+        StreamingMode::CopyIn => copy_text(rows),
+        StreamingMode::Select | StreamingMode::CopyOut => String::new(),
     };
     let before = target.pid.map(cpu::micros).transpose()?;
     let started = Instant::now();
@@ -79,7 +79,7 @@ pub(crate) fn run(bin_dir: &Path, target: &Target, kind: Kind, rows: u64) -> Res
     let after = target.pid.map(cpu::micros).transpose()?;
     let megabytes = bytes as f64 / 1e6;
     let cpu_micros = before.zip(after).map(|(before, after)| (after - before) as f64 / megabytes);
-    Ok(Run { per_second: megabytes / seconds, cpu_micros, p50_micros: None, p99_micros: None })
+    Ok(RunResult { per_second: megabytes / seconds, cpu_micros, p50_micros: None, p99_micros: None })
 }
 
 /// Returns the rows that `Select` reads, in COPY text format.

@@ -2,14 +2,14 @@
 
 /// One endpoint.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
+pub(crate) struct BenchmarkTarget {
     pub(crate) name: String,
     pub(crate) url: String,
     pub(crate) pid: Option<u32>,
 }
 
 /// Parses `NAME=URL` or `NAME=URL,PID`.
-pub(crate) fn parse(text: &str) -> Result<Target, String> {
+pub(crate) fn parse(text: &str) -> Result<BenchmarkTarget, String> {
     let (name, rest) = text.split_once('=').ok_or("write NAME=URL or NAME=URL,PID".to_owned())?;
     let (url, pid) = match rest.rsplit_once(',') {
         Some((url, pid)) => {
@@ -18,5 +18,5 @@ pub(crate) fn parse(text: &str) -> Result<Target, String> {
         }
         None => (rest, None),
     };
-    Ok(Target { name: name.to_owned(), url: url.to_owned(), pid })
+    Ok(BenchmarkTarget { name: name.to_owned(), url: url.to_owned(), pid })
 }

@@ -12,14 +12,14 @@ use writ_proto::v1::command::Command;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 #[derive(Clone)]
-pub(crate) struct Admin {
+pub(crate) struct FleetAdminClient {
     pub(crate) url: String,
     pub(crate) ca: PathBuf,
     client: AdminServiceClient<Channel>,
     token: MetadataValue<Ascii>,
 }
 
-impl Admin {
+impl FleetAdminClient {
     pub(crate) fn new() -> Result<Self> {
         let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
         let (url, ca) = (variable("WRIT_CONTROL_PLANE")?, PathBuf::from(variable("WRIT_CA")?));

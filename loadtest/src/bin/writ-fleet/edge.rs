@@ -17,8 +17,8 @@ use writ_proto::v1::control_to_edge::Message as Told;
 use writ_proto::v1::edge_to_control::Message as Said;
 use writ_proto::{session_credentials, v1};
 
-use crate::admin::Admin;
-use crate::line::Dialer;
+use crate::admin::FleetAdminClient;
+use crate::subscription::SubscriptionConnector;
 
 /// The heartbeat interval of a real edge.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ const PEOPLE: usize = 20;
 
 /// Counters shared by all simulated edges.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct EdgeCounters {
     /// Connection attempts.
     pub(crate) attempts: AtomicU64,
     /// Connections that delivered a configuration.
@@ -40,36 +40,36 @@ pub(crate) struct Counts {
 
 /// A snapshot's signature, decoded without its resources.
 #[derive(Message)]
-struct Head {
+struct SnapshotSignature {
     #[prost(message, optional, tag = "1")]
     signed: Option<v1::SignedEpoch>,
 }
 
 /// A message with a snapshot that arrived as a single part.
 #[derive(Message)]
-struct Whole {
+struct SinglePartSnapshot {
     #[prost(message, optional, tag = "1")]
-    snapshot: Option<Head>,
+    snapshot: Option<SnapshotSignature>,
 }
 
-pub(crate) struct Edge {
+pub(crate) struct SimulatedEdge {
     number: usize,
-    dialer: Dialer,
+    dialer: SubscriptionConnector,
     held: Option<v1::SignedEpoch>,
     epoch: u64,
-    counts: Arc<Counts>,
+    counts: Arc<EdgeCounters>,
 }
 
 fn name(number: usize) -> String {
     format!("simulated-{number}")
 }
 
-impl Edge {
+impl SimulatedEdge {
     pub(crate) async fn enrol(
-        mut admin: Admin,
+        mut admin: FleetAdminClient,
         number: usize,
         root: &Path,
-        counts: Arc<Counts>,
+        counts: Arc<EdgeCounters>,
     ) -> Result<Self> {
         let config = NodeConfig {
             kind: v1::NodeKind::Edge,
@@ -81,7 +81,7 @@ impl Edge {
             join_token: Some(admin.join_token().await?),
             data_dir: root.join(name(number)),
         };
-        let dialer = Dialer::new(&config.control_plane, &enroll_or_load(&config).await?)?;
+        let dialer = SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;
         Ok(Self { number, dialer, held: None, epoch: 0, counts })
     }
 
@@ -134,7 +134,7 @@ impl Edge {
             Some(Told::Delta(delta)) => return Ok(delta.signed),
             Some(Told::Snapshot(snapshot)) => snapshot.signed,
             Some(Told::Part(part)) if part.is_last => {
-                Whole::decode(part.bytes)?.snapshot.context("a change in parts")?.signed
+                SinglePartSnapshot::decode(part.bytes)?.snapshot.context("a change in parts")?.signed
             }
             _ => return Ok(None),
         };

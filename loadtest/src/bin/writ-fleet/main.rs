@@ -4,7 +4,7 @@
 
 mod admin;
 mod edge;
-mod line;
+mod subscription;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 use tokio_postgres::NoTls;
 
-use admin::Admin;
-use edge::{Counts, Edge};
+use admin::FleetAdminClient;
+use edge::{EdgeCounters, SimulatedEdge};
 
 /// The same allocator as `writ`. The system allocator spends a quarter of the machine's CPU
 /// searching the freed buffers of ten thousand closed connections.
@@ -72,7 +72,7 @@ async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
 
 /// Waits until `count` reaches `goal` and the control plane reports all edges as current. The
 /// control plane is polled last, because polling adds load.
-async fn all_follow(admin: &mut Admin, count: &AtomicU64, goal: u64) -> Result<()> {
+async fn all_follow(admin: &mut FleetAdminClient, count: &AtomicU64, goal: u64) -> Result<()> {
     until("the simulated edges", async || count.load(Ordering::Relaxed) >= goal).await?;
     until("all edges", async || admin.behind().await.is_ok_and(|behind| behind == 0)).await
 }
@@ -112,7 +112,7 @@ async fn work(port: u16, service: String, token: String) -> Result<Instant> {
 }
 
 /// Disables one active service after another, and prints how long that takes to have effect.
-async fn revoke(args: &Args, admin: &mut Admin, counts: &Counts) -> Result<()> {
+async fn revoke(args: &Args, admin: &mut FleetAdminClient, counts: &EdgeCounters) -> Result<()> {
     let (mut changes, mut revocations) = (Vec::new(), Vec::new());
     let mut ports = args.ports.iter().cycle();
     for round in 0..args.rounds {
@@ -145,16 +145,16 @@ async fn main() -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
-    let (mut admin, counts) = (Admin::new()?, Arc::new(Counts::default()));
+    let (mut admin, counts) = (FleetAdminClient::new()?, Arc::new(EdgeCounters::default()));
     let (root, simulated) = (tempfile::tempdir_in("/dev/shm")?, args.simulated as u64);
     let people = (0..args.people).map(|n| format!("user:p{n}"));
     let all = people.chain((0..args.rounds).map(|n| format!("service:s{n}")));
     let add = async |id| admin.clone().add_developer(id).await.map(drop);
     stream::iter(all).map(add).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
     eprintln!("{} people; enrolling {simulated} edges", args.people);
-    let enrol = |number| Edge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
+    let enrol = |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
     let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(AT_ONCE);
-    let edges: Vec<Edge> = edges.try_collect().await?;
+    let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
     let (before, begun) = (resident_bytes(args.pid)?, Instant::now());
     let first = Arc::new(Semaphore::new(AT_ONCE));
     edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow(Arc::clone(&first)))));

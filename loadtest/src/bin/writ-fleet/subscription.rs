@@ -31,12 +31,12 @@ const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The control plane's address and the TLS identity that an edge connects with.
-pub(crate) struct Dialer {
+pub(crate) struct SubscriptionConnector {
     subscribe: Uri,
     tls: TlsConnector,
 }
 
-pub(crate) struct Line {
+pub(crate) struct RawSubscription {
     connection: Connection<TlsStream<TcpStream>>,
     send: SendStream<Bytes>,
     receive: RecvStream,
@@ -51,7 +51,7 @@ fn frame(said: v1::edge_to_control::Message) -> Bytes {
     frame.into()
 }
 
-impl Dialer {
+impl SubscriptionConnector {
     pub(crate) fn new(url: &str, identity: &NodeIdentity) -> Result<Self> {
         let verifier = peer::verifier(identity.ca_pem.as_bytes(), PeerRole::ControlPlane)?;
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());
@@ -64,7 +64,7 @@ impl Dialer {
         Ok(Self { subscribe, tls: Arc::new(config).into() })
     }
 
-    pub(crate) async fn subscribe(&self, hello: v1::EdgeHello) -> Result<Line> {
+    pub(crate) async fn subscribe(&self, hello: v1::EdgeHello) -> Result<RawSubscription> {
         let host = self.subscribe.host().context("no host")?;
         let socket =
             TcpStream::connect((host, self.subscribe.port_u16().context("no port")?)).await?;
@@ -82,11 +82,11 @@ impl Dialer {
             answer = answer => answer?.into_body(),
             ended = &mut connection => bail!("no answer: {ended:?}"),
         };
-        Ok(Line { connection, send, receive, received: BytesMut::new() })
+        Ok(RawSubscription { connection, send, receive, received: BytesMut::new() })
     }
 }
 
-impl Line {
+impl RawSubscription {
     /// Queues a message. It is sent while `hear` waits for the next one.
     pub(crate) fn say(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
         Ok(self.send.send_data(frame(said), false)?)
