@@ -10,8 +10,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_audit::PublicKey;
 use writ_model::PrincipalId;
-use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, config_follower, private_directory};
-use writ_proto::{metrics_port, v1};
+use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, config_follower, private_directory};
+use writ_node::metrics_port;
+use writ_proto::v1;
 
 use crate::auth::TokenAuthenticator;
 use crate::bucket::Bucket;

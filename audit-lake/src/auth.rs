@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, DurationMs, Timestamp};
-use writ_proto::node::{FollowerHandle, LastContact, NodeRemoval};
-use writ_proto::token::{Audience, TokenError, TokenVerifier};
+use writ_node::{FollowerHandle, LastContact, NodeRemoval};
+use writ_node::token::{Audience, TokenError, TokenVerifier};
 
 use crate::pg::{AuthError, Authenticator, AuditorIdentity};
 use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, PrincipalReach, ReadScope};
@@ -123,7 +123,7 @@ mod tests {
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::config::TokenKey;
     use writ_model::{Epoch, Principal, PrincipalId};
-    use writ_proto::token::{TokenClaims, issue};
+    use writ_node::token::{TokenClaims, issue};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 

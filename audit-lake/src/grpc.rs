@@ -18,9 +18,9 @@ use writ_audit::{ChainHash, ChainedRecord};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::handshake_limit::HandshakeLimiter;
-use writ_proto::peer::{PeerIdentity, PeerError, PeerRole, key_digest};
-use writ_proto::preface_timeout::PrefaceTimeout;
+use writ_node::handshake_limit::HandshakeLimiter;
+use writ_node::peer::{PeerIdentity, PeerError, PeerRole, key_digest};
+use writ_node::preface_timeout::PrefaceTimeout;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 

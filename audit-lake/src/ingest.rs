@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use writ_audit::{ChainError, ChainState, ChainedRecord, Record, merkle};
 use writ_model::{EnvironmentName, Timestamp};
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::record_validation;
 use crate::error::{IngestError, StoreError};

@@ -36,7 +36,7 @@ pub enum LakeError {
     Tls(String),
     /// Enrolment or the configuration watch failed.
     #[error(transparent)]
-    Node(#[from] writ_proto::node::NodeError),
+    Node(#[from] writ_node::NodeError),
     /// An entry in `workers` is not a valid address.
     #[error(
         "`{0}` in `workers` is not a valid address; write HOST:PORT, with a host from the worker's `host_names`"

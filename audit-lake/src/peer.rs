@@ -3,7 +3,7 @@
 use writ_audit::is_stream_of;
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
-use writ_proto::peer::{PeerIdentity, PeerRole};
+use writ_node::peer::{PeerIdentity, PeerRole};
 
 /// The prefix of control-plane source names. No edge may use it.
 pub(crate) const CONTROL_PLANE_PREFIX: &str = "control-plane:";

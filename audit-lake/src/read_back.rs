@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use writ_model::config::EdgeConfig;
-use writ_proto::peer::PeerRole;
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
 

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use writ_proto::node::private_directory;
+use writ_node::private_directory;
 
 use crate::disk_space::{SHORT_BYTES, has_free};
 use crate::resource_ledger::RUNNERS_MAX;

@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use writ_proto::node::private_directory;
+use writ_node::private_directory;
 
 use crate::lake_error::LakeError;
 use crate::launch::{ProcessLauncher, UnlinkedSocket, SqlProgram};

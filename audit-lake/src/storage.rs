@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_model::Timestamp;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::bucket::{Bucket, BucketMirror, claim};
 use crate::checkpoint_bundles;

@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use writ_proto::node::NodeIdentity;
+use writ_node::NodeIdentity;
 
 use crate::lake_error::LakeError;
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use writ_proto::idempotent_retry::RetryingChannel;
-use writ_proto::peer::{self, ExpectedPeer, PeerRole};
-use writ_proto::endpoints::KnownEndpoints;
+use writ_node::idempotent_retry::RetryingChannel;
+use writ_node::peer;
+use writ_node::peer::{ExpectedPeer, PeerRole};
+use writ_node::endpoints::KnownEndpoints;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
-use writ_proto::{GRPC_MESSAGE_BYTES_MAX, endpoints, v1};
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+use writ_node::endpoints;
 
 use crate::failure::{Failure, Result, chain, file};
 use crate::settings::ClientSettings;

@@ -3,8 +3,8 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use writ_model::{PrincipalId, Timestamp};
-use writ_proto::key_proof;
-use writ_proto::key_proof::ProofPurpose;
+use writ_node::key_proof;
+use writ_node::key_proof::ProofPurpose;
 use writ_proto::v1;
 
 use crate::client;

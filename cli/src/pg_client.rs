@@ -11,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
-use writ_proto::peer::{self, PeerRole};
+use writ_node::peer;
+use writ_node::peer::PeerRole;
 
 use crate::failure::{Failure, Result, chain, file};
 

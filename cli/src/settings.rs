@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
-use writ_proto::token::Audience;
+use writ_node::token::Audience;
 
 use crate::args::GlobalOptions;
 use crate::failure::{Failure, Result, file};

@@ -1,7 +1,7 @@
 //! Exchanges the user's control plane token for an edge or lake token. The new token serves as the
 //! password and expires with the login.
 
-use writ_proto::token::Audience;
+use writ_node::token::Audience;
 use writ_proto::v1;
 
 use crate::client;

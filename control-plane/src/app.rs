@@ -21,8 +21,8 @@ use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::config::PolicyFile;
 use writ_model::ids::IdError;
 use writ_model::{DurationMs, EventSeq, Principal, PrincipalId, Timestamp};
-use writ_proto::node::{Clock, private_directory};
-use writ_proto::token::{Audience, TokenError};
+use writ_node::{Clock, private_directory};
+use writ_node::token::{Audience, TokenError};
 
 use crate::grpc::admin_service::AdminHandler;
 use crate::pki::ca::{CaError, ServerCertificateResolver, CertificateSubject};

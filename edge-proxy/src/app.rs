@@ -15,9 +15,10 @@ use writ_audit::LONE_ID_BYTES;
 use writ_audit::record::RECORD_VERSION;
 use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
-use writ_proto::node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
-use writ_proto::usage::process_name;
-use writ_proto::{metrics_port, peer, v1};
+use writ_node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
+use writ_node::usage::process_name;
+use writ_node::{metrics_port, peer};
+use writ_proto::v1;
 
 use crate::control_plane::approvals::ApprovalClient;
 use crate::database::classifier;

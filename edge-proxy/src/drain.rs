@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use writ_model::sqlstate;
-use writ_proto::node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
+use writ_node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
 use writ_proto::v1;
 
 use crate::accept::acceptor::ClientRefusal;

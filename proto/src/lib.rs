@@ -1,24 +1,12 @@
 //! The interfaces between planes: generated gRPC messages and services, fail-closed conversions to
 //! the model, the configuration store of edges and lakes, and tokens.
 
-pub mod idempotent_retry;
 pub mod convert;
 pub mod session_credentials;
-pub mod unauthenticated;
-pub mod handshake_limit;
 pub mod logins;
-pub mod metrics_port;
-pub mod node;
 pub mod chunking;
 pub mod passwords;
-pub mod peer;
 pub mod redaction;
-pub mod preface_timeout;
-pub mod key_proof;
-pub mod endpoints;
-pub mod config_store;
-pub mod token;
-pub mod usage;
 
 /// Generated from `writ/v1/*.proto`.
 #[allow(missing_docs, clippy::all, unreachable_pub, rust_2018_idioms)]

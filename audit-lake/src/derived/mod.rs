@@ -24,7 +24,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use writ_audit::{PublicKey, SigningKey};
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::data_files::WrittenFile;
 use crate::error::StoreError;

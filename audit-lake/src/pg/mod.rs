@@ -24,8 +24,8 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_model::{PrincipalId, Timestamp};
-use writ_proto::node::Clock;
-use writ_proto::token::VerifiedToken;
+use writ_node::Clock;
+use writ_node::token::VerifiedToken;
 
 use crate::listen;
 use crate::scope::ReadScope;

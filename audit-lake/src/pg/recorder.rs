@@ -18,7 +18,7 @@ use writ_audit::{
     SourceStarted,
 };
 use writ_model::{PrincipalId, Timestamp};
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use super::refused_logins::RefusalLimiter;
 use crate::error::IngestError;

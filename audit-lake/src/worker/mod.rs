@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
-use writ_proto::node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follower, private_directory};
-use writ_proto::peer::PeerRole;
+use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follower, private_directory};
+use writ_node::peer::PeerRole;
 
 use self::cancellation::{CancelOnRequestEnd, UntilEnded};
 use crate::workers::plan_codec::PlanSettings;

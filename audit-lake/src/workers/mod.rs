@@ -21,8 +21,9 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Identity};
 use url::Url;
 use writ_model::config::EdgeConfig;
-use writ_proto::node::{FollowerHandle, NodeIdentity};
-use writ_proto::peer::{self, ExpectedPeer, PeerIdentity, PeerRole};
+use writ_node::{FollowerHandle, NodeIdentity};
+use writ_node::peer;
+use writ_node::peer::{ExpectedPeer, PeerIdentity, PeerRole};
 
 use crate::lake_error::LakeError;
 pub(crate) use planner::DistributingPlanner;

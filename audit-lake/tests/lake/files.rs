@@ -11,7 +11,7 @@ use writ_audit::{ChainedRecord, PublicKey};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::{CommitIntervals, IngestError, IngestPort};
 use writ_model::Timestamp;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 pub const NOW: Timestamp = Timestamp(1_700_000_100_000_000);
 

@@ -9,8 +9,9 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use writ_model::{Actor, Epoch, Principal, Timestamp};
-use writ_proto::token::{Audience, TokenClaims};
-use writ_proto::{config_store, token, v1};
+use writ_node::token::{Audience, TokenClaims};
+use writ_node::{config_store, token};
+use writ_proto::v1;
 
 use crate::files::NOW;
 
@@ -64,7 +65,7 @@ impl Authority {
     /// Binds `name` to the key of a certificate, for an environment.
     pub fn enrol(&mut self, name: &str, certified: &Certified, environment: &str) {
         let certificate = CertificateDer::from_pem_slice(certified.certificate.as_bytes());
-        let key = writ_proto::peer::key_digest(&certificate.expect("pem")).expect("a key").to_vec();
+        let key = writ_node::peer::key_digest(&certificate.expect("pem")).expect("a key").to_vec();
         let (name, environment) = (name.to_owned(), environment.to_owned());
         self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
     }

@@ -22,7 +22,7 @@ use writ_audit_lake::app::{self, LakeConfig, LakePorts, RunningLake};
 use writ_audit_lake::retention::RetentionConfig;
 use writ_audit_lake::verify::verify;
 use writ_audit_lake::workers::WorkerPoolConfig;
-use writ_proto::token::Audience;
+use writ_node::token::Audience;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 

@@ -13,7 +13,7 @@ use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::worker;
 use writ_audit_lake::workers::{WorkerPoolConfig};
-use writ_proto::node::NodeConfig;
+use writ_node::NodeConfig;
 use writ_proto::v1;
 
 use crate::endless::{IN_TIME, erin};

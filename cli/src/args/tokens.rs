@@ -1,7 +1,7 @@
 //! Arguments of `writ token`.
 
 use clap::Subcommand;
-use writ_proto::token::Audience;
+use writ_node::token::Audience;
 
 use super::duration_ms;
 

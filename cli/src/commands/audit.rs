@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
-use writ_proto::peer::PeerRole;
+use writ_node::peer::PeerRole;
 
 use super::questions::{self, PreparedQuestion};
 use crate::args::{AuditCommand, LakeAddress};

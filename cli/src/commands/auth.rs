@@ -144,7 +144,7 @@ pub(super) async fn connect_to_edge(
         dbname: database.to_owned(),
         ca: Some(settings.ca()?.into()),
     };
-    crate::pg_client::connect(&target, writ_proto::peer::PeerRole::Edge).await
+    crate::pg_client::connect(&target, writ_node::peer::PeerRole::Edge).await
 }
 
 /// Splits an edge's address into host and port.

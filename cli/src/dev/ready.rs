@@ -4,7 +4,7 @@ use std::future::Future;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use writ_proto::peer::PeerRole;
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use super::state_files::DevSettings;

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use writ_proto::token::Audience;
+use writ_node::token::Audience;
 use writ_proto::v1;
 
 use super::bootstrap::{ENVIRONMENT, SAMPLES, SamplePrincipal};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use writ_proto::peer::PeerRole;
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};

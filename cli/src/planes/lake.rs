@@ -16,7 +16,7 @@ use writ_audit_lake::workers::{SHARE_BYTES, WorkerPoolConfig};
 use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram};
 use writ_evidence::Moment;
 use writ_model::Timestamp;
-use writ_proto::node::NodeConfig;
+use writ_node::NodeConfig;
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};

@@ -63,7 +63,7 @@ pub(super) fn absent(plane: &str) -> Failure {
 }
 
 #[cfg(any(feature = "edge", feature = "lake"))]
-pub(super) fn clock() -> writ_proto::node::Clock {
+pub(super) fn clock() -> writ_node::Clock {
     Arc::new(now)
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tonic::Request;
 use writ_control_plane::app::ControlPlanePorts;
 use writ_control_plane::{PendingJoin, node_proof};
-use writ_proto::idempotent_retry::RetryingChannel;
+use writ_node::idempotent_retry::RetryingChannel;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 

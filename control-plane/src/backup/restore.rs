@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use writ_control_core::{ActorName, Command, ChainLinks, ControlState, Submission, decide, fleet, seal};
 use writ_model::{Epoch, EventSeq, Timestamp};
-use writ_proto::node::private_directory;
+use writ_node::private_directory;
 
 use super::lake_recovery::{LogEnd, take_back};
 use super::file_format::PartOpener;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use parking_lot::Mutex;
 use writ_control_core::ControlState;
 use writ_model::{EdgeId, EnvironmentName, Timestamp};
-use writ_proto::usage::UsageTable;
+use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
 
 use crate::grpc::convert::wire_kind;

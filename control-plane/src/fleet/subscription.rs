@@ -16,7 +16,7 @@ use writ_control_core::{
 };
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
-use writ_proto::config_store::{ConfigStore, VerifiedEpoch};
+use writ_node::config_store::{ConfigStore, VerifiedEpoch};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;

@@ -13,9 +13,10 @@ use writ_control_core::{
     ActorName, Command, EventHash, FleetNode, NodeKind, ControlState, approvals, fleet, host_names,
 };
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
-use writ_proto::node::NodeRemoval;
+use writ_node::NodeRemoval;
 use writ_proto::v1::edge_service_server::EdgeService;
-use writ_proto::{peer, v1};
+use writ_node::peer;
+use writ_proto::v1;
 
 use crate::app::IdGenerator;
 use crate::pki::ca::{CaError, SigningRequest, CertificateSubject};

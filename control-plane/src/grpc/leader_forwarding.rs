@@ -25,7 +25,7 @@ use tonic::codegen::{Body as _, BoxFuture, Service, http};
 use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::ControlState;
-use writ_proto::idempotent_retry::{RetryOutcome, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
+use writ_node::idempotent_retry::{RetryOutcome, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
 
 use crate::app::IdGenerator;
 use crate::pki::ca::CertificateSubject;

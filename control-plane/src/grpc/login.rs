@@ -9,9 +9,9 @@ use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Event, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
-use writ_proto::key_proof;
-use writ_proto::key_proof::ProofPurpose;
-use writ_proto::token::Audience;
+use writ_node::key_proof;
+use writ_node::key_proof::ProofPurpose;
+use writ_node::token::Audience;
 use writ_proto::v1;
 
 use crate::grpc::admin_service::AdminHandler;

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use writ_control_core::GROUP_ADMINS;
 use writ_control_core::policy::POLICY_BYTES_MAX;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::unauthenticated::UnauthenticatedConnections;
+use writ_node::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;

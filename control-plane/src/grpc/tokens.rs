@@ -7,7 +7,8 @@ use writ_control_core::identity::tokens::OutstandingToken;
 use writ_control_core::{ActorName, Command, Event, IssuedToken, ControlState, identity};
 use writ_model::ids::PrincipalKind;
 use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
-use writ_proto::token::{self, Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
+use writ_node::token;
+use writ_node::token::{Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
 use writ_proto::v1;
 
 use crate::grpc::admin_service::{AdminHandler, READERS};

@@ -16,8 +16,8 @@ use writ_control_core::{
 };
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
-use writ_proto::node::Clock;
-use writ_proto::token::SignatureCache;
+use writ_node::Clock;
+use writ_node::token::SignatureCache;
 
 use crate::membership::cluster_view;
 use crate::membership::cluster_view::{ClusterView, until};

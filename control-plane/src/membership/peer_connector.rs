@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint, Identity};
-use writ_proto::node::Clock;
-use writ_proto::peer::{self, EnrollmentCheck, ExpectedPeer, PeerRole};
+use writ_node::Clock;
+use writ_node::peer;
+use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
 use writ_proto::v1;
 
 use crate::pki::ca::CertificateSubject;

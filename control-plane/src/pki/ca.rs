@@ -11,7 +11,7 @@ use rcgen::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use writ_control_core::{EventHash, NodeKind};
 use writ_model::{DurationMs, EdgeId, Timestamp};
-use writ_proto::peer::{PeerIdentity, PeerRole};
+use writ_node::peer::{PeerIdentity, PeerRole};
 
 use crate::app::RandomSource;
 
@@ -106,7 +106,7 @@ impl SigningRequest {
         request.map(Self).map_err(|e| CaError::Request(e.to_string()))
     }
 
-    /// Returns the SHA-256 of the public key. It equals [`writ_proto::peer::key_digest`] of the
+    /// Returns the SHA-256 of the public key. It equals [`writ_node::peer::key_digest`] of the
     /// issued certificate.
     #[must_use]
     pub fn key(&self) -> EventHash {
@@ -302,7 +302,7 @@ mod tests {
         let subject = CertificateSubject::Node(NodeKind::Edge, "edge-1".parse().expect("id"));
         let signed = ca().sign(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
         let der = CertificateDer::from_pem_slice(signed.as_bytes()).expect("pem");
-        assert_eq!(writ_proto::peer::key_digest(&der), Ok(csr.key().0));
+        assert_eq!(writ_node::peer::key_digest(&der), Ok(csr.key().0));
         assert_eq!(CertificateSubject::of(&der), Some(subject));
         let (_, parsed) = X509Certificate::from_der(&der).expect("x509");
         assert!(!parsed.is_ca());

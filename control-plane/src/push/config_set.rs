@@ -10,7 +10,7 @@ use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{EventHash, ControlState};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
-use writ_proto::config_store::{VerifiedEpoch, sign_statement, summary};
+use writ_node::config_store::{VerifiedEpoch, sign_statement, summary};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use writ_control_core::{Approval, DepartedNodes, FleetNode, ControlState, PersistentMap};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName};
-use writ_proto::config_store::{VerifiedEpoch, StoreError, proven};
+use writ_node::config_store::{VerifiedEpoch, StoreError, proven};
 use writ_proto::v1;
 
 use crate::grpc::convert;

@@ -9,7 +9,7 @@ use writ_control_core::{
 use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
 use writ_model::{DurationMs, Principal, Timestamp};
 use writ_proto::chunking::ChunkAssembler;
-use writ_proto::config_store::ConfigStore;
+use writ_node::config_store::ConfigStore;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use super::*;

@@ -10,7 +10,7 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{LEVEL, ControlState};
 use writ_model::EventSeq;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 use writ_proto::v1;
 use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_server::ReplicationService;

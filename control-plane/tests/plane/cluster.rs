@@ -12,7 +12,7 @@ use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningCont
 use writ_control_plane::backup::restore;
 use writ_control_plane::{PendingJoin, node_proof};
 use writ_model::Timestamp;
-use writ_proto::idempotent_retry::REQUEST_HEADER;
+use writ_node::idempotent_retry::REQUEST_HEADER;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -215,7 +215,7 @@ async fn any_node_answers_and_the_leader_may_go() {
     // An edge follows a node that does not lead, and goes on with another one.
     let mut config = three.world.node("edge-1", v1::NodeKind::Edge).await;
     config.control_plane = format!("{},{}", urls[1], urls[2]);
-    let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
+    let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
     let mut edge = Edge::start(config, identity);
     edge.until(|config| config.policies.iter().any(|file| file.text == "// by 2")).await;
 
@@ -428,13 +428,13 @@ async fn edges_that_read_nothing_hold_up_no_other() {
     let join = async |name: &str| {
         let mut config = three.world.node(name, v1::NodeKind::Edge).await;
         config.control_plane.clone_from(&urls[1]);
-        let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
+        let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
         (config, identity)
     };
     let mut stalled = Vec::new();
     for number in 0..6 {
         let (_, identity) = join(&format!("stalled-{number}")).await;
-        let channel = identity.channel(&urls[1], writ_proto::peer::PeerRole::ControlPlane);
+        let channel = identity.channel(&urls[1], writ_node::peer::PeerRole::ControlPlane);
         let hello = v1::edge_to_control::Message::Hello(v1::EdgeHello::default());
         let said = tokio_stream::once(v1::EdgeToControl { message: Some(hello) });
         let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());

@@ -9,9 +9,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
 use writ_control_plane::app::{ControlPlaneConfig, StartError, start};
-use writ_proto::handshake_limit::HANDSHAKE_MAX;
-use writ_proto::peer::{self, PeerRole};
-use writ_proto::preface_timeout::PREFACE_MAX;
+use writ_node::handshake_limit::HANDSHAKE_MAX;
+use writ_node::peer;
+use writ_node::peer::PeerRole;
+use writ_node::preface_timeout::PREFACE_MAX;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -97,11 +98,11 @@ async fn a_node_cannot_take_the_control_planes_name() {
     let mut node = world.node("edge-1", v1::NodeKind::Edge).await;
     for name in ["control.example", "CONTROL.Example", "control.example."] {
         node.host_names.push(name.into());
-        let refused = writ_proto::node::enroll_or_load(&node).await.expect_err("refused");
+        let refused = writ_node::enroll_or_load(&node).await.expect_err("refused");
         assert!(refused.to_string().contains("own name"), "{refused}");
         node.host_names.pop();
     }
-    writ_proto::node::enroll_or_load(&node).await.expect("the token is still good");
+    writ_node::enroll_or_load(&node).await.expect("the token is still good");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio_stream::wrappers::ReceiverStream;
 use writ_model::{DurationMs, Timestamp};
-use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
+use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
 use writ_proto::chunking::PART_BYTES_MAX;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -137,8 +137,8 @@ async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
     for (name, who) in [("edge-1", "user:dana"), ("edge-2", "user:ada")] {
         world.person(who, &["developers"], "").await;
         let config = world.node(name, v1::NodeKind::Edge).await;
-        let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
-        let channel = identity.channel(&config.control_plane, writ_proto::peer::PeerRole::ControlPlane);
+        let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
+        let channel = identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
         let grounds = vec![writ_proto::session_credentials::digest(who)];
         let said = [
             Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
@@ -196,12 +196,12 @@ async fn a_lake_gets_identities_and_nothing_else() {
     world.shop().await;
     let config = world.node("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&config).await.expect("enrolled");
-    let ports = writ_proto::node::FollowPorts {
+    let ports = writ_node::FollowPorts {
         clock: ports().clock,
         apply: std::sync::Arc::new(|_| Ok(())),
         heartbeat: std::sync::Arc::new(v1::EdgeHeartbeat::default),
     };
-    let mut followed = writ_proto::node::follow(config, identity, ports).expect("following");
+    let mut followed = writ_node::follow(config, identity, ports).expect("following");
     let wait = followed.config.wait_for(|c| c.epoch.0 > 0);
     let config = tokio::time::timeout(PATIENCE, wait).await.expect("in time").expect("one").clone();
     assert!(!config.principals.is_empty() && !config.token_keys.is_empty());

@@ -11,7 +11,7 @@ use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 use writ_audit::{RecordBody, ChainHash, ChainState, ChainedRecordRef, Record};
 use writ_control_plane::pki::ca::CertificateSubject;
-use writ_proto::node::{NodeIdentity, enroll_or_load};
+use writ_node::{NodeIdentity, enroll_or_load};
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};

@@ -9,7 +9,7 @@ use writ_control_plane::app::{self, ControlPlanePorts};
 use writ_control_plane::raft::{Durability, RaftStore};
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, EventSeq};
-use writ_proto::node::{NodeConfig, enroll_or_load};
+use writ_node::{NodeConfig, enroll_or_load};
 use writ_proto::v1;
 
 use crate::world::*;

@@ -1,6 +1,6 @@
 //! Operators look at sessions and end them, over the stream that an edge holds open.
 
-use writ_proto::node::NodeCommand;
+use writ_node::NodeCommand;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -100,7 +100,7 @@ async fn a_session_is_ended_whoever_else_claims_it() {
     let mut config = world.node("a-dev", v1::NodeKind::Edge).await;
     config.environment = Some("dev".parse().expect("id"));
     config.join_token = Some(world.join_token(v1::NodeKind::Edge, "dev").await);
-    let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
+    let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
     let elsewhere = Edge::start(config, identity);
     let mut orders = Vec::new();
     for mut edge in [elsewhere, world.edge("b-thief").await, world.edge("edge-1").await] {

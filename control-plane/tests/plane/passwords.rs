@@ -4,7 +4,7 @@ use tokio_stream::StreamExt;
 use tonic::Code;
 use writ_model::Secret;
 use writ_model::password::{KEY_BYTES, SALT_BYTES};
-use writ_proto::node::enroll_or_load;
+use writ_node::enroll_or_load;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 

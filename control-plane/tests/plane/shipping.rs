@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use writ_audit::RecordBody;
 use writ_control_plane::pki::ca::CertificateSubject;
 use writ_control_plane::raft::{Durability, RaftStore};
-use writ_proto::peer::PeerRole;
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 

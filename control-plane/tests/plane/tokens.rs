@@ -1,9 +1,9 @@
 //! Who acts is who proved it (C6): what tokens open, who gets them, and when they end.
 
 use tonic::Code;
-use writ_proto::idempotent_retry::REQUEST_HEADER;
-use writ_proto::key_proof::ProofPurpose;
-use writ_proto::token::{TokenError, TokenVerifier};
+use writ_node::idempotent_retry::REQUEST_HEADER;
+use writ_node::key_proof::ProofPurpose;
+use writ_node::token::{TokenError, TokenVerifier};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use writ_proto::node::{FollowerHandle, NodeCommand, NodeIdentity};
+use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
 
 use crate::drain::DrainController;
 use crate::session::listing;

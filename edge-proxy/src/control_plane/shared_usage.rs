@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use writ_edge_core::usage_ledger::UsageLedger;
 
-use writ_proto::node::{Clock, files};
-use writ_proto::usage::{UsageTable, wire_count};
+use writ_node::{Clock, files};
+use writ_node::usage::{UsageTable, wire_count};
 use writ_proto::v1;
 
 /// Interval between usage reports.

@@ -7,7 +7,7 @@ use writ_edge_core::policy_gate::override_bindings::OverrideBindings;
 use writ_model::config::ColumnClassification;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnRef, DatabaseName};
-use writ_proto::node::{read_file, write_file};
+use writ_node::{read_file, write_file};
 
 /// The persisted override bindings of one database.
 #[derive(Debug, Default)]

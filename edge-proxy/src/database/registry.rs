@@ -22,7 +22,7 @@ use writ_model::pre_approval::DigestList;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_policy::Policies;
-use writ_proto::node::{Clock, LastContact};
+use writ_node::{Clock, LastContact};
 use writ_proto::v1;
 
 use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};

@@ -15,7 +15,7 @@ use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, DefinitionOids};
 use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use super::census::{ServerCensus, CensusPorts};
 use super::sampler_task::TableSamplerHandle;

@@ -11,7 +11,7 @@ use writ_audit::{
 };
 use writ_edge_core::{Journal, JournalFull};
 use writ_model::Timestamp;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::database::AuditRecordSink;
 use crate::spool::facts_dedup::{WrittenFacts, period};

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use writ_edge_core::wire::startup::CancelRequest;
 use writ_model::Secret;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use super::wire::TakeoverConnection;
 use super::{SuccessorMessage, PredecessorMessage};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 use tokio::net::{UnixListener, UnixStream};
-use writ_proto::node::private_directory;
+use writ_node::private_directory;
 
 /// The name of the socket's directory, inside the edge's data directory.
 const DIRECTORY: &str = "control";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_model::DatabaseName;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::drain::DrainController;
 use crate::limits::ResourceLimiter;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use writ_edge_core::trace_context::TraceContext;
 use writ_model::Timestamp;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::telemetry::metrics::Counter;
 use crate::telemetry::metrics::EdgeMetrics;

@@ -5,7 +5,7 @@ use rustls::pki_types::CertificateDer;
 use writ_edge_core::auth::login::LoginMethod;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, PrincipalId, Timestamp};
-use writ_proto::token::VerifiedToken;
+use writ_node::token::VerifiedToken;
 
 use super::logins;
 use crate::accept::client_certificates::ClientCas;
@@ -117,7 +117,7 @@ mod tests {
     use writ_model::DurationMs;
     use writ_model::config::{Environment, TokenKey, StaleConfigAction};
     use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions};
-    use writ_proto::token::{Audience, TokenClaims, TokenVerifier, issue};
+    use writ_node::token::{Audience, TokenClaims, TokenVerifier, issue};
 
     use super::*;
     use crate::accept::client_certificates::tests::{Issuer, ca, issued, params};

@@ -20,8 +20,8 @@ use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
 use writ_model::sqlstate;
 use writ_model::{Actor, PrincipalId, Secret};
-use writ_proto::node::Clock;
-use writ_proto::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
+use writ_node::Clock;
+use writ_node::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
 
 use crate::accept::client_certificates;
 use crate::accept::acceptor::{ClientRefusal, STARTUP_TIMEOUT, no_configuration};

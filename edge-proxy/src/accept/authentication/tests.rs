@@ -12,7 +12,7 @@ use writ_edge_core::auth::scram::{SCRAM, SCRAM_PLUS};
 use writ_model::config::{Environment, TokenKey, StaleConfigAction};
 use writ_model::password::{PasswordKeys, PasswordVerifiers};
 use writ_model::{DurationMs, Timestamp};
-use writ_proto::token::{TokenClaims, issue};
+use writ_node::token::{TokenClaims, issue};
 
 use super::*;
 use crate::accept::handshake::{HandshakeOutcome, open};

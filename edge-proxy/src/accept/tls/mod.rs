@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use writ_edge_core::auth::scram::ChannelBindingData;
 use writ_edge_core::wire::startup::ALPN;
-use writ_proto::node::NodeIdentity;
+use writ_node::NodeIdentity;
 
 use crate::accept::client_certificates::DeferredCertVerifier;
 use crate::upstream::end_point;

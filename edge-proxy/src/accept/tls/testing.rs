@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use writ_model::Timestamp;
-use writ_proto::node::NodeIdentity;
+use writ_node::NodeIdentity;
 
 use super::ServerTlsProvider;
 
@@ -25,7 +25,7 @@ pub(crate) fn listener() -> (ServerTlsProvider, CertificateDer<'static>) {
     let certificate = params.self_signed(&key).expect("a certificate");
     let (_, identity) = watch::channel(Arc::new(NodeIdentity {
         event: 0,
-        places: writ_proto::endpoints::KnownEndpoints::default(),
+        places: writ_node::endpoints::KnownEndpoints::default(),
         certificate_pem: certificate.pem(),
         key_pem: key.serialize_pem(),
         ca_pem: certificate.pem(),

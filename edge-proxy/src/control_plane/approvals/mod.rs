@@ -10,9 +10,9 @@ use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
 use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, ApprovalPurpose};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
-use writ_proto::idempotent_retry::RetryingChannel;
-use writ_proto::node::{Clock, NodeIdentity};
-use writ_proto::peer::PeerRole;
+use writ_node::idempotent_retry::RetryingChannel;
+use writ_node::{Clock, NodeIdentity};
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 

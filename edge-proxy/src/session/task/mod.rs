@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use writ_edge_core::policy_gate::PolicyGate;
 use writ_edge_core::{StepContext, EndReason, Outbox, Session};
 use writ_model::sqlstate;
-use writ_proto::node::Clock;
+use writ_node::Clock;
 
 use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
 use crate::accept::acceptor::ClientRefusal;

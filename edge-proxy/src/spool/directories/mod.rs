@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::{
     LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
 };
-use writ_proto::node::private_directory;
+use writ_node::private_directory;
 
 use crate::spool::shipper;
 use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};

@@ -25,8 +25,8 @@ use writ_audit::{ChainHash, ChainState, ChainedRecord};
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::node::NodeIdentity;
-use writ_proto::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
+use writ_node::NodeIdentity;
+use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 

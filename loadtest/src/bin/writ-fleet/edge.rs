@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use prost::Message;
 use tokio::sync::Semaphore;
-use writ_proto::node::{Backoff, NodeConfig, enroll_or_load};
+use writ_node::{Backoff, NodeConfig, enroll_or_load};
 use writ_proto::v1::control_to_edge::Message as Told;
 use writ_proto::v1::edge_to_control::Message as Said;
 use writ_proto::{session_credentials, v1};

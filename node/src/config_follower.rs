@@ -16,12 +16,12 @@ use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
 use super::last_contact::LastContactFile;
 use super::identity::{chain, learn, renew};
 use super::{Backoff, Clock, LastContact, NodeConfig, NodeError, NodeIdentity, NodeRemoval, files};
-use crate::GRPC_MESSAGE_BYTES_MAX;
-use crate::chunking::ChunkAssembler;
+use writ_proto::GRPC_MESSAGE_BYTES_MAX;
+use writ_proto::chunking::ChunkAssembler;
 use crate::peer::PeerRole;
 use crate::config_store::{ConfigStore, StoreError};
-use crate::v1;
-use crate::v1::edge_service_client::EdgeServiceClient;
+use writ_proto::v1;
+use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use v1::control_to_edge::Message as FromControl;
 use v1::edge_to_control::Message as ToControl;
 

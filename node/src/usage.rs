@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use writ_model::{UsageCounter, PrincipalId, RuleId, BudgetWindow, Timestamp, Usage};
 
-use crate::v1;
+use writ_proto::v1;
 
 /// The maximum number of minutes that a count may be in the future. A later count is ignored, and
 /// is resent until this clock catches up.

@@ -16,8 +16,8 @@ use crate::idempotent_retry::RetryingChannel;
 use crate::peer::{self, ExpectedPeer, PeerTlsError, PeerRole};
 use crate::endpoints;
 use crate::endpoints::KnownEndpoints;
-use crate::v1;
-use crate::v1::edge_service_client::EdgeServiceClient;
+use writ_proto::v1;
+use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
 /// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

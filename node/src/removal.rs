@@ -13,7 +13,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use super::{NodeConfig, NodeError, files};
-use crate::v1;
+use writ_proto::v1;
 
 /// The gRPC metadata key that carries a [`v1::NodeRemoved`].
 const METADATA_KEY: &str = "writ-removed-bin";

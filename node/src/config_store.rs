@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{EnvironmentName, Epoch, EventSeq};
 
-use crate::convert::ConvertError;
-use crate::v1;
+use writ_proto::convert::ConvertError;
+use writ_proto::v1;
 
 /// The reason that a configuration is rejected. The message is sent to the control plane and shown
 /// to operators.
@@ -348,11 +348,11 @@ fn add(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertErr
         Kind::Environment(wire) => config.environment = Some(wire.try_into()?),
         Kind::TokenKey(wire) => config.token_keys.push(wire.into()),
         Kind::Passwords(wire) => {
-            let (principal, passwords) = crate::passwords::from_wire(wire)?;
+            let (principal, passwords) = writ_proto::passwords::from_wire(wire)?;
             config.passwords.insert(principal, passwords);
         }
         Kind::MockSalts(v1::MockSalts { secret }) => {
-            config.mock_salts = Some(crate::passwords::key("mock_salts.secret", &secret)?);
+            config.mock_salts = Some(writ_proto::passwords::key("mock_salts.secret", &secret)?);
         }
         Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
         Kind::Node(v1::EnrolledNode { name, key, environment, departed }) => {

@@ -4,6 +4,17 @@
 //! starts from the last known good configuration if the control plane is unreachable, and stops
 //! serving when it is removed.
 
+pub mod idempotent_retry;
+pub mod unauthenticated;
+pub mod handshake_limit;
+pub mod metrics_port;
+pub mod peer;
+pub mod preface_timeout;
+pub mod key_proof;
+pub mod endpoints;
+pub mod config_store;
+pub mod token;
+pub mod usage;
 mod backoff;
 mod directory;
 pub mod files;
@@ -25,7 +36,7 @@ use std::sync::Arc;
 
 use writ_model::{EnvironmentName, Timestamp};
 
-use crate::v1;
+use writ_proto::v1;
 
 /// A source of the current time. Only composition roots create one that reads the system clock.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
