@@ -11,7 +11,7 @@ use arrow::array::RecordBatch;
 use arrow::util::pretty::pretty_format_batches;
 use writ_audit::questions::{QuestionParameter, QUESTIONS};
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::views::{EVENTS, VIEWS};
+use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::Timestamp;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

@@ -15,20 +15,21 @@ use writ_node::metrics_port;
 use writ_proto::v1;
 
 use crate::auth::TokenAuthenticator;
-use crate::bucket::Bucket;
-use crate::error::StoreError;
-use crate::lake_error::LakeError;
-use crate::ingest::CommitIntervals;
-use crate::lake_state::{LakeStatus, LakeState};
-use crate::pg::recorder::{OwnChainEndFile, LakeRecorder};
-use crate::pg::{PgPorts, PortUsage};
-use crate::retention::RetentionConfig;
-pub use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
-use crate::sql::SqlEngine;
-use crate::sql_host::{SessionConnector, SqlHost, SessionSupervisors};
+use writ_lake_store::bucket::Bucket;
+use writ_lake_store::error::StoreError;
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_store::ingest::CommitIntervals;
+use writ_lake_store::lake_state::{LakeStatus, LakeState};
+use writ_lake_pg_server::recorder::{OwnChainEndFile, LakeRecorder};
+use writ_lake_pg_server::{PgPorts, PortUsage};
+use writ_lake_store::retention::RetentionConfig;
+pub use writ_lake_store::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_pg_server::sql_host::{SessionConnector, SqlHost, SessionSupervisors};
 use crate::storage::{Lake, StorageConfig};
-use crate::workers::{WorkerRoster, WorkerPoolConfig};
-use crate::{grpc, listen, metrics, pg, tls};
+use writ_lake_query::workers::{WorkerRoster, WorkerPoolConfig};
+use crate::{grpc, metrics, tls};
+use writ_lake_pg_server::listen;
 
 /// An error that prevents the lake from starting.
 pub type StartError = LakeError;
@@ -243,7 +244,7 @@ impl RunningLake {
         let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
         let ports =
             PgPorts { connector, authenticator, recorder, clock, tls, end_sessions, stop, usage };
-        self.tasks.spawn(pg::serve(sql_listener, ports));
+        self.tasks.spawn(writ_lake_pg_server::serve(sql_listener, ports));
         self.tasks.close();
     }
 

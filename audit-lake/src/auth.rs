@@ -9,8 +9,8 @@ use writ_model::{Actor, DurationMs, Timestamp};
 use writ_node::{FollowerHandle, LastContact, NodeRemoval};
 use writ_node::token::{Audience, TokenError, TokenVerifier};
 
-use crate::pg::{AuthError, Authenticator, AuditorIdentity};
-use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, PrincipalReach, ReadScope};
+use writ_lake_pg_server::{AuthError, Authenticator, AuditorIdentity};
+use writ_lake_query::scope::{OF_ENVIRONMENT, READER_GROUPS, PrincipalReach, ReadScope};
 
 /// The maximum age of the configuration. Beyond it all reads are refused, because access may have
 /// been revoked in the meantime.

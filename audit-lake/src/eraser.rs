@@ -10,18 +10,20 @@ use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use writ_audit::{RecordBody, Record, detachable};
 use writ_model::Timestamp;
 
-use crate::erasure::{ErasureOrder, ErasureFilter};
-use crate::error::StoreError;
-use crate::lake_error::LakeError;
+use writ_lake_store::erasure::{ErasureOrder, ErasureFilter};
+use writ_lake_store::error::StoreError;
+use writ_lake_query::lake_error::LakeError;
 use crate::legal_hold::until_lifted;
-use crate::ingest::blocking;
-use crate::lake_state::LakeState;
-use crate::log::{CommittedFile, sha256};
-use crate::row::RecordRow;
+use writ_lake_store::ingest::blocking;
+use writ_lake_store::lake_state::LakeState;
+use writ_lake_store::delta::log::{CommittedFile, sha256};
+use writ_lake_store::records::row::RecordRow;
 use crate::storage::{LockedStorage, StorageConfig};
-use crate::table::{self, TableChange, file_error};
-use crate::verify::ProgressCallback;
-use crate::{columns, data_files, derived};
+use writ_lake_store::delta::table;
+use writ_lake_store::delta::table::{TableChange, file_error};
+use writ_lake_store::verify::ProgressCallback;
+use writ_lake_store::records::{columns, data_files};
+use writ_lake_store::derived;
 
 /// Counts of the selected records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

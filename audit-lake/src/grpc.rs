@@ -24,10 +24,11 @@ use writ_node::preface_timeout::PrefaceTimeout;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 
-use crate::error::IngestError;
-use crate::ingest::{IngestHandle, IngestPort, PendingCommit};
-use crate::listen;
-use crate::peer::{self, ShipRefusal};
+use writ_lake_store::error::IngestError;
+use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit};
+use writ_lake_pg_server::listen;
+use writ_lake_store::ingest::peer;
+use writ_lake_store::ingest::peer::ShipRefusal;
 use crate::read_back;
 
 /// The maximum number of uncommitted batches per source, before backpressure applies.

@@ -9,12 +9,12 @@ use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use writ_audit::{RecordBody, Record};
 
-use crate::error::StoreError;
-use crate::lake_error::LakeError;
-use crate::atomic_file;
-use crate::retention::RetentionConfig;
-use crate::sql::SqlEngine;
-use crate::table::file_error;
+use writ_lake_store::error::StoreError;
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_store::atomic_file;
+use writ_lake_store::retention::RetentionConfig;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_store::delta::table::file_error;
 
 /// The file, next to the keys, that stores the holds of the last start. They are also in the
 /// records, but startup does not scan those.

@@ -7,8 +7,8 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
 
-use crate::lake_state::{LakeStatus, LakeState};
-use crate::pg::PortUsage;
+use writ_lake_store::lake_state::{LakeStatus, LakeState};
+use writ_lake_pg_server::PortUsage;
 
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

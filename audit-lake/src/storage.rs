@@ -10,21 +10,21 @@ use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_model::Timestamp;
 use writ_node::Clock;
 
-use crate::bucket::{Bucket, BucketMirror, claim};
-use crate::checkpoint_bundles;
-use crate::retention_clock::{RetentionClock, Uptime};
-use crate::checkpoints;
-use crate::derived;
-use crate::error::StoreError;
-use crate::lake_error::LakeError;
+use writ_lake_store::bucket::{Bucket, BucketMirror, claim};
+use writ_lake_store::checkpoints::checkpoint_bundles;
+use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
+use writ_lake_store::checkpoints;
+use writ_lake_store::derived;
+use writ_lake_store::error::StoreError;
+use writ_lake_query::lake_error::LakeError;
 use crate::legal_hold;
-use crate::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
-use crate::source_cache::SourceCache;
-use crate::lake_state::{LakeStatus, LakeState};
-use crate::retention::{RetentionConfig, RetentionScheduler};
-use crate::sealing::CheckpointWriter;
-use crate::sql::SqlEngine;
-use crate::table::{MERGED_KEPT, OpenedTable, LakePosition, RecordsTable};
+use writ_lake_store::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
+use writ_lake_store::ingest::source_cache::SourceCache;
+use writ_lake_store::lake_state::{LakeStatus, LakeState};
+use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
+use writ_lake_store::checkpoints::sealing::CheckpointWriter;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_store::delta::table::{MERGED_KEPT, OpenedTable, LakePosition, RecordsTable};
 
 /// The lake's storage configuration.
 #[derive(Debug, Clone)]
@@ -87,7 +87,7 @@ impl BackgroundTasks {
     ) -> Self {
         let stop = CancellationToken::new();
         let derive =
-            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, crate::derive::derive, stop.clone()));
+            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, writ_lake_query::derive::derive, stop.clone()));
         let deriving = clock.map(derive);
         let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
         Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }

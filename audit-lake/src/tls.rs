@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use writ_node::NodeIdentity;
 
-use crate::lake_error::LakeError;
+use writ_lake_query::lake_error::LakeError;
 
 /// The ALPN protocol of gRPC.
 const ALPN_H2: &[u8] = b"h2";

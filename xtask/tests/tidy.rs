@@ -21,7 +21,7 @@ const FIELDS_MAX: usize = 20;
 /// these, and is to be split.
 /// This list only gets shorter.
 const WIDE_TYPES: &[&str] = &[
-    "audit-lake/src/row.rs: Row",
+    "audit-lake/store/src/records/row.rs: Row",
     "cli/src/planes/mod.rs: EdgeFile",
     "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
     "core/sql/src/analyzer.rs: Walk",

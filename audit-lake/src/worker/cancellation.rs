@@ -17,8 +17,8 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
 use super::watchdog::StuckWorkDetector;
-use crate::passthrough_exec::ExecutionStrategy;
-use crate::task_tracker::QueryTasks;
+use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
+use writ_lake_query::task_tracker::QueryTasks;
 
 tokio::task_local! {
     /// The task tracker of the request that this task serves.

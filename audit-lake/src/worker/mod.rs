@@ -22,17 +22,22 @@ use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follow
 use writ_node::peer::PeerRole;
 
 use self::cancellation::{CancelOnRequestEnd, UntilEnded};
-use crate::workers::plan_codec::PlanSettings;
+use writ_lake_query::workers::plan_codec::PlanSettings;
 use self::watchdog::StuckWorkDetector;
-use crate::workers::{WorkerChannelResolver, WorkerRoster, WorkerPoolConfig, VERSION, WorkerPool};
-use crate::passthrough_exec::ExecutionStrategy;
+use writ_lake_query::workers::{WorkerChannelResolver, WorkerRoster, WorkerPoolConfig, VERSION, WorkerPool};
+use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 use crate::auth::TokenAuthenticator;
-use crate::lake_error::LakeError;
-use crate::memory_pool::QueryMemoryPool;
-use crate::spill::SpillManager;
-use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};
-use crate::table::{self, file_error};
-use crate::{app, derived, internal_udfs, grpc, listen, tls};
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_query::memory::memory_pool::QueryMemoryPool;
+use writ_lake_query::memory::spill::SpillManager;
+use writ_lake_query::sql;
+use writ_lake_query::sql::QUERY_MEMORY_BYTES_MAX;
+use writ_lake_store::delta::table;
+use writ_lake_store::delta::table::file_error;
+use crate::{app, grpc, tls};
+use writ_lake_store::derived;
+use writ_lake_query::internal_udfs;
+use writ_lake_pg_server::listen;
 
 /// The spill directory, relative to the worker's data directory.
 const SPILL: &str = "sql-spill";
@@ -85,7 +90,7 @@ impl RunningWorker {
 }
 
 /// Starts a worker, and returns once it is serving. Configure its runtime like that of
-/// [`sql_process`](crate::sql_process).
+/// [`sql_process`](writ_lake_pg_server::sql_process).
 pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, LakeError> {
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let WorkerConfig { node, listen, tables } = config;
@@ -151,7 +156,7 @@ fn admit(
 ) -> Result<Request<()>, Status> {
     let (peer, key) = grpc::peer_of(&request)?;
     let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
-    if peer.role != PeerRole::Lake || super::keys(&config).get(&peer.name) != Some(&key) {
+    if peer.role != PeerRole::Lake || writ_lake_store::checkpoints::keys(&config).get(&peer.name) != Some(&key) {
         return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }
     Ok(request)

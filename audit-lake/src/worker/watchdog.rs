@@ -11,9 +11,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::resident_memory;
-use crate::resident_memory::{LOOK_EVERY, PROCESS_BYTES_MAX};
-use crate::task_tracker::{GRACE, WORKED_MIN, QueryTasks};
+use writ_lake_query::memory::resident_memory;
+use writ_lake_query::memory::resident_memory::{LOOK_EVERY, PROCESS_BYTES_MAX};
+use writ_lake_query::task_tracker::{GRACE, WORKED_MIN, QueryTasks};
 
 /// The longest that all threads may be too busy to notice even the end of a request.
 const DEAF_MAX: Duration = Duration::from_secs(30);

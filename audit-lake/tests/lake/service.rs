@@ -19,16 +19,16 @@ use tonic::{Code, Status};
 use writ_audit::{DecisionKind, ChainedRecord};
 use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts, RunningLake};
-use writ_audit_lake::retention::RetentionConfig;
+use writ_lake_store::retention::RetentionConfig;
 use writ_audit_lake::verify::verify;
-use writ_audit_lake::workers::WorkerPoolConfig;
+use writ_lake_query::workers::WorkerPoolConfig;
 use writ_node::token::Audience;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
-use crate::files::{QUICK, clock};
-use crate::node::{Authority, Certified};
-use crate::source::{Source, intent, outcome};
+use crate::support::files::{QUICK, clock};
+use crate::support::node::{Authority, Certified};
+use crate::support::source::{Source, intent, outcome};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 

@@ -19,7 +19,8 @@ pub(crate) fn run(
 ) -> Result<CommandOutcome> {
     use crate::output::{ProgressReporter, now_micros, sentence};
     use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
-    use writ_audit_lake::{checkpoints, keys, verify};
+    use writ_lake_store::{checkpoints, verify};
+    use writ_lake_store::checkpoints::keys;
     use writ_model::Timestamp;
 
     let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
@@ -73,7 +74,7 @@ fn copy_of_bucket(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Option<(tempfile::TempDir, Vec<writ_audit_lake::verify::Finding>)>> {
     use std::os::unix::fs::PermissionsExt;
-    use writ_audit_lake::bucket::{Bucket, fetch};
+    use writ_lake_store::bucket::{Bucket, fetch};
     let Some(address) = dir.to_str().filter(|dir| dir.contains("://")) else { return Ok(None) };
     let bucket = Bucket::at(address).map_err(|error| Failure::usage(error.to_string()))?;
     let private = std::fs::Permissions::from_mode(0o700);

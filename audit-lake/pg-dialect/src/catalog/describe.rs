@@ -1,0 +1,231 @@
+//! Formats catalog objects as names and definitions, and resolves names to OIDs.
+
+use datafusion::error::Result;
+use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
+
+use super::populate::{CATALOG, PUBLIC};
+use super::{PgCatalog, CatalogRow};
+use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use crate::functions::in_quotes;
+use crate::typing::type_and_modifiers;
+use crate::values::PgValue;
+
+/// The OID and name of the role that owns every object.
+pub(crate) const OWNER: (i64, &str) = (10, "writ");
+/// Types whose SQL name differs from their catalog name, as (catalog name, SQL name).
+const NAMES: [(&str, &str); 14] = [
+    ("bool", "boolean"),
+    ("int2", "smallint"),
+    ("int4", "integer"),
+    ("int8", "bigint"),
+    ("float4", "real"),
+    ("float8", "double precision"),
+    ("varchar", "character varying"),
+    ("bpchar", "character"),
+    ("char", "\"char\""),
+    ("varbit", "bit varying"),
+    ("time", "time without time zone"),
+    ("timetz", "time with time zone"),
+    ("timestamp", "timestamp without time zone"),
+    ("timestamptz", "timestamp with time zone"),
+];
+
+/// Splits a qualified name such as `schema."Table"` into its identifiers.
+pub(crate) fn parts(name: &str) -> Result<Vec<String>> {
+    let (mut parts, mut part, mut is_quoted, mut letters) =
+        (Vec::new(), String::new(), false, name.trim().chars().peekable());
+    while let Some(letter) = letters.next() {
+        match letter {
+            '"' if is_quoted && letters.next_if_eq(&'"').is_some() => part.push('"'),
+            '"' => is_quoted = !is_quoted,
+            _ if is_quoted => part.push(letter),
+            '.' => parts.push(std::mem::take(&mut part)),
+            _ if letter.is_alphanumeric() || "_$".contains(letter) => {
+                part.push(letter.to_ascii_lowercase())
+            }
+            _ => is_quoted |= !letter.is_whitespace() && letters.all(|_| true),
+        }
+    }
+    parts.push(part);
+    let is_one = !is_quoted && !parts.iter().any(String::is_empty);
+    if is_one {
+        Ok(parts)
+    } else {
+        Err(fault(INVALID_VALUE, format!("string is not a valid identifier: {}", quoted(name))))
+    }
+}
+
+impl PgCatalog {
+    /// Returns the name of a type as `format_type` prints it.
+    pub(crate) fn type_name(&self, number: i64, modifier: Option<i64>) -> String {
+        let Some(kind) = self.row("pg_type", number) else {
+            return if number == 0 { "-" } else { "???" }.to_owned();
+        };
+        let own = kind.text("typname");
+        if own.starts_with('_') && kind.int("typelem") != 0 {
+            return format!("{}[]", self.type_name(kind.int("typelem"), modifier));
+        }
+        let name = NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
+        // A type modifier includes the four-byte varlena header.
+        match (own, modifier.filter(|modifier| *modifier >= 0)) {
+            ("varchar" | "bpchar", Some(length)) => format!("{name}({})", length - 4),
+            ("numeric", Some(both)) => {
+                format!("{name}({},{})", (both - 4) >> 16, (both - 4) & 0xffff)
+            }
+            (_, Some(decimals)) if own.starts_with("time") => {
+                name.replacen(' ', &format!("({decimals}) "), 1)
+            }
+            _ => name.to_owned(),
+        }
+    }
+
+    /// Returns true if the object is on the search path, or `None` if it does not exist.
+    pub(crate) fn is_visible(&self, table: &str, number: i64) -> Option<bool> {
+        let row = self.row(table, number)?;
+        let columns = [
+            "relnamespace",
+            "typnamespace",
+            "pronamespace",
+            "oprnamespace",
+            "collnamespace",
+            "opcnamespace",
+            "opfnamespace",
+        ];
+        Some(columns.iter().any(|column| [CATALOG, PUBLIC].contains(&row.int(column))))
+    }
+
+    /// Returns the name that `::regclass` and the other OID alias types print for an OID.
+    pub(crate) fn name(&self, kind: &str, number: i64) -> Option<String> {
+        let of = |table, column| self.row(table, number).map(|row| in_quotes(row.text(column)));
+        match kind {
+            _ if number == 0 => Some("-".to_owned()),
+            "regclass" if self.is_visible("pg_class", number) == Some(false) => Some(format!(
+                "{}.{}",
+                self.name("regnamespace", self.row("pg_class", number)?.int("relnamespace"))?,
+                of("pg_class", "relname")?
+            )),
+            "regclass" => of("pg_class", "relname"),
+            "regtype" => self.row("pg_type", number).map(|_| self.type_name(number, None)),
+            "regnamespace" => of("pg_namespace", "nspname"),
+            "regproc" | "regprocedure" => self.functions.get(&number).cloned(),
+            "regoper" | "regoperator" => {
+                self.row("pg_operator", number).map(|row| row.text("oprname").to_owned())
+            }
+            _ => (number == OWNER.0).then(|| OWNER.1.to_owned()),
+        }
+    }
+
+    /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
+    pub(crate) fn number(&self, kind: &str, said: &str) -> Result<i64> {
+        if let Ok(number) = said.parse() {
+            return Ok(number);
+        }
+        let named = |table, column, name: &str| {
+            self.rows(table).find(|row| row.text(column) == name).map(|row| row.int("oid"))
+        };
+        let (found, what, state): (_, _, SqlState) = match kind {
+            "regtype" => (self.type_number(said), "type", UNDEFINED_OBJECT),
+            "regclass" => {
+                let mut parts = parts(said)?;
+                let (name, schema) = (
+                    parts.pop().unwrap_or_default(),
+                    parts.pop().map(|schema| named("pg_namespace", "nspname", &schema)),
+                );
+                let is_there = |row: &CatalogRow<'_>| {
+                    schema.map_or([CATALOG, PUBLIC].contains(&row.int("relnamespace")), |it| {
+                        it == Some(row.int("relnamespace"))
+                    })
+                };
+                (
+                    self.rows("pg_class")
+                        .find(|row| row.text("relname") == name && is_there(row))
+                        .map(|row| row.int("oid")),
+                    "relation",
+                    UNDEFINED_TABLE,
+                )
+            }
+            "regnamespace" => (
+                named("pg_namespace", "nspname", &parts(said)?.concat()),
+                "schema",
+                SqlState("3F000"),
+            ),
+            "regproc" => {
+                let name = parts(said)?.pop();
+                (
+                    self.functions
+                        .iter()
+                        .find(|(_, its)| Some(*its) == name.as_ref())
+                        .map(|(number, _)| *number),
+                    "function",
+                    UNDEFINED_FUNCTION,
+                )
+            }
+            other => return Err(unsupported(format!("names as {other}"))),
+        };
+        found.ok_or_else(|| fault(state, format!("{what} {} does not exist", quoted(said))))
+    }
+
+    fn type_number(&self, said: &str) -> Option<i64> {
+        let (name, _) = type_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
+        let item = name.trim_end_matches("[]");
+        let short = NAMES
+            .iter()
+            .chain(&[("int4", "int"), ("numeric", "decimal")])
+            .find(|(_, long)| *long == item)
+            .map_or(item, |(short, _)| short);
+        self.rows("pg_type")
+            .find(|row| row.text("typname") == short.trim_matches('"'))
+            .map(|row| row.int(if item == name { "oid" } else { "typarray" }))
+    }
+
+    fn columns(&self, relation: i64, places: &[PgValue<'_>]) -> String {
+        let name = |place: &PgValue<'_>| {
+            self.of("pg_attribute", relation).find(|column| column.int("attnum") == place.int())
+        };
+        places
+            .iter()
+            .filter_map(name)
+            .map(|column| in_quotes(column.text("attname")))
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+
+    /// Returns the definition of an index or, if `place` is positive, the name of that key column.
+    pub(crate) fn index(&self, number: i64, place: i64) -> Option<String> {
+        let index = self.row("pg_index", number)?;
+        let (table, keys) = (index.int("indrelid"), index.get("indkey").items());
+        if let Ok(at) = usize::try_from(place - 1) {
+            return Some(self.columns(table, keys.get(at..=at).unwrap_or_default()));
+        }
+        let (name, unique) = (
+            self.name("regclass", number)?,
+            if index.int("indisunique") == 0 { "" } else { "UNIQUE " },
+        );
+        Some(format!(
+            "CREATE {unique}INDEX {name} ON {} USING btree ({})",
+            self.name("regclass", table)?,
+            self.columns(table, keys)
+        ))
+    }
+
+    pub(crate) fn constraint(&self, number: i64) -> Option<String> {
+        let it = self.row("pg_constraint", number)?;
+        let (own, other) =
+            (self.columns(it.int("conrelid"), it.get("conkey").items()), it.int("confrelid"));
+        match it.text("contype") {
+            "p" => Some(format!("PRIMARY KEY ({own})")),
+            "u" => Some(format!("UNIQUE ({own})")),
+            "f" => Some(format!(
+                "FOREIGN KEY ({own}) REFERENCES {}({}) NOT VALID",
+                self.name("regclass", other)?,
+                self.columns(other, it.get("confkey").items())
+            )),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn arguments(&self, function: i64) -> Option<String> {
+        let kinds = self.row("pg_proc", function)?.get("proargtypes").items().iter();
+        Some(kinds.map(|kind| self.type_name(kind.int(), None)).collect::<Vec<_>>().join(", "))
+    }
+}

@@ -1,0 +1,192 @@
+//! Adapts the rows from `datafusion_pg_catalog` to the lake, and adds the lake's own tables.
+
+use std::collections::HashMap;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::internal_datafusion_err;
+use datafusion::error::Result;
+
+use super::describe::OWNER;
+use super::{PgCatalog, CatalogTable};
+use crate::values::{PgType, PgValue};
+use crate::{functions, typing};
+
+/// The OID of the schema `public`.
+pub(super) const PUBLIC: i64 = 2_200;
+/// The first OID that PostgreSQL assigns to user objects.
+const FIRST_OID: i64 = 16_384;
+/// The OID of the schema `pg_catalog`.
+pub(super) const CATALOG: i64 = 11;
+/// Columns that hold integer arrays. `TEXTS` and `FUNCTIONS` list those that hold text arrays and
+/// function references.
+const NUMBERS: &str = "conkey confkey conpfeqop conppeqop conffeqop confdelsetcols conexclop indkey indcollation indclass indoption polroles prattrs \
+    proargtypes proallargtypes protrftypes stxkeys partattrs partclass partcollation extconfig tgattr";
+const TEXTS: &str =
+    "proargmodes proargnames proconfig setconfig stxkind evttags extcondition subpublications";
+const FUNCTIONS: &str = "aggfnoid aggtransfn aggfinalfn amhandler amproc conproc oprcode oprrest oprjoin prosupport typsubscript typinput typoutput \
+    typreceive typsend typmodin typmodout typanalyze rngcanonical rngsubdiff prsstart prstoken prsend prsheadline prslextype tmplinit tmpllexize";
+/// Primary keys, as (table, key column).
+const KEYS: [(&str, &str); 3] =
+    [("approvals", "approval_id"), ("sessions", "session_id"), ("statements", "statement_id")];
+/// Foreign keys, as (referencing table, referenced table). They are not enforced, because retention
+/// may have removed the referenced row.
+const REFERENCES: [(&str, &str); 3] =
+    [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
+
+/// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
+fn list(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
+    let items = said
+        .text()
+        .split([' ', ',', '[', ']', '{', '}', '\'', '"'])
+        .filter(|item| !item.is_empty());
+    let item = |item: &str| {
+        if of_numbers { item.parse::<i64>().ok().into() } else { PgValue::from(item.to_owned()) }
+    };
+    if said.is_null() { PgValue::Null } else { items.map(item).collect() }
+}
+
+impl PgCatalog {
+    fn table(&mut self, name: &str) -> Result<&mut CatalogTable> {
+        self.tables.get_mut(name).ok_or_else(|| internal_datafusion_err!("no {name}"))
+    }
+
+    /// Converts array columns from strings to arrays, and function columns from names to OIDs.
+    pub(super) fn give_types(&mut self) {
+        let numbers: HashMap<&str, i64> =
+            self.functions.iter().map(|(number, name)| (name.as_str(), *number)).collect();
+        let number = |name: &PgValue<'static>| {
+            numbers.get(name.text().trim_start_matches("pg_catalog.")).copied().unwrap_or(0).into()
+        };
+        for table in self.tables.values_mut() {
+            for (column, _) in table.columns().to_vec() {
+                let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
+                if is_among(NUMBERS) {
+                    table.change(&column, PgType::Int4.list(), |said| list(said, true));
+                } else if is_among(TEXTS) || column.ends_with("acl") || column.ends_with("options")
+                {
+                    table.change(&column, PgType::Text.list(), |said| list(said, false));
+                } else if is_among(FUNCTIONS) {
+                    table.change(&column, PgType::Oid, number);
+                }
+            }
+        }
+    }
+
+    /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
+    /// objects that the lake does not have.
+    pub(super) fn add_itself(&mut self) -> Result<()> {
+        for (number, name) in
+            [(CATALOG, "pg_catalog"), (PUBLIC, "public"), (FIRST_OID - 2, "information_schema")]
+        {
+            self.table("pg_namespace")?.add(&format!(
+                "oid={number} nspname={name} nspowner={} nspacl={{=U/{}}}",
+                OWNER.0, OWNER.1
+            ))?;
+        }
+        let numbers: HashMap<String, i64> = self
+            .rows("pg_type")
+            .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
+            .collect();
+        for (name, number) in super::names().filter_map(|name| Some((name, *numbers.get(name)?))) {
+            let columns = self.table(name)?.columns().to_vec();
+            self.add_relation(
+                number,
+                &format!("relname={name} relnamespace={CATALOG} relkind=r"),
+                &columns,
+            )?;
+            if columns.first().is_some_and(|(first, _)| first == "oid") {
+                // Tools join descriptions by it.
+                self.table(name)?.change("tableoid", PgType::Oid, |_| number.into());
+            }
+        }
+        let is_of_relation = |kind: &str| {
+            numbers.get(kind.trim_start_matches('_')).is_some_and(|relation| *relation != 0)
+        };
+        self.table("pg_type")?.retain(|row| {
+            row.int("typnamespace") == CATALOG && !is_of_relation(row.text("typname"))
+        });
+        // `\df` should list only functions that can be called.
+        self.table("pg_proc")?.retain(|row| {
+            functions::exists(row.text("proname")) || typing::has(row.text("proname"))
+        });
+        self.table("pg_language")?.retain(|row| row.int("lanispl") == 0);
+        // psql 15 and 16 expect this locale column.
+        self.table("pg_collation")?.change("colliculocale", PgType::Text, |_| PgValue::Null);
+        self.table("pg_collation")?
+            .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
+        Ok(())
+    }
+
+    fn add_relation(&mut self, number: i64, said: &str, columns: &[(String, PgType)]) -> Result<()> {
+        let all = format!(
+            "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
+            OWNER.0, OWNER.1
+        );
+        self.table("pg_class")?
+            .add(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
+        for ((name, kind), place) in columns.iter().zip(1..) {
+            let of_type = self.row("pg_type", kind.wire().oid().into()).map(|it| {
+                let [number, length, collation] = ["oid", "typlen", "typcollation"].map(|column| it.int(column));
+                format!("atttypid={number} attlen={length} attcollation={collation} attstorage={} attalign={}", it.text("typstorage"), it.text("typalign"))
+            });
+            let all = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
+            self.table("pg_attribute")?.add(&format!(
+                "attrelid={number} attname={name} attnum={place} {all} {}",
+                of_type.unwrap_or_default()
+            ))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_lake<'t>(
+        &mut self,
+        tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
+    ) -> Result<()> {
+        let (mut numbers, mut known) = (FIRST_OID.., HashMap::new());
+        let mut next = || numbers.next().unwrap_or_default();
+        for (name, schema) in tables {
+            let (number, has_key) = (next(), KEYS.iter().any(|(table, _)| table == name));
+            // psql looks for references only where a table has triggers.
+            let is_related = REFERENCES.iter().any(|(from, to)| from == name || to == name);
+            let columns: Vec<_> = schema
+                .fields()
+                .iter()
+                .map(|field| (field.name().clone(), PgType::of(field.data_type())))
+                .collect();
+            self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
+            known.insert(name.as_str(), (number, schema));
+        }
+        let place = |table: &str, column: &str| {
+            known
+                .get(table)
+                .and_then(|(number, schema)| Some((*number, schema.index_of(column).ok()? + 1)))
+        };
+        for (table, column) in KEYS {
+            let (Some((number, at)), index) = (place(table, column), next()) else { continue };
+            // A B-tree of one text, in the default collation.
+            self.add_relation(
+                index,
+                &format!("relname={table}_pkey relnamespace={PUBLIC} relkind=i relam=403"),
+                &[(column.to_owned(), PgType::Text)],
+            )?;
+            self.table("pg_index")?.add(&format!(
+                "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
+                 indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
+            ))?;
+            let (all, constraints) = (
+                format!("connamespace={PUBLIC} conindid={index} conislocal=t connoinherit=t"),
+                self.table("pg_constraint")?,
+            );
+            constraints.add(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
+            for (from, _) in REFERENCES.into_iter().filter(|(_, to)| *to == table) {
+                let Some((relation, its)) = place(from, column) else { continue };
+                constraints.add(&format!(
+                    "{all} oid={} conname={from}_{column}_fkey contype=f conrelid={relation} conkey={{{its}}} confrelid={number} confkey={{{at}}} \
+                     confupdtype=a confdeltype=a confmatchtype=s",
+                    next()
+                ))?;
+            }
+        }
+        Ok(())
+    }
+}

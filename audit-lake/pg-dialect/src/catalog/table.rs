@@ -1,0 +1,163 @@
+//! A catalog table, stored as rows of values.
+
+use std::collections::BTreeMap;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::{Field, Schema};
+use datafusion::error::Result;
+use datafusion_pg_catalog::pg_catalog::oid_field::OID_ALIAS_KEY;
+
+use crate::values::{PgType, ValueReader, PgValue, ValueWriter, PgTimeZone, text};
+
+pub(crate) struct CatalogTable {
+    columns: Vec<(String, PgType)>,
+    rows: Vec<Vec<PgValue<'static>>>,
+    /// Row indexes, keyed by the integer in the first column.
+    places: BTreeMap<i64, Vec<usize>>,
+    /// The whole table as a batch for DataFusion. Set by `finish`.
+    batch: Option<RecordBatch>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct CatalogRow<'t> {
+    table: &'t CatalogTable,
+    values: &'t [PgValue<'static>],
+}
+
+impl<'t> CatalogRow<'t> {
+    pub(crate) fn get(self, column: &str) -> &'t PgValue<'static> {
+        self.table.place(column).and_then(|at| self.values.get(at)).unwrap_or(&PgValue::Null)
+    }
+
+    pub(crate) fn int(self, column: &str) -> i64 {
+        self.get(column).int()
+    }
+
+    pub(crate) fn text(self, column: &str) -> &'t str {
+        self.get(column).text()
+    }
+}
+
+impl CatalogTable {
+    /// Creates an empty table. `columns` lists each column as `name:type`, or just the name for a
+    /// `text` column.
+    pub(super) fn new(columns: &str) -> Self {
+        let column = |said: &str| {
+            let (name, kind) = said.split_once(':').unwrap_or((said, "text"));
+            (name.to_owned(), PgType::named(kind).unwrap_or(PgType::Text))
+        };
+        Self {
+            columns: columns.split_whitespace().map(column).collect(),
+            rows: Vec::new(),
+            places: BTreeMap::new(),
+            batch: None,
+        }
+    }
+
+    pub(super) fn columns(&self) -> &[(String, PgType)] {
+        &self.columns
+    }
+
+    pub(super) fn read(schema: &Schema, batches: &[RecordBatch]) -> Result<Self> {
+        let kind = |field: &Field| match PgType::of(field.data_type()) {
+            PgType::Int4 if field.metadata().contains_key(OID_ALIAS_KEY) => PgType::Oid,
+            other => other,
+        };
+        let columns =
+            schema.fields().iter().map(|field| (field.name().clone(), kind(field))).collect();
+        let mut table = Self { columns, ..Self::new("") };
+        for batch in batches {
+            let readers = batch
+                .columns()
+                .iter()
+                .map(|column| ValueReader::of(column, PgTimeZone::UTC))
+                .collect::<Result<Vec<_>>>()?;
+            for row in 0..batch.num_rows() {
+                table.push(
+                    readers
+                        .iter()
+                        .map(|column| Ok(column.get(row)?.owned()))
+                        .collect::<Result<_>>()?,
+                );
+            }
+        }
+        Ok(table)
+    }
+
+    fn place(&self, column: &str) -> Option<usize> {
+        self.columns.iter().position(|(name, _)| name == column)
+    }
+
+    fn push(&mut self, row: Vec<PgValue<'static>>) {
+        self.places.entry(row.first().map_or(0, PgValue::int)).or_default().push(self.rows.len());
+        self.rows.push(row);
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = CatalogRow<'_>> {
+        self.rows.iter().map(|values| CatalogRow { table: self, values })
+    }
+
+    pub(super) fn of(&self, number: i64) -> impl Iterator<Item = CatalogRow<'_>> {
+        self.places
+            .get(&number)
+            .into_iter()
+            .flatten()
+            .map(|at| CatalogRow { table: self, values: &self.rows[*at] })
+    }
+
+    /// Changes a column's type and maps its values with `new`. A missing column is added and filled
+    /// with `new(NULL)`.
+    pub(super) fn change(
+        &mut self,
+        column: &str,
+        kind: PgType,
+        new: impl Fn(&PgValue<'static>) -> PgValue<'static>,
+    ) {
+        let at = self.place(column).unwrap_or(self.columns.len());
+        self.columns.resize(self.columns.len().max(at + 1), (column.to_owned(), PgType::Unknown));
+        self.columns[at].1 = kind;
+        for row in &mut self.rows {
+            row.resize(self.columns.len(), PgValue::Null);
+            row[at] = new(&row[at]);
+        }
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(CatalogRow<'_>) -> bool) {
+        let kept: Vec<_> =
+            self.rows().filter(|row| stays(*row)).map(|row| row.values.to_vec()).collect();
+        (self.rows, self.places) = Default::default();
+        kept.into_iter().for_each(|row| self.push(row));
+    }
+
+    /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
+    /// booleans are false, and other omitted columns are NULL.
+    pub(super) fn add(&mut self, said: &str) -> Result<()> {
+        let unsaid = |(_, kind): &(String, PgType)| {
+            PgValue::from((kind.is_number() || *kind == PgType::Bool).then_some(0))
+        };
+        let mut row: Vec<PgValue<'static>> = self.columns.iter().map(unsaid).collect();
+        for (column, value) in said.split_whitespace().filter_map(|pair| pair.split_once('=')) {
+            if let Some(at) = self.place(column) {
+                row[at] = text::read(value, &self.columns[at].1, PgTimeZone::UTC, None)?.owned();
+            }
+        }
+        self.push(row);
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self) -> Result<()> {
+        let column = |(at, (name, kind)): (usize, &(String, PgType))| {
+            let mut column = ValueWriter::new(kind, self.rows.len());
+            self.rows.iter().try_for_each(|row| column.push(&row[at]).map(drop))?;
+            Ok((name.clone(), column.finish()?, true))
+        };
+        self.batch = Some(RecordBatch::try_from_iter_with_nullable(
+            self.columns.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?,
+        )?);
+        Ok(())
+    }
+
+    pub(super) fn batch(&self) -> Option<RecordBatch> {
+        self.batch.clone()
+    }
+}

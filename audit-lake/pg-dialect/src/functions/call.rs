@@ -1,0 +1,286 @@
+//! Runs the dialect's functions inside DataFusion.
+//!
+//! Only two UDFs are registered. The first argument of each call names the actual function, its
+//! result type and the session's time zone. A plan therefore means the same on a worker, which
+//! looks up UDFs by name only.
+
+use std::cell::RefCell;
+use std::sync::{Arc, LazyLock};
+
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{ScalarValue, internal_datafusion_err};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::{
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
+};
+
+use super::patterns::CompiledRegex;
+use super::{FunctionImpl, FunctionOverload, known, time_parts};
+use crate::CancelFlag;
+use crate::error::{OUT_OF_MEMORY, fault};
+use crate::values::{Decimal, PgInterval, PgType, ValueReader, PgValue, ValueWriter, PgTimeZone};
+
+/// The UDF name for functions whose results are no longer than their arguments.
+pub(crate) const PLAIN: &str = "pg";
+/// The UDF name for functions whose results can be longer than their arguments. Each statement has
+/// a limit for these.
+pub(crate) const GROWING: &str = "pg_growing";
+
+/// The maximum size of a string that a function returns, in bytes. A function that consumes the
+/// string may need many times as much memory.
+const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The implementation of the [`PLAIN`] and [`GROWING`] UDFs.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct DispatchUdf(&'static str, Signature);
+
+impl DispatchUdf {
+    pub(crate) fn both() -> [Arc<ScalarUDF>; 2] {
+        [false, true].map(udf)
+    }
+}
+
+pub(crate) fn udf(grows: bool) -> Arc<ScalarUDF> {
+    static BOTH: LazyLock<[Arc<ScalarUDF>; 2]> = LazyLock::new(|| {
+        [PLAIN, GROWING].map(|name| {
+            Arc::new(DispatchUdf(name, Signature::variadic_any(Volatility::Immutable)).into())
+        })
+    });
+    Arc::clone(&BOTH[usize::from(grows)])
+}
+
+/// The function, result type and time zone that are encoded in the first argument of a call.
+pub(crate) struct CallDescriptor {
+    pub(crate) function: &'static FunctionOverload,
+    pub(crate) gives: PgType,
+    pub(crate) zone: PgTimeZone,
+}
+
+impl CallDescriptor {
+    pub(crate) fn write(&self) -> String {
+        format!("{} {} {}", self.function.name, self.gives.code(), self.zone.name())
+    }
+
+    /// Decodes only the result type.
+    pub(crate) fn gives(said: &ScalarValue) -> Option<PgType> {
+        PgType::named(said.try_as_str()??.rsplit(' ').nth(1)?)
+    }
+
+    pub(crate) fn read(said: &ScalarValue) -> Option<Self> {
+        let mut parts = said.try_as_str()??.rsplitn(3, ' ');
+        Some(Self {
+            zone: PgTimeZone::of_name(parts.next()?)?,
+            gives: PgType::named(parts.next()?)?,
+            function: known(parts.next()?)?,
+        })
+    }
+}
+
+impl ScalarUDFImpl for DispatchUdf {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.1
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Err(internal_datafusion_err!("the type of a call is in its first argument"))
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        let gives = args.scalar_arguments.first().and_then(|said| CallDescriptor::gives((*said)?));
+        let gives = gives.map_or_else(|| self.return_type(&[]), |kind| Ok(kind.arrow()))?;
+        Ok(Arc::new(Field::new(self.0, gives, true)))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        invoke(&args, usize::MAX)
+    }
+}
+
+/// Returns true if the first argument of a call names `generate_series`.
+pub(crate) fn is_series(said: &ScalarValue) -> bool {
+    said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
+}
+
+/// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
+pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
+    let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
+    let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
+        return Err(unknown());
+    };
+    let described = CallDescriptor::read(said).ok_or_else(unknown)?;
+    let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
+    if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
+        && let Some(all) = first
+            .try_as_str()
+            .flatten()
+            .and_then(|said| time_parts::of_column(&described, said, times))
+    {
+        return Ok(ColumnarValue::Array(all));
+    }
+    let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
+    let reader = |value: &ColumnarValue| match value {
+        ColumnarValue::Scalar(value) => ValueReader::of(&value.to_array()?, described.zone),
+        ColumnarValue::Array(array) => ValueReader::of(array, described.zone),
+    };
+    let readers = given.iter().map(reader).collect::<Result<Vec<_>>>()?;
+    let kinds: Vec<PgType> = given.iter().map(|value| PgType::of(&value.data_type())).collect();
+    let is_one = given.iter().all(is_constant);
+    let rows = if is_one { 1 } else { call.number_rows };
+    let (mut values, mut written) =
+        (vec![PgValue::Null; given.len()], ValueWriter::new(&described.gives, rows));
+    let (mut room, pattern) = (bytes_max, RefCell::default());
+    let stop = CancelFlag::within(&call.config_options);
+    for row in 0..rows {
+        for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
+            if row == 0 || !is_constant(given) {
+                *value = reader.get(row)?;
+            }
+        }
+        let call = CallArgs {
+            values: &values,
+            kinds: &kinds,
+            described: &described,
+            room,
+            pattern: &pattern,
+            stop: &stop,
+        };
+        let is_null = described.function.entry.is_strict && values.iter().any(PgValue::is_null);
+        let value = if is_null { PgValue::Null } else { body(&call)? };
+        if value.bytes().len() > VALUE_BYTES_MAX {
+            return Err(call.too_long());
+        }
+        let bytes = written.push(&value)?;
+        call.reserve(bytes)?;
+        room -= bytes;
+    }
+    let array = written.finish()?;
+    Ok(if is_one {
+        ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)
+    } else {
+        ColumnarValue::Array(array)
+    })
+}
+
+/// The arguments of a call for one row. A missing argument reads as NULL.
+pub(crate) struct CallArgs<'a> {
+    pub(super) values: &'a [PgValue<'a>],
+    pub(super) kinds: &'a [PgType],
+    described: &'a CallDescriptor,
+    /// The maximum size of the result, in bytes.
+    room: usize,
+    /// The compiled regular expression, cached from the previous row.
+    pub(super) pattern: &'a RefCell<Option<CompiledRegex>>,
+    /// The cancellation flag, which long loops must check. A result that is returned after
+    /// cancellation is discarded.
+    pub(super) stop: &'a CancelFlag,
+}
+
+impl<'a> CallArgs<'a> {
+    pub(super) fn value(&self, at: usize) -> &'a PgValue<'a> {
+        self.values.get(at).unwrap_or(&PgValue::Null)
+    }
+
+    /// Returns the argument, or `None` if it is NULL.
+    pub(super) fn given(&self, at: usize) -> Option<&'a PgValue<'a>> {
+        self.values.get(at).filter(|value| !value.is_null())
+    }
+
+    pub(super) fn kind(&self, at: usize) -> &'a PgType {
+        self.kinds.get(at).unwrap_or(&PgType::Unknown)
+    }
+
+    pub(super) fn int(&self, at: usize) -> i64 {
+        self.value(at).int()
+    }
+
+    pub(super) fn numeric(&self, at: usize) -> Decimal {
+        self.value(at).numeric()
+    }
+
+    pub(super) fn float(&self, at: usize) -> f64 {
+        self.value(at).float()
+    }
+
+    pub(super) fn text(&self, at: usize) -> &'a str {
+        self.value(at).text()
+    }
+
+    pub(super) fn bytes(&self, at: usize) -> &'a [u8] {
+        self.value(at).bytes()
+    }
+
+    pub(super) fn interval(&self, at: usize) -> PgInterval {
+        self.value(at).interval()
+    }
+
+    pub(super) fn items(&self, at: usize) -> &'a [PgValue<'a>] {
+        self.value(at).items()
+    }
+
+    /// Returns the function name without its argument types.
+    pub(super) fn name(&self) -> &'a str {
+        self.described.function.name.split('(').next().unwrap_or_default()
+    }
+
+    pub(super) fn gives(&self) -> &'a PgType {
+        &self.described.gives
+    }
+
+    /// Returns the session's time zone.
+    pub(super) fn zone(&self) -> PgTimeZone {
+        self.described.zone
+    }
+
+    /// Returns the zone in which to interpret an argument: the session's for `timestamptz`, and UTC
+    /// for types that already hold local time.
+    pub(super) fn clocks(&self, at: usize) -> PgTimeZone {
+        if *self.kind(at) == PgType::Timestamptz { self.zone() } else { PgTimeZone::UTC }
+    }
+
+    /// Checks that a result of `bytes` fits and that the statement was not cancelled. Call it
+    /// before allocating.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<()> {
+        if bytes <= self.room { self.stop.check() } else { Err(self.too_long()) }
+    }
+
+    fn too_long(&self) -> DataFusionError {
+        let text = format!(
+            "{} produces strings or arrays that exceed the memory limit for a batch of rows; use shorter values, or fewer of them in one statement",
+            self.name()
+        );
+        fault(OUT_OF_MEMORY, text)
+    }
+
+    /// Collects `items` into an array. Fails if the array exceeds the size limit.
+    pub(super) fn list<T: Into<PgValue<'a>>>(
+        &self,
+        items: impl Iterator<Item = Result<T>>,
+    ) -> Result<PgValue<'a>> {
+        let mut bytes = 0;
+        let item = |item: Result<T>| {
+            let item: PgValue<'a> = item?.into();
+            bytes += size_of_val(&item) + item.bytes().len();
+            self.reserve(bytes).map(|()| item)
+        };
+        items.map(item).collect()
+    }
+
+    /// Joins `parts` with the separator `between`. Fails if the string exceeds the size limit.
+    pub(super) fn joined<T: AsRef<str>>(
+        &self,
+        parts: impl Iterator<Item = Result<T>>,
+        between: &str,
+    ) -> Result<String> {
+        let mut text = String::new();
+        for (at, part) in parts.enumerate() {
+            text.extend([if at > 0 { between } else { "" }, part?.as_ref()]);
+            self.reserve(text.len())?;
+        }
+        Ok(text)
+    }
+}

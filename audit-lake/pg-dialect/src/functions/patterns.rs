@@ -1,0 +1,471 @@
+//! `LIKE`, `SIMILAR TO` and regular expressions.
+//!
+//! PostgreSQL patterns are translated for `regex_automata`, where `.`, `\b` and bracket expressions
+//! mean something else. PostgreSQL also picks the longest of the leftmost matches, not the first
+//! one found.
+
+use std::iter::Peekable;
+use std::str::Chars;
+
+use datafusion::error::Result;
+use regex_automata::meta::{Config, Regex};
+use regex_automata::util::captures::Captures;
+use regex_automata::{Anchored, Input, MatchKind};
+use writ_model::sqlstate::SqlState;
+
+use super::strings::count;
+use super::{CallArgs, FunctionEntry, ok, rows};
+use crate::error::{INVALID_PATTERN, INVALID_VALUE, fault, quoted, unsupported};
+use crate::values::PgValue;
+
+/// The maximum length of a regular expression, in bytes.
+const PATTERN_BYTES_MAX: usize = 64 * 1024;
+/// The limit on the automaton's size in bytes times its number of groups. A search stores the
+/// position of every group for every state.
+const SEARCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// POSIX character classes and their Unicode-aware translations.
+const CLASSES: [(&str, &str); 13] = [
+    ("alpha", r"\p{Alphabetic}"),
+    ("upper", r"\p{Uppercase}"),
+    ("lower", r"\p{Lowercase}"),
+    ("alnum", r"\p{Alphabetic}0-9"),
+    ("digit", "0-9"),
+    ("xdigit", "[:xdigit:]"),
+    ("space", r"\s"),
+    ("blank", "[:blank:]"),
+    ("punct", r"\p{P}\p{S}"),
+    ("cntrl", r"\p{Cc}"),
+    ("print", r"\P{Cc}"),
+    ("graph", r"[^\p{Cc}\s]"),
+    ("word", r"\w"),
+];
+
+pub(super) const ALL: &[FunctionEntry] = &[
+    rows("~ regexp_like(text, text) bool", |a| with(a, "", |it| ok(it.first.is_match(a.text(0))))),
+    rows("~*(text, text) bool", |a| with(a, "i", |it| ok(it.first.is_match(a.text(0))))),
+    rows("regexp_like(text, text, text) bool", |a| {
+        with(a, once(a, 2)?, |it| ok(it.first.is_match(a.text(0))))
+    }),
+    rows("like_escape(text, text) text", like_escape).growing(),
+    rows("similar_to_escape(text) text", similar).growing(),
+    rows("similar_to_escape(text, text) text", similar).growing(),
+    rows("substring(text, text) text", |a| {
+        with(a, "", |it| {
+            ok(it.all(a).next().and_then(|found| group(a, &found, found.group_len().min(2) - 1)))
+        })
+    }),
+    rows("regexp_match(text, text) text[]", first_match).growing(),
+    rows("regexp_match(text, text, text) text[]", first_match).growing(),
+    rows("regexp_matches(text, text) text[]", matches).growing(),
+    rows("regexp_matches(text, text, text) text[]", matches).growing(),
+    rows("regexp_replace(text, text, text) text", replace).growing(),
+    rows("regexp_replace(text, text, text, text) text", replace).growing(),
+    rows("regexp_count(text, text) int4", counted),
+    rows("regexp_count(text, text, int4) int4", counted),
+    rows("regexp_count(text, text, int4, text) int4", counted),
+    rows("regexp_substr(text, text) text", nth),
+    rows("regexp_substr(text, text, int4) text", nth),
+    rows("regexp_substr(text, text, int4, int4) text", nth),
+    rows("regexp_instr(text, text) int4", nth),
+    rows("regexp_instr(text, text, int4) int4", nth),
+    rows("regexp_instr(text, text, int4, int4) int4", nth),
+    rows("regexp_split_to_array(text, text) text[]", split).growing(),
+    rows("regexp_split_to_array(text, text, text) text[]", split).growing(),
+];
+
+/// A compiled regular expression.
+pub(crate) struct CompiledRegex {
+    pattern: String,
+    flags: String,
+    first: Regex,
+    /// Finds the longest match. Present only if the first match found might not be the longest.
+    longest: Option<Regex>,
+}
+
+fn invalid(pattern: &str) -> datafusion::error::DataFusionError {
+    fault(INVALID_PATTERN, format!("invalid regular expression: {}", quoted(pattern)))
+}
+
+impl CompiledRegex {
+    fn new(pattern: &str, flags: &str) -> Result<Self> {
+        let written = written(pattern, flags)?;
+        let build = |kind| {
+            let built = Regex::builder().configure(Config::new().match_kind(kind)).build(&written);
+            let built = built.map_err(|_| invalid(pattern))?;
+            match built.memory_usage().saturating_mul(built.captures_len()) <= SEARCH_BYTES_MAX {
+                true => Ok(built),
+                false => Err(fault(
+                    INVALID_PATTERN,
+                    "regular expression is too complex; write (?:…) for groups that are not needed",
+                )),
+            }
+        };
+        let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| {
+            pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "").contains(lazy)
+        });
+        let has_choices = pattern.contains('|')
+            || [")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
+        let longest = (has_choices && !is_lazy).then(|| build(MatchKind::All)).transpose()?;
+        Ok(Self {
+            pattern: pattern.to_owned(),
+            flags: flags.to_owned(),
+            first: build(MatchKind::LeftmostFirst)?,
+            longest,
+        })
+    }
+
+    fn all(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
+        self.all_from(a, 0)
+    }
+
+    /// Iterates over the matches from byte offset `from`. An empty match may directly follow
+    /// another match.
+    fn all_from(&self, a: &CallArgs<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
+        let text = a.text(0);
+        std::iter::from_fn(move || {
+            a.stop.check().ok()?;
+            let mut found = self.first.create_captures();
+            self.first.search_captures(
+                &Input::new(text).range(Some(from).filter(|from| *from <= text.len())?..),
+                &mut found,
+            );
+            let span = found.get_match()?.range();
+            let here = Input::new(text).range(span.start..).anchored(Anchored::Yes);
+            if let Some(longest) = &self.longest
+                && let Some(end) =
+                    longest.search_half(&here).map(|end| end.offset()).filter(|end| *end > span.end)
+            {
+                found = longest.create_captures();
+                longest.search_captures(&here.range(span.start..end), &mut found);
+            }
+            let span = found.get_match()?.range();
+            from = span.end
+                + if span.is_empty() {
+                    text[span.end..].chars().next().map_or(1, char::len_utf8)
+                } else {
+                    0
+                };
+            Some(found)
+        })
+    }
+}
+
+/// Validates a regular expression and translates it to the syntax of `regex_automata` and
+/// DataFusion.
+pub(crate) fn checked(pattern: &str, flags: &str) -> Result<String> {
+    CompiledRegex::new(pattern, flags).and_then(|_| written(pattern, flags))
+}
+
+fn written(pattern: &str, flags: &str) -> Result<String> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(unsupported(format!(
+            "regular expressions of more than {PATTERN_BYTES_MAX} bytes"
+        )));
+    }
+    let own = pattern
+        .strip_prefix("(?")
+        .and_then(|rest| rest.split_once(')'))
+        .filter(|(own, _)| own.chars().all(|flag| flag.is_ascii_lowercase()));
+    let (own, rest) = own
+        .or(pattern.strip_prefix("***=").map(|rest| ("q", rest)))
+        .unwrap_or(("", pattern.trim_start_matches("***:")));
+    let (mut any_case, mut by_lines, mut is_plain, mut is_spaced) = (false, false, false, false);
+    for flag in flags.chars().chain(own.chars()) {
+        match flag {
+            'i' | 'c' => any_case = flag == 'i',
+            'n' | 'm' | 's' => by_lines = flag != 's',
+            'x' | 't' => is_spaced = flag == 'x',
+            'q' => is_plain = true,
+            'g' => {}
+            'b' | 'e' | 'p' | 'w' => {
+                return Err(unsupported(format!("the flag {flag} of regular expressions")));
+            }
+            _ => {
+                return Err(fault(
+                    INVALID_VALUE,
+                    format!("invalid regular expression option: \"{flag}\""),
+                ));
+            }
+        }
+    }
+    let mut out =
+        format!("{}{}", if any_case { "(?i)" } else { "" }, if by_lines { "(?m)" } else { "" });
+    let mut letters = rest.chars().peekable();
+    while let Some(letter) = letters.next() {
+        match letter {
+            _ if is_plain => out.push_str(&plain(letter)),
+            '#' if is_spaced => {
+                letters.by_ref().take_while(|letter| *letter != '\n').for_each(drop)
+            }
+            _ if is_spaced && letter.is_whitespace() => {}
+            '.' if !by_lines => out.push_str("(?s:.)"),
+            '\\' => out.push_str(&escaped(
+                letters.next().ok_or_else(|| invalid(pattern))?,
+                &mut letters,
+                pattern,
+            )?),
+            '[' => out.push_str(&bracket(&mut letters, by_lines, pattern)?),
+            '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
+                return Err(unsupported(
+                    "lookahead, lookbehind and options inside regular expressions",
+                ));
+            }
+            '{' if !letters.peek().is_some_and(char::is_ascii_digit) => out.push_str(r"\{"),
+            '*' | '+' if letters.peek().is_some_and(|next| "*+".contains(*next)) => {
+                return Err(invalid(pattern));
+            }
+            _ => out.push(letter),
+        }
+    }
+    Ok(out)
+}
+
+fn plain(letter: char) -> String {
+    format!(
+        "{}{letter}",
+        if letter.is_ascii_punctuation() && !"<>".contains(letter) { "\\" } else { "" }
+    )
+}
+
+fn escaped(letter: char, letters: &mut Peekable<Chars<'_>>, pattern: &str) -> Result<String> {
+    let mut digits = |most| {
+        std::iter::from_fn(|| letters.next_if(char::is_ascii_hexdigit))
+            .take(most)
+            .collect::<String>()
+    };
+    Ok(match letter {
+        'd' => "[0-9]".to_owned(),
+        'D' => "[^0-9]".to_owned(),
+        's' | 'S' | 'w' | 'W' | 'a' | 'f' | 'n' | 'r' | 't' | 'v' | 'A' => format!("\\{letter}"),
+        'Z' => r"\z".to_owned(),
+        'y' => r"\b".to_owned(),
+        'Y' => r"\B".to_owned(),
+        'm' => r"\b{start}".to_owned(),
+        'M' => r"\b{end}".to_owned(),
+        'b' => r"\x08".to_owned(),
+        'B' => r"\\".to_owned(),
+        'e' => r"\x1b".to_owned(),
+        'u' => format!("\\x{{{}}}", digits(4)),
+        'x' | 'U' => format!("\\x{{{}}}", digits(8)),
+        '0'..='9' | 'c' => return Err(unsupported(format!("\\{letter} in regular expressions"))),
+        _ if letter.is_alphanumeric() => return Err(invalid(pattern)),
+        _ => plain(letter),
+    })
+}
+
+/// Translates a bracket expression. `letters` starts after the opening `[`.
+fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> Result<String> {
+    let is_negated = letters.next_if_eq(&'^').is_some();
+    let mut inside = String::new();
+    loop {
+        match letters.next().ok_or_else(|| invalid(pattern))? {
+            ']' if !inside.is_empty() => break,
+            '[' if letters.next_if_eq(&':').is_some() => {
+                let name: String = letters.by_ref().take_while(|letter| *letter != ']').collect();
+                let class =
+                    CLASSES.iter().find(|(known, _)| Some(*known) == name.strip_suffix(':'));
+                inside.push_str(
+                    class
+                        .ok_or_else(|| unsupported(format!("[:{name}] in regular expressions")))?
+                        .1,
+                );
+            }
+            '[' if letters.peek().is_some_and(|next| ".=".contains(*next)) => {
+                return Err(unsupported("collating elements in regular expressions"));
+            }
+            '\\' => inside.push_str(&escaped(
+                letters.next().ok_or_else(|| invalid(pattern))?,
+                letters,
+                pattern,
+            )?),
+            '-' if !inside.is_empty() && letters.peek() != Some(&']') => inside.push('-'),
+            letter => inside.push_str(&plain(letter)),
+        }
+    }
+    Ok(format!(
+        "[{}{inside}]",
+        if !is_negated {
+            ""
+        } else if by_lines {
+            r"^\n"
+        } else {
+            "^"
+        }
+    ))
+}
+
+/// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
+fn with<'a>(
+    a: &'a CallArgs<'a>,
+    flags: &str,
+    ask: impl FnOnce(&CompiledRegex) -> Result<PgValue<'a>>,
+) -> Result<PgValue<'a>> {
+    let mut known = a.pattern.borrow_mut();
+    let same = known.take().filter(|known| known.pattern == a.text(1) && known.flags == flags);
+    ask(known.insert(same.map_or_else(|| CompiledRegex::new(a.text(1), flags), Ok)?))
+}
+
+/// Returns the flags argument of a function that does not accept the `g` flag.
+fn once<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
+    let wrong =
+        || fault(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()));
+    Some(a.text(at)).filter(|flags| !flags.contains('g')).ok_or_else(wrong)
+}
+
+fn group<'a>(a: &CallArgs<'a>, found: &Captures, number: usize) -> Option<&'a str> {
+    found.get_group(number).map(|span| &a.text(0)[span.range()])
+}
+
+/// Returns the capture groups of a match, or the whole match if the pattern has none.
+fn groups<'a>(a: &CallArgs<'a>, found: &Captures) -> Result<PgValue<'a>> {
+    a.list(
+        (found.group_len().min(2) - 1..found.group_len()).map(|number| Ok(group(a, found, number))),
+    )
+}
+
+fn first_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(PgValue::Null), |found| groups(a, &found)))
+}
+
+/// Implements `regexp_matches`. Each match is returned as an array literal, because arrays cannot
+/// be nested.
+fn matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let most = if a.text(2).contains('g') { usize::MAX } else { 1 };
+    let written = |found| {
+        Ok(crate::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?
+            .into_owned())
+    };
+    with(a, a.text(2), |it| a.list(it.all(a).take(most).map(written)))
+}
+
+fn replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
+    with(a, a.text(3), |it| {
+        let (mut out, mut done) = (String::new(), 0);
+        for found in it.all(a).take(most) {
+            let span = found.get_match().map_or(done..done, |found| found.range());
+            out.push_str(&text[done..span.start]);
+            let mut letters = a.text(2).chars().peekable();
+            while let Some(letter) = letters.next() {
+                match letters
+                    .next_if(|next| letter == '\\' && "123456789&\\".contains(*next))
+                    .filter(|next| *next != '\\')
+                {
+                    Some(number) => out.push_str(
+                        group(a, &found, number.to_digit(10).unwrap_or(0) as usize)
+                            .unwrap_or_default(),
+                    ),
+                    None => out.push(letter),
+                }
+                a.reserve(out.len())?;
+            }
+            done = span.end;
+        }
+        ok(out + &text[done..])
+    })
+}
+
+/// Converts a 1-based argument to a 0-based index.
+fn place(a: &CallArgs<'_>, at: usize) -> Result<usize> {
+    match a.given(at).map_or(1, PgValue::int) {
+        place @ 1.. => Ok(count(place - 1)),
+        other => Err(fault(
+            INVALID_VALUE,
+            format!("invalid value for a parameter of {}: {other}", a.name()),
+        )),
+    }
+}
+
+/// Returns the byte offset at which the search starts.
+fn start(a: &CallArgs<'_>) -> Result<usize> {
+    let text = a.text(0);
+    Ok(text
+        .char_indices()
+        .map(|(at, _)| at)
+        .chain([text.len()])
+        .nth(place(a, 2)?)
+        .unwrap_or(usize::MAX))
+}
+
+fn counted<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with(a, once(a, 3)?, |it| ok(it.all_from(a, start(a)?).count()))
+}
+
+fn nth<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with(a, "", |it| {
+        let span = it.all_from(a, start(a)?).nth(place(a, 3)?).and_then(|found| found.get_match());
+        match a.name() {
+            "regexp_substr" => ok(span.map(|span| &a.text(0)[span.range()])),
+            _ => ok(span.map_or(0, |span| a.text(0)[..span.start()].chars().count() + 1)),
+        }
+    })
+}
+
+fn split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let text = a.text(0);
+    with(a, once(a, 2)?, |it| {
+        let (mut done, spans) =
+            (0, it.all(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
+        // An empty match does not split at either end of the string, or directly after another
+        // match.
+        a.list(spans.chain([None]).filter_map(|span| match span {
+            Some(span) if span.start == text.len() || span.end == done => None,
+            Some(span) => Some(Ok(&text[std::mem::replace(&mut done, span.end)..span.start])),
+            None => Some(Ok(&text[done..])),
+        }))
+    })
+}
+
+/// Returns the `ESCAPE` character, or `None` if escaping is disabled.
+fn escape(a: &CallArgs<'_>) -> Result<Option<char>> {
+    let mut letters = a.given(1).map_or("\\", PgValue::text).chars();
+    match (letters.next(), letters.next()) {
+        (letter, None) => Ok(letter),
+        _ => Err(fault(
+            SqlState("22025"),
+            "invalid escape string: it must be empty or one character",
+        )),
+    }
+}
+
+/// Rewrites a `LIKE` pattern to use backslash as its escape character.
+fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (escape, mut letters, mut out) = (escape(a)?, a.text(0).chars(), String::new());
+    while let Some(letter) = letters.next() {
+        match letter {
+            _ if Some(letter) == escape => {
+                let ends =
+                    || fault(SqlState("22025"), "LIKE pattern must not end with escape character");
+                out.extend(['\\', letters.next().ok_or_else(ends)?]);
+            }
+            '\\' => out.push_str("\\\\"),
+            _ => out.push(letter),
+        }
+    }
+    ok(out)
+}
+
+/// Translates a `SIMILAR TO` pattern to a regular expression.
+fn similar<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (escape, mut letters, mut out, mut in_brackets) =
+        (escape(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
+    while let Some(letter) = letters.next() {
+        match letter {
+            _ if Some(letter) == escape => match letters.next() {
+                Some('"') => return Err(unsupported("markers in the pattern of SIMILAR TO")),
+                next => out.extend(next.into_iter().flat_map(|next| ['\\', next])),
+            },
+            '\\' => out.push_str("\\\\"),
+            _ if in_brackets || letter == '[' => {
+                in_brackets = letter != ']';
+                out.push(letter);
+            }
+            '%' => out.push_str(".*"),
+            '_' => out.push('.'),
+            '(' => out.push_str("(?:"),
+            '.' | '^' | '$' => out.extend(['\\', letter]),
+            _ => out.push(letter),
+        }
+    }
+    ok(out + ")$")
+}

@@ -1,0 +1,194 @@
+//! `extract`, `date_trunc` and `date_bin`.
+
+use std::sync::Arc;
+
+use chrono::Datelike;
+use datafusion::arrow::array::{ArrayRef, AsArray, Decimal128Array, TimestampMicrosecondArray};
+use datafusion::arrow::compute::{max, min};
+use datafusion::arrow::datatypes::TimestampMicrosecondType;
+use datafusion::error::{DataFusionError, Result};
+
+use super::{CallArgs, CallDescriptor, FunctionEntry, ok, rows, times};
+use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::values::interval::{DAYS_PER_MONTH, DateTimeUnit};
+use crate::values::time;
+use crate::values::time::{DAY, HOUR, MINUTE, SECOND};
+use crate::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
+
+/// The day of the week of 1970-01-01, a Thursday.
+const FIRST_WEEKDAY: i64 = 4;
+/// The length of a year in microseconds (365.25 days), for converting an interval to seconds.
+const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
+
+pub(super) const ALL: &[FunctionEntry] = &[
+    rows("extract(text, STAMP) field", of_time),
+    rows("extract(text, date) field", of_time),
+    rows("extract(text, time) field", of_time),
+    rows("extract(text, interval) field", of_interval),
+    rows("date_part(text, STAMP) float8", of_time),
+    rows("date_part(text, date) float8", of_time),
+    rows("date_part(text, time) float8", of_time),
+    rows("date_part(text, interval) float8", of_interval),
+    rows("date_trunc(text, STAMP) STAMP", |a| truncated(a, a.clocks(1))),
+    rows("date_trunc(text, timestamptz, text) timestamptz", |a| truncated(a, times::zone(a, 2)?)),
+    rows("date_trunc(text, interval) interval", |a| {
+        let (PgInterval { months, days, micros }, length) = (
+            a.interval(1),
+            unit(a).filter(|unit| *unit != DateTimeUnit::Week).ok_or_else(|| no_unit(a))?.length(),
+        );
+        ok(match length {
+            PgInterval { months: 0, days: 0, .. } => {
+                PgInterval { months, days, micros: micros - micros % length.micros }
+            }
+            PgInterval { months: 0, .. } => PgInterval { months, days, micros: 0 },
+            _ => PgInterval { months: months - months % length.months, days: 0, micros: 0 },
+        })
+    }),
+    rows("date_bin(interval, STAMP, STAMP) STAMP", |a| {
+        match (a.interval(0).months, i64::try_from(a.interval(0).span())) {
+            (0, Ok(stride @ 1..)) => ok(a.int(1) - (a.int(1) - a.int(2)).rem_euclid(stride)),
+            (0, _) => Err(fault(TIME_OUT_OF_RANGE, "stride must be greater than zero")),
+            _ => Err(unsupported("bins of months or years; write date_trunc")),
+        }
+    }),
+];
+
+/// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
+/// other call. `said` is the first argument.
+pub(super) fn of_column(call: &CallDescriptor, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
+    let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
+    let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+    let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
+        match zone.ahead_throughout(|| min(times).zip(max(times))) {
+            Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
+            None => times.unary(|moment| zone.local(moment)),
+        }
+    };
+    let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.gives.arrow()));
+    Some(match (call.function.name.split('(').next()?, said, &call.gives) {
+        ("timezone", _, PgType::Timestamp) => Arc::new(local(PgTimeZone::read(said).ok()?)),
+        ("extract", "hour", PgType::Numeric(0)) => {
+            numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
+        }
+        ("extract", "dow", PgType::Numeric(0)) => {
+            numbers(local(clocks).unary(|time| weekday(time).into()))
+        }
+        _ => return None,
+    })
+}
+
+/// Returns the day of the week, where Sunday is 0.
+fn weekday(local: i64) -> i64 {
+    (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7)
+}
+
+/// Parses the field argument, which is already in lower case.
+fn unit(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
+    DateTimeUnit::named(a.text(0))
+}
+
+fn no_unit(a: &CallArgs<'_>) -> DataFusionError {
+    let others = [
+        "epoch",
+        "dow",
+        "isodow",
+        "doy",
+        "isoyear",
+        "julian",
+        "timezone",
+        "timezone_hour",
+        "timezone_minute",
+    ];
+    match unit(a).is_some() || others.contains(&a.text(0)) {
+        true => unsupported(format!("the unit {} for type {}", quoted(a.text(0)), a.kind(1))),
+        false => fault(
+            INVALID_VALUE,
+            format!("unit {} not recognized for type {}", quoted(a.text(0)), a.kind(1)),
+        ),
+    }
+}
+
+/// Extracts a field from a time of day, or from the time part of an interval.
+fn of_clock(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>> {
+    let of_minute = |scale| Decimal { digits: (micros % MINUTE).into(), scale }.into();
+    Some(match unit {
+        DateTimeUnit::Microsecond => of_minute(0),
+        DateTimeUnit::Millisecond => of_minute(3),
+        DateTimeUnit::Second => of_minute(6),
+        DateTimeUnit::Minute => (micros % HOUR / MINUTE).into(),
+        DateTimeUnit::Hour => (micros / HOUR).into(),
+        _ => return None,
+    })
+}
+
+fn of_time<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (kind, unit) = (a.kind(1), unit(a));
+    let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
+    let local = a.clocks(1).local(moment);
+    let has_clock = *kind != PgType::Date || a.name() == "date_part";
+    if let Some(part) =
+        unit.and_then(|unit| of_clock(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
+    {
+        return Ok(part);
+    }
+    let (date, has_zone) = (|| time::civil(local), *kind == PgType::Timestamptz);
+    Ok(match (unit, a.text(0)) {
+        (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
+        _ if *kind == PgType::Time => return Err(no_unit(a)),
+        (Some(DateTimeUnit::Day), _) => date()?.day().into(),
+        (Some(DateTimeUnit::Week), _) => date()?.iso_week().week().into(),
+        (Some(DateTimeUnit::Month), _) => date()?.month().into(),
+        (Some(DateTimeUnit::Quarter), _) => date()?.quarter().into(),
+        (Some(DateTimeUnit::Year), _) => date()?.year().into(),
+        (Some(DateTimeUnit::Decade), _) => (date()?.year() / 10).into(),
+        (Some(DateTimeUnit::Century), _) => ((date()?.year() + 99) / 100).into(),
+        (Some(DateTimeUnit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
+        (_, "dow") => weekday(local).into(),
+        (_, "isodow") => ((weekday(local) + 6) % 7 + 1).into(),
+        (_, "doy") => date()?.ordinal().into(),
+        (_, "isoyear") => date()?.iso_week().year().into(),
+        (_, "timezone") if has_zone => ((local - moment) / SECOND).into(),
+        (_, "timezone_hour") if has_zone => ((local - moment) / HOUR).into(),
+        (_, "timezone_minute") if has_zone => ((local - moment) % HOUR / MINUTE).into(),
+        _ => return Err(no_unit(a)),
+    })
+}
+
+fn of_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let PgInterval { months, days, micros } = a.interval(1);
+    Ok(match (unit(a), a.text(0)) {
+        (_, "epoch") => {
+            let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
+            Decimal {
+                digits: i128::from(months / 12) * YEAR
+                    + days * i128::from(DAY)
+                    + i128::from(micros),
+                scale: 6,
+            }
+            .into()
+        }
+        (Some(DateTimeUnit::Day), _) => days.into(),
+        (Some(DateTimeUnit::Month), _) => (months % 12).into(),
+        (Some(DateTimeUnit::Quarter), _) => (months % 12 / 3 + 1).into(),
+        (Some(unit), _) if unit >= DateTimeUnit::Year => (months / unit.length().months).into(),
+        (unit, _) => unit.and_then(|unit| of_clock(unit, micros)).ok_or_else(|| no_unit(a))?,
+    })
+}
+
+fn truncated<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
+    let (unit, local) = (unit(a).ok_or_else(|| no_unit(a))?, zone.local(a.int(1)));
+    let (day, length) = (local.div_euclid(DAY), unit.length());
+    ok(match unit {
+        // Keep the current UTC offset.
+        _ if unit < DateTimeUnit::Day => a.int(1) - local.rem_euclid(length.micros),
+        DateTimeUnit::Day => zone.moment(day * DAY),
+        DateTimeUnit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
+        _ => {
+            // Centuries and millennia begin with their year 1.
+            let (date, first) = (time::civil(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
+            let months = date.year() * 12 + date.month0() as i32;
+            let months = i64::from(months - (months - first) % length.months);
+            zone.moment(time::day(months / 12, months % 12 + 1, 1)?)
+        }
+    })
+}

@@ -1,0 +1,306 @@
+//! Arithmetic, construction and parsing of dates, times and intervals.
+
+use chrono::Datelike;
+use datafusion::error::Result;
+
+use super::{CallArgs, FunctionEntry, ok, rows};
+use crate::error::{INVALID_TIME, fault, quoted, unsupported};
+use crate::values::decimal::by_zero;
+use crate::values::interval::DAYS_PER_MONTH;
+use crate::values::time;
+use crate::values::time::{DAY, HOUR, MINUTE, MONTHS, SECOND};
+use crate::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
+
+pub(super) const ALL: &[FunctionEntry] = &[
+    rows("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
+    rows("+(int4, date) date", |a| ok(a.int(0) + a.int(1))),
+    rows("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
+    rows("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
+    rows("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
+    rows("+(date, interval) timestamp", |a| ok(a.interval(1).after(a.int(0) * DAY, PgTimeZone::UTC)?)),
+    rows("+(interval, date) timestamp", |a| ok(a.interval(0).after(a.int(1) * DAY, PgTimeZone::UTC)?)),
+    rows("-(date, interval) timestamp", |a| {
+        ok(a.interval(1).negated()?.after(a.int(0) * DAY, PgTimeZone::UTC)?)
+    }),
+    rows("+(STAMP, interval) STAMP", |a| ok(a.interval(1).after(a.int(0), a.clocks(0))?)),
+    rows("+(interval, STAMP) STAMP", |a| ok(a.interval(0).after(a.int(1), a.clocks(1))?)),
+    rows("-(STAMP, interval) STAMP", |a| {
+        ok(a.interval(1).negated()?.after(a.int(0), a.clocks(0))?)
+    }),
+    rows("-(STAMP, STAMP) interval", |a| ok(PgInterval::between(a.int(0).saturating_sub(a.int(1)))?)),
+    rows("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
+    rows("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
+    rows("-(time, time) interval", |a| ok(PgInterval::new(0, 0, a.int(0) - a.int(1))?)),
+    rows("+(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1))?)),
+    rows("-(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1).negated()?)?)),
+    rows("-(interval) interval", |a| ok(a.interval(0).negated()?)),
+    rows("*(interval, float8) interval", |a| ok(a.interval(0).scaled(|part| part * a.float(1))?)),
+    rows("*(float8, interval) interval", |a| ok(a.interval(1).scaled(|part| part * a.float(0))?)),
+    rows("/(interval, float8) interval", |a| {
+        if a.float(1) == 0.0 {
+            Err(by_zero())
+        } else {
+            ok(a.interval(0).scaled(|part| part / a.float(1))?)
+        }
+    }),
+    rows("span of(interval) numeric.0", |a| ok(Decimal { digits: a.interval(0).span(), scale: 0 })),
+    rows("greatest of(interval...) interval", |a| {
+        ok(known(a).max_by_key(|interval| interval.span()))
+    })
+    .with_null(),
+    rows("least of(interval...) interval", |a| ok(known(a).min_by_key(|interval| interval.span())))
+        .with_null(),
+    rows("interval of(float8) interval", |a| {
+        ok(PgInterval::between(a.float(0).round_ties_even() as i64)?)
+    }),
+    rows("months of(interval) int8", |a| ok(a.interval(0).months)),
+    rows("days of(interval) int8", |a| ok(a.interval(0).days)),
+    rows("microseconds of(interval) numeric.0", |a| ok(a.interval(0).micros)),
+    rows("interval of(int8, int8, int8) interval", |a| {
+        ok(PgInterval::new(a.int(0), a.int(1), a.int(2))?)
+    }),
+    rows("with precision(STAMP, int4) STAMP", |a| {
+        let unit = 10_i64.pow(6 - a.int(1).clamp(0, 6) as u32);
+        ok((a.int(0) + unit / 2).div_euclid(unit) * unit)
+    }),
+    rows("justify_hours(interval) interval", |a| {
+        let PgInterval { months, days, micros } = a.interval(0);
+        let (days, micros) = justified(days.into(), micros, DAY);
+        ok(PgInterval::new(months.into(), days, micros)?)
+    }),
+    rows("justify_days(interval) interval", |a| {
+        let PgInterval { months, days, micros } = a.interval(0);
+        let (months, days) = justified(months.into(), days.into(), DAYS_PER_MONTH.into());
+        ok(PgInterval::new(months, days, micros)?)
+    }),
+    rows("justify_interval(interval) interval", |a| {
+        let (span, month) = (a.interval(0).span(), i64::from(DAYS_PER_MONTH));
+        let days = (span / i128::from(DAY)) as i64;
+        ok(PgInterval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
+    }),
+    rows("timezone(text, timestamptz) timestamp", |a| ok(zone(a, 0)?.local(a.int(1)))),
+    rows("timezone(text, timestamp) timestamptz", |a| ok(zone(a, 0)?.moment(a.int(1)))),
+    rows("timezone(interval, timestamptz) timestamp", |a| {
+        ok(PgTimeZone::Fixed(a.interval(0).micros).local(a.int(1)))
+    }),
+    rows("timezone(interval, timestamp) timestamptz", |a| {
+        ok(PgTimeZone::Fixed(a.interval(0).micros).moment(a.int(1)))
+    }),
+    rows("age(STAMP, STAMP) interval", age),
+    rows("isfinite(timestamptz) bool", |_| ok(true)),
+    rows("isfinite(interval) bool", |_| ok(true)),
+    rows(
+        "make_date(int4, int4, int4) date",
+        |a| ok(time::day(a.int(0), a.int(1), a.int(2))? / DAY),
+    ),
+    rows("make_time(int4, int4, float8) time", |a| {
+        ok(time::clock(a.int(0), a.int(1), a.float(2))?)
+    }),
+    rows("make_timestamp(int4, int4, int4, int4, int4, float8) timestamp", |a| ok(made(a)?)),
+    rows("make_timestamptz(int4, int4, int4, int4, int4, float8) timestamptz", |a| {
+        ok(a.zone().moment(made(a)?))
+    }),
+    rows("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
+        ok(PgTimeZone::of_name(a.text(6)).map_or_else(|| PgTimeZone::read(a.text(6)), Ok)?.moment(made(a)?))
+    }),
+    rows("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
+        let micros = (a.int(4) * HOUR)
+            .saturating_add(a.int(5) * MINUTE)
+            .saturating_add((a.float(6) * SECOND as f64).round_ties_even() as i64);
+        ok(PgInterval::new(a.int(0) * 12 + a.int(1), a.int(2) * 7 + a.int(3), micros)?)
+    }),
+    rows("to_timestamp(float8) timestamptz", |a| match a.float(0) {
+        seconds if seconds.is_finite() => ok((seconds.trunc() as i64)
+            .saturating_mul(SECOND)
+            .saturating_add((seconds.fract() * 1e6).round_ties_even() as i64)),
+        _ => Err(time::out_of_range()),
+    }),
+    rows("to_char(interval, text) text", written).growing(),
+    rows("to_timestamp(text, text) timestamptz", by_pattern),
+    rows("to_date(text, text) date", by_pattern),
+];
+
+/// Returns the time zone that an argument names. The last zone is cached, because it rarely changes
+/// between rows.
+pub(super) fn zone(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
+    thread_local! {
+        static LAST: std::cell::RefCell<Option<(String, PgTimeZone)>> = const { std::cell::RefCell::new(None) };
+    }
+    LAST.with_borrow_mut(|last| match last {
+        Some((name, zone)) if name == a.text(at) => Ok(*zone),
+        _ => Ok(last.insert((a.text(at).to_owned(), PgTimeZone::read(a.text(at))?)).1),
+    })
+}
+
+fn known<'a>(a: &CallArgs<'a>) -> impl Iterator<Item = PgInterval> + use<'a> {
+    a.values.iter().filter(|value| !value.is_null()).map(PgValue::interval)
+}
+
+/// Carries as many small units into large units as possible, and gives both the same sign.
+fn justified(large: i64, small: i64, per_large: i64) -> (i64, i64) {
+    let all = i128::from(large) * i128::from(per_large) + i128::from(small);
+    ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
+}
+
+fn made(a: &CallArgs<'_>) -> Result<i64> {
+    Ok(time::day(a.int(0), a.int(1), a.int(2))? + time::clock(a.int(3), a.int(4), a.float(5))?)
+}
+
+/// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
+/// timestamp.
+fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (late, early) =
+        (a.clocks(0).local(a.int(0).max(a.int(1))), a.clocks(0).local(a.int(0).min(a.int(1))));
+    let (to, from) = (time::civil(late)?, time::civil(early)?);
+    let micros = late.rem_euclid(DAY) - early.rem_euclid(DAY);
+    let days = i64::from(to.day()) - i64::from(from.day()) - i64::from(micros < 0);
+    let months = i64::from(to.year() - from.year()) * 12 + i64::from(to.month())
+        - i64::from(from.month())
+        - i64::from(days < 0);
+    let age = PgInterval::new(
+        months,
+        days + if days < 0 { from.num_days_in_month().into() } else { 0 },
+        micros.rem_euclid(DAY),
+    )?;
+    ok(if a.int(0) < a.int(1) { age.negated()? } else { age })
+}
+
+/// The supported input template patterns, as (pattern, field index, maximum digits).
+const WORDS: [(&str, usize, usize); 10] = [
+    ("yyyy", 0, 4),
+    ("yy", 0, 2),
+    ("mm", 1, 2),
+    ("dd", 2, 2),
+    ("hh24", 3, 2),
+    ("hh12", 3, 2),
+    ("hh", 3, 2),
+    ("mi", 4, 2),
+    ("ss", 5, 2),
+    ("us", 6, 6),
+];
+
+/// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
+/// parses leniently is rejected.
+fn by_pattern<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (text, pattern) = (
+        a.text(0).to_ascii_lowercase(),
+        a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
+    );
+    let (mut text, mut rest) = (text.trim_ascii(), pattern.trim_ascii());
+    let invalid = || {
+        fault(
+            INVALID_TIME,
+            format!("{} does not match the format {}", quoted(a.text(0)), quoted(a.text(1))),
+        )
+    };
+    let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
+    while !rest.is_empty() && !text.is_empty() {
+        let word = WORDS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
+            rest.starts_with(word) && !rest.starts_with("ddd") && !rest.starts_with("ssss")
+        });
+        let (read, taken) = if let Some((word, place, most)) = word {
+            let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+            let digits = if rest[word.len()..].starts_with(char::is_alphabetic) {
+                digits.min(most)
+            } else {
+                digits
+            };
+            let number: i64 =
+                text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
+            parts[place] = part_of(word, number, digits)?.ok_or_else(invalid)?;
+            (word.len(), digits)
+        } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
+        {
+            let name = |name: &'static str| if word == "mon" { &name[..3] } else { name };
+            let (month, place) = MONTHS
+                .into_iter()
+                .map(name)
+                .zip(1..)
+                .find(|(month, _)| text.starts_with(month))
+                .ok_or_else(invalid)?;
+            parts[1] = place;
+            (word.len(), month.len())
+        } else if rest.starts_with("am") || rest.starts_with("pm") {
+            let said = ["am", "pm"].into_iter().find(|word| text.starts_with(word));
+            is_late = Some(said.ok_or_else(invalid)? == "pm");
+            (2, 2)
+        } else if rest.starts_with(|letter: char| {
+            letter.is_ascii_punctuation() && letter != '"' || letter == ' '
+        }) {
+            (
+                1,
+                usize::from(text.starts_with(|letter: char| {
+                    letter.is_ascii_punctuation() || " t".contains(letter)
+                })),
+            )
+        } else {
+            return Err(unsupported(format!(
+                "the pattern {} for parsing dates and times",
+                quoted(a.text(1))
+            )));
+        };
+        (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
+    }
+    let [year, month, day, hour, minute, second, micros] = parts;
+    let day = time::day(year, month, day)?;
+    let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
+    let clock = time::clock(hour, minute, second as f64)? + micros;
+    ok(if *a.gives() == PgType::Date { day / DAY } else { a.zone().moment(day + clock) })
+}
+
+/// Implements `to_char` for the days and time of an interval. Patterns for other fields are
+/// rejected.
+fn written<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (PgInterval { days, micros, .. }, mut rest, mut out) =
+        (a.interval(0), a.text(1), String::new());
+    let words = [
+        ("HH24", micros / HOUR, 2),
+        ("MI", micros % HOUR / MINUTE, 2),
+        ("SS", micros % MINUTE / SECOND, 2),
+        ("DD", days.into(), 2),
+    ];
+    while let Some(first) = rest.chars().next() {
+        let known = words
+            .into_iter()
+            .chain([("MS", micros % SECOND / 1_000, 3), ("US", micros % SECOND, 6)])
+            .find(|(word, ..)| rest.starts_with(word));
+        rest = match (known, rest.strip_prefix('"').and_then(|text| text.split_once('"'))) {
+            (Some((word, number, digits)), _)
+                if !rest[word.len()..].starts_with(|next| word.ends_with(next)) =>
+            {
+                out.push_str(&format!(
+                    "{number:00$}",
+                    digits + usize::from(number < 0 && !["DD", "MS", "US"].contains(&word))
+                ));
+                &rest[word.len()..]
+            }
+            (_, Some((text, after))) if !text.contains('\\') => {
+                out.push_str(text);
+                after
+            }
+            _ if first.is_alphabetic() || "\"\\".contains(first) => {
+                return Err(unsupported(
+                    "interval patterns other than DD, HH24, MI, SS, MS and US",
+                ));
+            }
+            _ => {
+                out.push(first);
+                &rest[first.len_utf8()..]
+            }
+        };
+    }
+    ok(Some(out).filter(|_| !a.text(1).is_empty()))
+}
+
+/// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`
+/// if it is invalid for that pattern.
+fn part_of(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
+    Ok(Some(match (word, number) {
+        ("yy", _) => number + if number < 70 { 2_000 } else { 1_900 },
+        ("us" | "ms", _) => number * 10_i64.pow(6 - digits as u32),
+        ("hh" | "hh12", 1..=12) => number % 12,
+        ("hh" | "hh12", _) => return Ok(None),
+        ("hh24", 24) | ("ss", 60) => return Err(time::out_of_range()),
+        _ => number,
+    }))
+}

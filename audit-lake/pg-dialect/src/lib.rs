@@ -1,0 +1,178 @@
+//! PostgreSQL's SQL semantics on top of DataFusion, which differs from them in many places.
+//!
+//! A statement is parsed once and never converted back to SQL. [`syntax`] resolves names and
+//! rewrites each operator, cast and function as a named call. [`typing`] resolves these calls while
+//! DataFusion plans, using PostgreSQL's type rules and the tables in [`functions`]. Anything else
+//! is refused, so no result depends on DataFusion's behavior by accident. `deploy/answers-test`
+//! compares the results with PostgreSQL's.
+
+pub(crate) mod passthrough_exec;
+pub(crate) mod materialize;
+pub(crate) mod semi_join_dedup;
+pub(crate) mod to_char;
+pub(crate) mod catalog;
+pub(crate) mod error;
+pub(crate) mod functions;
+mod grammar;
+pub(crate) mod optimizer;
+mod cancel;
+mod subqueries;
+mod syntax;
+pub(crate) mod tokens;
+mod typing;
+pub(crate) mod values;
+
+use std::sync::Arc;
+
+use datafusion::error::Result;
+use datafusion::execution::SessionStateBuilder;
+use datafusion::execution::context::SQLOptions;
+use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::sql::parser;
+use datafusion::sql::sqlparser::ast::{Query, Statement};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use grammar::BoundedDialect;
+pub(crate) use cancel::CancelFlag;
+pub(crate) use syntax::read_only;
+use typing::TypeResolver;
+use values::{PgType, PgValue, PgTimeZone};
+
+/// The database's name as clients see it.
+pub const DATABASE: &str = "writ";
+
+/// Starts a suffix that only distinguishes a column or table from others with the same name.
+pub(crate) const MARK: char = '\u{1f}';
+
+/// The maximum length of an identifier, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Returns a column name as the client sees it: without its suffix, and truncated.
+fn shown(name: &str) -> &str {
+    &name[..name.find(MARK).unwrap_or(name.len()).min(name.floor_char_boundary(NAME_BYTES_MAX))]
+}
+
+/// Removes the internal name suffixes from a DataFusion message.
+pub(crate) fn unmarked(text: &str) -> String {
+    let mut parts = text.split(MARK);
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        // The name of a generated column consists only of its suffix.
+        match plain.ends_with(|last: char| last.is_alphanumeric() || "_?".contains(last)) {
+            true => plain.push_str(part.trim_start_matches(|it: char| it.is_ascii_alphanumeric())),
+            false => plain.extend(["#", part]),
+        }
+    }
+    plain
+}
+
+/// The session state that affects the meaning of a statement.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct StatementContext {
+    pub(crate) zone: PgTimeZone,
+    /// The start times of the transaction and of the statement, in microseconds since the Unix
+    /// epoch.
+    pub(crate) began: (i64, i64),
+    /// The session's settings, as (name, value).
+    pub(crate) settings: Vec<(String, String)>,
+    pub(crate) who: SessionIdentity,
+}
+
+/// The attributes of a session that never change.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct SessionIdentity {
+    pub(crate) user: String,
+    /// The scope that the user may read, or `None` for everything.
+    pub(crate) scope: Option<String>,
+    /// The database name that the client connected with.
+    pub(crate) database: String,
+    pub(crate) session: i32,
+}
+
+/// A parameter of a statement.
+#[derive(Debug, Clone)]
+pub(crate) struct QueryParameter {
+    /// The parameter's type. If it is unknown, it is inferred from the parameter's use in the
+    /// statement.
+    pub(crate) kind: PgType,
+    pub(crate) value: PgValue<'static>,
+}
+
+/// A setting change that `set_config` applies when its statement runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SettingChange {
+    pub(crate) name: String,
+    /// The new value, or `None` to reset to the default.
+    pub(crate) value: Option<String>,
+    pub(crate) is_local: bool,
+}
+
+/// A planned query that is ready to run.
+#[derive(Debug, Clone)]
+pub(crate) struct PlannedQuery {
+    pub(crate) plan: LogicalPlan,
+    /// The parameter types. A type that could not be inferred is unknown.
+    pub(crate) parameters: Vec<PgType>,
+    pub(crate) changes: Vec<SettingChange>,
+    /// The settings that the query reads, with their values.
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+impl PlannedQuery {
+    /// Returns the name and type of each result column.
+    pub(crate) fn columns(&self) -> Vec<(String, PgType)> {
+        let fields = self.plan.schema().fields();
+        fields
+            .iter()
+            .map(|field| (shown(field.name()).to_owned(), PgType::of(field.data_type())))
+            .collect()
+    }
+
+    /// Wraps the plan in `EXPLAIN`, or in `EXPLAIN ANALYZE` if `analyze` is set.
+    pub(crate) fn explained(self, verbose: bool, analyze: bool) -> Result<Self> {
+        let plan = LogicalPlanBuilder::from(self.plan).explain(verbose, analyze)?.build()?;
+        Ok(Self { plan, changes: Vec::new(), ..self })
+    }
+}
+
+/// Plans a query. Refuses a query that would modify anything.
+pub(crate) fn plan(
+    mut query: Query,
+    state: SessionState,
+    scene: StatementContext,
+    parameters: Vec<QueryParameter>,
+) -> BoxFuture<'static, Result<PlannedQuery>> {
+    Box::pin(async move {
+        syntax::rewrite(&mut query)?;
+        let typing = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
+        let builder = SessionStateBuilder::new_from_existing(state)
+            .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
+            .with_relation_planners(vec![Arc::<TypeResolver>::clone(&typing)]);
+        let mut state = builder.build();
+        datafusion::execution::FunctionRegistry::register_udf(&mut state, typing::arguments())?;
+        let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
+        let plan = subqueries::joined(state.statement_to_plan(statement).await?, &typing)?;
+        // The syntax tree was already checked for writes. This is DataFusion's own check of the
+        // plan.
+        SQLOptions::new()
+            .with_allow_ddl(false)
+            .with_allow_dml(false)
+            .with_allow_statements(false)
+            .verify_plan(&plan)?;
+        Ok(typing.planned(plan))
+    })
+}
+
+/// Returns true if `holds` is true for `expr` or any of its subexpressions.
+fn has(expr: &Expr, holds: impl Fn(&Expr) -> bool) -> bool {
+    datafusion::common::tree_node::TreeNode::exists(expr, |part| Ok(holds(part))).unwrap_or(true)
+}
+
+/// Returns the current time in microseconds since the Unix epoch.
+pub(crate) fn now() -> i64 {
+    let since =
+        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+}

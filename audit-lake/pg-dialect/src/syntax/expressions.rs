@@ -1,0 +1,447 @@
+//! Rewrites expressions. Each one becomes a named call, is left unchanged if DataFusion agrees with
+//! PostgreSQL, or is refused.
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, Expr, Function,
+    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Interval, ObjectName,
+    Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec, WindowType,
+};
+use writ_model::sqlstate::UNDEFINED_FUNCTION;
+
+use super::{builtin, call, exact, function, column_names, null, number, relations, take, text};
+use crate::error::{WRONG_STATEMENT, fault, quoted, unsupported};
+use crate::values::PgType;
+use crate::{MARK, typing};
+
+/// Set-returning functions, each paired with the function that returns the same values as an array.
+const ROWS: [(&str, &str); 12] = [
+    ("generate_series", "generate_series"),
+    ("generate_subscripts", "generate_subscripts"),
+    ("regexp_matches", "regexp_matches"),
+    ("regexp_split_to_table", "regexp_split_to_array"),
+    ("string_to_table", "string_to_array"),
+    ("json_array_elements", "json_array_elements"),
+    ("json_array_elements_text", "json_array_elements_text"),
+    ("json_object_keys", "json_object_keys"),
+    ("jsonb_array_elements", "jsonb_array_elements"),
+    ("jsonb_array_elements_text", "jsonb_array_elements_text"),
+    ("jsonb_object_keys", "jsonb_object_keys"),
+    ("pg_partition_ancestors", "pg_partition_ancestors"),
+];
+
+pub(super) fn gives_rows(name: &str) -> bool {
+    ROWS.iter().any(|(known, _)| *known == name)
+}
+
+/// Returns a type name in lower case and without `pg_catalog.`, such as `numeric(5,2)[]`.
+fn type_said(kind: &DataType) -> String {
+    kind.to_string()
+        .to_lowercase()
+        .replace("pg_catalog.", "")
+        .replace("\"char\"", "char(1)")
+        .replace('"', "")
+}
+
+/// Returns the default column name for a cast to this type.
+pub(super) fn name_of_type(kind: &DataType) -> String {
+    let (name, _) = typing::type_and_modifiers(&type_said(kind));
+    match name.trim_end_matches("[]") {
+        "character varying" | "varchar" => "varchar",
+        "character" | "char" => "bpchar",
+        own if own.starts_with("reg") || ["oid", "name", "bpchar"].contains(&own) => own,
+        other => PgType::named(other).map_or(other, |kind| kind.name()),
+    }
+    .to_owned()
+}
+
+fn not(expr: Expr, is_negated: bool) -> Expr {
+    if is_negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }
+}
+
+fn cast(expr: Expr, kind: &str) -> Expr {
+    call("::", [expr, text(kind)])
+}
+
+/// Rewrites an expression whose subexpressions have already been rewritten.
+pub(super) fn after(expr: Expr) -> Result<Expr> {
+    Ok(match expr {
+        Expr::Exists { .. }
+        | Expr::Subquery(_)
+        | Expr::GroupingSets(_)
+        | Expr::Cube(_)
+        | Expr::Rollup(_) => expr,
+        Expr::IsNull(ref row) | Expr::IsNotNull(ref row) if arguments_of(row, "row").is_some() => {
+            call(
+                if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" },
+                arguments_of(row, "row").unwrap_or_default(),
+            )
+        }
+        Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
+        Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
+        Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
+        Expr::Nested(inner) => *inner,
+        Expr::Value(said) => value(said)?,
+        Expr::Collate { expr, collation }
+            if ["C", "POSIX", "default", "ucs_basic"].contains(&builtin(&collation)?.as_str()) =>
+        {
+            *expr
+        }
+        Expr::Collate { collation, .. } => {
+            return Err(unsupported(format!(
+                "the collation {collation}; strings are sorted by byte order"
+            )));
+        }
+        Expr::Cast {
+            kind: CastKind::Cast | CastKind::DoubleColon, expr, data_type, array, ..
+        } => cast(*expr, &format!("{}{}", type_said(&data_type), if array { "[]" } else { "" })),
+        Expr::TypedString(typed) => cast(Expr::Value(typed.value), &type_said(&typed.data_type)),
+        Expr::Interval(said) => interval(said)?,
+        Expr::Case { operand, conditions, else_result, .. } => {
+            let name = if operand.is_some() { "case of" } else { "case when" };
+            let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
+            let otherwise = else_result.map_or_else(null, |result| *result);
+            call(name, operand.map(|it| *it).into_iter().chain(branches).chain([otherwise]))
+        }
+        Expr::Array(array) => call("array", array.elem),
+        Expr::Tuple(fields) => call("row", fields),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            access_chain.into_iter().try_fold(*root, accessed)?
+        }
+        Expr::Function(function) => called(function)?,
+        other => with_operator(other)?,
+    })
+}
+
+fn with_operator(expr: Expr) -> Result<Expr> {
+    Ok(match expr {
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => call("not", [*expr]),
+        Expr::UnaryOp { op: UnaryOperator::Plus, expr } => call("-", [call("-", [*expr])]),
+        Expr::UnaryOp { op, expr } => call(&op.to_string(), [*expr]),
+        Expr::BinaryOp { left, op, right } => call(&operator(&op), [*left, *right]),
+        Expr::IsDistinctFrom(left, right) => call("is distinct from", [*left, *right]),
+        Expr::IsNotDistinctFrom(left, right) => {
+            not(call("is distinct from", [*left, *right]), true)
+        }
+        Expr::InList { expr, list, negated } => {
+            not(call("in list", [*expr].into_iter().chain(list)), negated)
+        }
+        Expr::Between { expr, negated, low, high } => {
+            not(call("is between", [*expr, *low, *high]), negated)
+        }
+        Expr::InSubquery { expr, subquery, negated } => {
+            not(quantified(*expr, "=", Expr::Subquery(subquery), true), negated)
+        }
+        Expr::AnyOp { left, compare_op, right, .. } => {
+            quantified(*left, &operator(&compare_op), *right, true)
+        }
+        Expr::AllOp { left, compare_op, right } => {
+            quantified(*left, &operator(&compare_op), *right, false)
+        }
+        Expr::Like { negated, any, expr, pattern, escape_char } => {
+            like(*expr, "~~", *pattern, escape_char, negated, any)
+        }
+        Expr::ILike { negated, any, expr, pattern, escape_char } => {
+            like(*expr, "~~*", *pattern, escape_char, negated, any)
+        }
+        Expr::SimilarTo { negated, expr, pattern, escape_char } => not(
+            call(
+                "~",
+                [
+                    *expr,
+                    call(
+                        "similar_to_escape",
+                        [*pattern].into_iter().chain(escape_char.map(Expr::Value)),
+                    ),
+                ],
+            ),
+            negated,
+        ),
+        other => with_keywords(other)?,
+    })
+}
+
+/// Rewrites functions that have special SQL syntax.
+fn with_keywords(expr: Expr) -> Result<Expr> {
+    let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
+    let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
+        first.into_iter().chain(last).map(|argument| *argument)
+    };
+    Ok(match expr {
+        Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
+        Expr::Extract { field, expr, .. } => {
+            call("extract", [text(field.to_string().trim_matches(['\'', '"'])), *expr])
+        }
+        Expr::Ceil { expr, field } if field == plain => call("ceil", [*expr]),
+        Expr::Floor { expr, field } if field == plain => call("floor", [*expr]),
+        Expr::Position { expr, r#in } => call("position", [*r#in, *expr]),
+        Expr::Substring { expr, substring_from, substring_for, shorthand, .. } => {
+            let from = substring_from.unwrap_or_else(|| Box::new(number(1)));
+            call(
+                if shorthand { "substr" } else { "substring" },
+                all(vec![expr, from], substring_for),
+            )
+        }
+        Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
+            column_names::trim(trim_where.as_ref()),
+            all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
+        ),
+        Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
+            call("overlay", all(vec![expr, overlay_what, overlay_from], overlay_for))
+        }
+        _ => return Err(unsupported("one of the expressions of this statement")),
+    })
+}
+
+fn value(said: ValueWithSpan) -> Result<Expr> {
+    Ok(match &said.value {
+        Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
+            cast(text(digits.replace('_', "")), "numeric")
+        }
+        Value::Placeholder(name) => call("parameter of", [text(name)]),
+        Value::Number(..) | Value::SingleQuotedString(_) | Value::Boolean(_) | Value::Null => {
+            Expr::Value(said)
+        }
+        _ => return Err(unsupported(format!("the constant {}", quoted(&said.to_string())))),
+    })
+}
+
+fn operator(operator: &BinaryOperator) -> String {
+    match operator {
+        BinaryOperator::PGCustomBinaryOperator(parts) => {
+            parts.join(".").trim_start_matches("pg_catalog.").replace("!=", "<>")
+        }
+        other => other.to_string(),
+    }
+}
+
+fn quantified(left: Expr, operator: &str, right: Expr, is_any: bool) -> Expr {
+    match right {
+        // DataFusion would refuse a scalar subquery that returns several rows.
+        Expr::Subquery(subquery) => call(
+            if is_any { "any row" } else { "all rows" },
+            [text(operator), left, Expr::Exists { subquery, negated: false }],
+        ),
+        list => call(if is_any { "any item" } else { "all items" }, [text(operator), left, list]),
+    }
+}
+
+fn like(
+    left: Expr,
+    operator: &str,
+    pattern: Expr,
+    escape: Option<ValueWithSpan>,
+    is_negated: bool,
+    is_any: bool,
+) -> Expr {
+    let operator = format!("{}{operator}", if is_negated { "!" } else { "" });
+    // The parser treats `ALL (…)` as a function call.
+    match arguments_of(&pattern, "all").and_then(|mut all| all.pop()) {
+        Some(list) => quantified(left, &operator, list, false),
+        None if is_any => quantified(left, &operator, pattern, true),
+        None => call(
+            &operator,
+            [
+                left,
+                escape.into_iter().fold(pattern, |pattern, escape| {
+                    call("like_escape", [pattern, Expr::Value(escape)])
+                }),
+            ],
+        ),
+    }
+}
+
+/// Returns the arguments of `expr` if it is a [`call`] with this name.
+fn arguments_of(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
+    let Expr::BinaryOp { left, op: BinaryOperator::Custom(its), .. } = expr else { return None };
+    match left.as_ref() {
+        Expr::Function(Function { args: FunctionArguments::List(list), .. }) if its == name => {
+            list.args.iter().map(|it| relations::argument(it).ok()).collect()
+        }
+        _ => None,
+    }
+}
+
+fn interval(said: Interval) -> Result<Expr> {
+    let is_whole = |text: &str| text.trim().parse::<i64>().is_ok();
+    match (&said, said.value.as_ref()) {
+        (
+            Interval {
+                leading_field: None,
+                fractional_seconds_precision: None,
+                leading_precision: None,
+                ..
+            },
+            _,
+        ) => Ok(cast(*said.value, "interval")),
+        (Interval { leading_field: Some(unit), last_field: None, .. }, Expr::Value(count))
+            if count.clone().into_string().is_some_and(|count| is_whole(&count)) =>
+        {
+            Ok(cast(
+                text(format!("{} {unit}", count.clone().into_string().unwrap_or_default())),
+                "interval",
+            ))
+        }
+        _ => Err(unsupported(
+            "field qualifiers after an interval literal; write the units inside the literal, as in interval '1 hour 30 minutes'",
+        )),
+    }
+}
+
+/// Restores interval literals in frame bounds, because DataFusion parses those bounds itself.
+fn keep_frame(window: &mut WindowSpec) {
+    let bounds = window
+        .window_frame
+        .iter_mut()
+        .flat_map(|frame| [Some(&mut frame.start_bound), frame.end_bound.as_mut()])
+        .flatten();
+    for bound in bounds {
+        if let WindowFrameBound::Preceding(Some(bound)) | WindowFrameBound::Following(Some(bound)) =
+            bound
+            && let Some(value) = arguments_of(bound, "::").and_then(|cast| cast.into_iter().next())
+        {
+            let (leading_field, leading_precision, last_field, fractional_seconds_precision) =
+                Default::default();
+            **bound = Expr::Interval(Interval {
+                value: Box::new(value),
+                leading_field,
+                leading_precision,
+                last_field,
+                fractional_seconds_precision,
+            });
+        }
+    }
+}
+
+fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
+    Ok(match (root, access) {
+        (record, AccessExpr::Dot(field @ Expr::Value(_))) => call("[]", [record, field]),
+        (list, AccessExpr::Subscript(Subscript::Index { index })) => call("[]", [list, index]),
+        (
+            list,
+            AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, stride: None }),
+        ) => call(
+            "[:]",
+            [
+                list,
+                lower_bound.unwrap_or_else(|| number(1)),
+                upper_bound.unwrap_or_else(|| number(i32::MAX)),
+            ],
+        ),
+        _ => return Err(unsupported("this form of subscript or field access")),
+    })
+}
+
+/// Replaces whole-row arguments of a JSON-building function with their JSON form. Returns true if
+/// there were any.
+fn rows_as_json(said: &mut Function) -> bool {
+    let FunctionArguments::List(list) = &mut said.args else { return false };
+    let mut has_any = false;
+    for argument in &mut list.args {
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
+            && let Some(json) = arguments_of(row, typing::WHOLE_ROW).and_then(|mut all| all.pop())
+        {
+            (*row, has_any) = (json, true);
+        }
+    }
+    has_any
+}
+
+fn called(mut said: Function) -> Result<Expr> {
+    let mut name = builtin(&said.name)?;
+    let makes_json = name.contains("to_json")
+        || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
+    if makes_json && rows_as_json(&mut said) && name == "row_to_json" {
+        name = "to_json".to_owned();
+    }
+    if said.over.is_some() || typing::is_aggregate(&name) {
+        return aggregate(said, &name);
+    }
+    let arguments = match &mut said.args {
+        FunctionArguments::None => Vec::new(),
+        FunctionArguments::List(list)
+            if list.duplicate_treatment.is_none()
+                && list.clauses.is_empty()
+                && said.filter.is_none()
+                && said.within_group.is_empty() =>
+        {
+            let own = |argument| {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
+                    Ok(expr)
+                } else {
+                    relations::argument(&argument)
+                }
+            };
+            list.args.drain(..).map(own).collect::<Result<_>>()?
+        }
+        _ => {
+            return Err(fault(
+                WRONG_STATEMENT,
+                format!("{name} is not an aggregate function that the lake supports"),
+            ));
+        }
+    };
+    let list = |name: &str| ROWS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list);
+    Ok(match (name.strip_prefix(MARK), list(&name)) {
+        (Some(own), _) => call(list(own).unwrap_or(own), arguments),
+        (_, Some(list)) if name == "regexp_matches" => {
+            cast(call("unnest", [call(list, arguments)]), "text[]")
+        }
+        (_, Some(list)) => call("unnest", [call(list, arguments)]),
+        // Refuse internal names, and `*_each`, which returns an array here but records in
+        // PostgreSQL.
+        _ if name.contains(' ')
+            || name.contains("_each")
+            || !name.starts_with(|first: char| first.is_alphabetic() || first == '_') =>
+        {
+            return Err(fault(
+                UNDEFINED_FUNCTION,
+                format!("function {} does not exist here", quoted(&name)),
+            ));
+        }
+        _ => call(&name, arguments),
+    })
+}
+
+/// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
+/// [`typing`] later substitutes the real function.
+fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
+    if said.null_treatment.is_some() {
+        return Err(unsupported("IGNORE NULLS"));
+    }
+    if let FunctionArguments::List(list) = &mut said.args {
+        list.args.retain(|argument| {
+            !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
+        });
+        list.args.iter().try_for_each(|argument| match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(_)) => Ok(()),
+            other => Err(unsupported(format!("{other} as an argument; write a column"))),
+        })?;
+        let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
+        if is_ordered_set == said.within_group.is_empty() {
+            return Err(fault(
+                WRONG_STATEMENT,
+                format!(
+                    "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
+                ),
+            ));
+        }
+        list.clauses.extend(
+            is_ordered_set
+                .then(|| FunctionArgumentClause::OrderBy(std::mem::take(&mut said.within_group))),
+        );
+        // A number here is a constant, not a column position.
+        for clause in &mut list.clauses {
+            if let FunctionArgumentClause::OrderBy(keys) = clause {
+                keys.iter_mut().for_each(|key| key.expr = call("itself", [take(&mut key.expr)]));
+            }
+        }
+    } else {
+        said.args = function(name, []).args;
+    }
+    if let Some(WindowType::WindowSpec(window)) = &mut said.over {
+        keep_frame(window);
+    }
+    said.name = ObjectName::from(vec![exact("array_agg")]);
+    Ok(call("aggregate of", [text(name), Expr::Function(said)]))
+}

@@ -1,0 +1,205 @@
+//! Rewrites the tables and joins of a `FROM` clause.
+//!
+//! `USING` and `NATURAL` become `ON`. As in PostgreSQL, a merged column is an expression over both
+//! sides, and each table keeps its own column.
+
+use std::rc::Rc;
+
+use datafusion::error::Result;
+use datafusion::logical_expr::JoinType;
+use datafusion::sql::sqlparser::ast::{
+    Expr, JoinConstraint, JoinOperator, ObjectName, SetExpr, TableAlias, TableFactor,
+    TableWithJoins, Value,
+};
+use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
+
+use super::scope::{self, ScopeColumn, TableOrigin, NameScope};
+use super::select::SelectList;
+use super::{SyntaxRewriter, and, call, exact, folded, relations};
+use crate::error::{fault, quoted, unsupported};
+use crate::{MARK, catalog};
+
+fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint)> {
+    let (kind, how) = match operator {
+        JoinOperator::CrossJoin(how) => return Ok((JoinType::Inner, how)),
+        JoinOperator::Join(how) | JoinOperator::Inner(how) => (JoinType::Inner, how),
+        JoinOperator::Left(how) | JoinOperator::LeftOuter(how) => (JoinType::Left, how),
+        JoinOperator::Right(how) | JoinOperator::RightOuter(how) => (JoinType::Right, how),
+        JoinOperator::FullOuter(how) => (JoinType::Full, how),
+        _ => return Err(unsupported("this kind of join")),
+    };
+    if *how == JoinConstraint::None {
+        return Err(fault(
+            SYNTAX_ERROR,
+            "syntax error: JOIN needs ON or USING; use CROSS JOIN for all pairs of rows",
+        ));
+    }
+    Ok((kind, how))
+}
+
+/// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
+/// `NATURAL`.
+fn merged_by(how: &JoinConstraint, left: &NameScope, right: &NameScope) -> Result<Option<Vec<String>>> {
+    let plain = |said: &ObjectName| {
+        let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
+        own.map(scope::name)
+            .ok_or_else(|| fault(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified"))
+    };
+    match how {
+        JoinConstraint::Using(names) => names.iter().map(plain).collect::<Result<_>>().map(Some),
+        JoinConstraint::Natural => {
+            let names = left.columns.iter().map(|column| column.name.clone());
+            Ok(Some(names.filter(|name| right.columns.iter().any(|it| it.name == *name)).collect()))
+        }
+        JoinConstraint::On(_) | JoinConstraint::None => Ok(None),
+    }
+}
+
+impl SyntaxRewriter {
+    /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
+    /// their left, which `LATERAL` may reference.
+    pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &NameScope) -> Result<NameScope> {
+        let mut left = self.table(&mut all.relation, before)?;
+        for join in &mut all.joins {
+            let right = self.table(&mut join.relation, &before.beside(&left))?;
+            let ((kind, how), mut both) = (kind_of(&mut join.join_operator)?, left.and(&right)?);
+            if let Some(names) = merged_by(how, &left, &right)? {
+                let (merged, condition) = self.merge(kind, &names, &left, &right)?;
+                both.columns.retain(|column| !names.contains(&column.name));
+                both.columns.splice(..0, merged);
+                *how = JoinConstraint::On(condition);
+            } else {
+                self.within(both.clone(), |this| this.part(how))?;
+            }
+            if matches!(kind, JoinType::Right | JoinType::Full) {
+                left.make_optional();
+            }
+            if matches!(kind, JoinType::Left | JoinType::Full) {
+                right.make_optional();
+            }
+            left = both;
+        }
+        Ok(left)
+    }
+
+    /// Returns the merged columns for `names` and the equivalent join condition.
+    fn merge(
+        &mut self,
+        kind: JoinType,
+        names: &[String],
+        left: &NameScope,
+        right: &NameScope,
+    ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
+        let (mut merged, mut keys) = (Vec::new(), Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            let wrong =
+                |state, how: &str| fault(state, format!("column {} in USING {how}", quoted(name)));
+            let of = |scope: &NameScope, side| {
+                let found = scope::only(&scope.columns, name)?.map(|column| column.value.clone());
+                found.ok_or_else(|| {
+                    wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
+                })
+            };
+            let pair = vec![of(left, "left")?, of(right, "right")?];
+            if names[..at].contains(name) {
+                return Err(wrong(SqlState("42701"), "appears more than once"));
+            }
+            keys.push(call("=", self.sizes.copy(&pair)?));
+            let choice = match kind {
+                JoinType::Left => "left of",
+                JoinType::Right => "right of",
+                JoinType::Full => "coalesce",
+                _ => "either of",
+            };
+            merged.push(Rc::new(ScopeColumn { name: name.clone(), value: call(choice, pair) }));
+        }
+        Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
+    }
+
+    fn table(&mut self, table: &mut TableFactor, before: &NameScope) -> Result<NameScope> {
+        let mut origin = match table {
+            TableFactor::Table { args: None, alias: None, .. } => TableOrigin::Stored,
+            TableFactor::Table { args: Some(_), .. }
+            | TableFactor::Function { .. }
+            | TableFactor::UNNEST { .. } => TableOrigin::Function,
+            _ => TableOrigin::Other,
+        };
+        relations::table(table)?;
+        let (columns, alias) = match table {
+            TableFactor::NestedJoin { table_with_joins, alias } => {
+                let Some(alias) = alias.take() else {
+                    return self.joined(table_with_joins, before);
+                };
+                let (subquery, scope) = self.as_one(table_with_joins.clone(), alias, before)?;
+                *table = subquery;
+                return Ok(scope);
+            }
+            TableFactor::Derived { lateral, subquery, alias, .. } => {
+                let seen = if *lateral { before.clone() } else { NameScope::default() };
+                let columns = self.within(seen, |this| this.query(subquery, None))?;
+                if columns.len() != 1 && *alias == Some(relations::of_array()) {
+                    return Err(fault(SYNTAX_ERROR, "subquery must return only one column"));
+                }
+                (columns, alias)
+            }
+            // The only table function that remains is DataFusion's `generate_series`.
+            TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
+            TableFactor::Table { name, alias, .. } => (self.stored(name, &mut origin)?, alias),
+            other => return Err(unsupported(format!("{other} in FROM"))),
+        };
+        let unnamed = || relations::alias(&format!("subquery{MARK}{}", before.tables()), &[]);
+        NameScope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
+    }
+
+    /// Rewrites an aliased join as a subquery that selects all its columns.
+    fn as_one(
+        &mut self,
+        mut all: Box<TableWithJoins>,
+        mut alias: TableAlias,
+        before: &NameScope,
+    ) -> Result<(TableFactor, NameScope)> {
+        self.depth += 1;
+        let inside = self.joined(&mut all, before)?;
+        self.depth -= 1;
+        let (lateral, items) = (
+            relations::has_lateral(&all),
+            SelectList::new(self.sizes.columns(&inside.columns)?, &inside),
+        );
+        let mut subquery = relations::over(
+            "SELECT * FROM t",
+            TableFactor::NestedJoin { table_with_joins: all, alias: None },
+        )?;
+        if let SetExpr::Select(select) = subquery.body.as_mut() {
+            select.projection = items.list(&inside, false);
+        }
+        let scope = NameScope::of(&mut alias, items.fields, TableOrigin::Other, self.depth)?;
+        Ok((
+            TableFactor::Derived {
+                lateral,
+                subquery: subquery.into(),
+                alias: Some(alias),
+                sample: None,
+            },
+            scope,
+        ))
+    }
+
+    /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
+    /// name.
+    fn stored(&self, name: &mut ObjectName, origin: &mut TableOrigin) -> Result<Vec<String>> {
+        let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
+        let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
+        if let Some(named) = self.with.find(&own).filter(|_| schema.is_none()) {
+            *name = ObjectName::from(vec![named.alias.name.clone()]);
+            *origin = TableOrigin::Other;
+            return named.columns();
+        }
+        let said = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
+        let schema = schema.as_deref().unwrap_or("public");
+        *name = ObjectName::from(vec![exact(schema), exact(&own)]);
+        catalog::columns(schema, &own)?.ok_or_else(|| {
+            let text = format!("relation {} does not exist; \\d lists the lake's tables", quoted(&said));
+            fault(UNDEFINED_TABLE, text)
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Corrects expressions that `sqlparser` parses differently from PostgreSQL.
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
+    UnaryOperator, Value, ValueWithSpan,
+};
+use writ_model::sqlstate::UNDEFINED_FUNCTION;
+
+use super::expressions::name_of_type;
+use super::{builtin, folded, function, joins_conditions, number, relations, take, text};
+use crate::error::{WRONG_TYPE, fault};
+
+/// The parameter names of `make_interval`, which is usually called with named arguments.
+const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+
+/// Corrects one expression, before its subexpressions are visited.
+pub(super) fn correct(expr: &mut Expr) -> Result<()> {
+    rebind(expr);
+    match expr {
+        // `-2 ^ 2` is 4.
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
+            if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
+        {
+            *expr = take(inner);
+            if let Expr::BinaryOp { left, .. } = expr {
+                **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take(left)) };
+            }
+        }
+        // Make the sign part of the literal, because the smallest integer has no positive
+        // counterpart.
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
+            if digits(inner).is_some_and(|digits| !digits.starts_with('-')) =>
+        {
+            *expr = number(format!("-{inner}"));
+        }
+        // A float literal may be out of range for `numeric`.
+        Expr::Cast { expr: inner, data_type, .. }
+            if digits(inner).is_some() && name_of_type(data_type).starts_with("float") =>
+        {
+            **inner = text(inner.to_string());
+        }
+        Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
+            if builtin(name)? == "array" =>
+        {
+            *expr = Expr::Subquery(Box::new(relations::gathered(Clone::clone(query))?));
+        }
+        Expr::Function(function) if builtin(&function.name)? == "make_interval" => {
+            by_places(function)?
+        }
+        Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
+            list.args.iter_mut().try_for_each(as_expression)?
+        }
+        Expr::Identifier(name)
+            if name.quote_style.is_none()
+                && ["current_schema", "current_role"].contains(&folded(name).as_str()) =>
+        {
+            *expr = Expr::Function(function(&folded(name), []));
+        }
+        Expr::CompoundFieldAccess { root, access_chain } => tell_fields(root, access_chain),
+        // The operand is a single array, not the rows of a subquery.
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
+            if relations::is_array_of_query(right) =>
+        {
+            **right = Expr::Function(function("coalesce", [take(right)]));
+        }
+        // PostgreSQL would concatenate onto the boolean result of the match.
+        Expr::BinaryOp { op, right, .. }
+            if op.to_string().contains('~')
+                && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
+        {
+            return Err(fault(
+                WRONG_TYPE,
+                format!("{op} binds as tightly as ||; write the pattern in parentheses"),
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Turns the argument `t.*` into an expression for the whole row of `t`.
+fn as_expression(argument: &mut FunctionArg) -> Result<()> {
+    let FunctionArg::Unnamed(said) = argument else {
+        return relations::argument(argument).map(drop);
+    };
+    if let FunctionArgExpr::QualifiedWildcard(table) = said {
+        *said =
+            FunctionArgExpr::Expr(Expr::QualifiedWildcard(table.clone(), AttachedToken::empty()));
+    }
+    Ok(())
+}
+
+/// Separates column names from field names. In `t.x[1].y`, the leading names identify a column.
+/// Later names are fields and must not be resolved as columns.
+fn tell_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
+    if let Expr::Identifier(first) = root {
+        let mut path = vec![first.clone()];
+        while let Some(AccessExpr::Dot(Expr::Identifier(next))) = chain.first() {
+            path.push(next.clone());
+            chain.remove(0);
+        }
+        *root = Expr::CompoundIdentifier(path);
+    }
+    for access in chain {
+        if let AccessExpr::Dot(Expr::Identifier(field)) = access {
+            *access = AccessExpr::Dot(text(folded(field)));
+        }
+    }
+}
+
+/// Returns the precedence and right operand of `OR`, `AND`, `NOT` or `IS DISTINCT FROM`.
+fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
+    match expr {
+        Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
+        Expr::BinaryOp { op: BinaryOperator::And, right, .. } => Some((1, right)),
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => Some((2, expr)),
+        Expr::IsDistinctFrom(_, right) | Expr::IsNotDistinctFrom(_, right) => Some((3, right)),
+        _ => None,
+    }
+}
+
+/// Fixes precedence. In `a IS DISTINCT FROM b AND c`, the parser compares `a` with `b AND c`.
+fn rebind(expr: &mut Expr) {
+    let Some((own, right)) = loose(expr) else { return };
+    rebind(right);
+    let is_looser =
+        |part: &mut Expr| joins_conditions(part) && loose(part).is_some_and(|(its, _)| its < own);
+    if !is_looser(right) {
+        return;
+    }
+    let mut all = take(right);
+    let mut first = &mut all;
+    while is_looser(first) {
+        let Expr::BinaryOp { left, .. } = first else { return };
+        first = left;
+    }
+    *right = take(first);
+    *first = take(expr);
+    *expr = all;
+}
+
+fn digits(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => Some(digits),
+        _ => None,
+    }
+}
+
+fn by_places(call: &mut Function) -> Result<()> {
+    let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
+    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number(0)));
+    for (at, argument) in list.args.drain(..).enumerate() {
+        let (at, value) = match argument {
+            FunctionArg::Named { name, arg, .. }
+            | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
+                (OF_INTERVAL.iter().position(|known| *known == folded(&name)), arg)
+            }
+            FunctionArg::Unnamed(arg) => (Some(at), arg),
+            FunctionArg::ExprNamed { arg, .. } => (None, arg),
+        };
+        let unknown =
+            || fault(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")));
+        *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
+    }
+    list.args = all.map(FunctionArg::Unnamed).into();
+    Ok(())
+}

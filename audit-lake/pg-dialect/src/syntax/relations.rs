@@ -1,0 +1,320 @@
+//! Normalizes `FROM` items and the outer clauses of a query.
+
+use std::ops::ControlFlow;
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LimitClause, ObjectName,
+    Query, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins, Value, Values,
+    visit_expressions, visit_relations,
+};
+use writ_model::sqlstate::SYNTAX_ERROR;
+
+use super::{builtin, exact, expressions, folded, function, number, read_only, template};
+use crate::error::{fault, unsupported};
+use crate::{MARK, catalog, tokens};
+
+pub(crate) fn of_body(body: SetExpr) -> Query {
+    let (with, order_by, limit_clause, fetch, for_clause, settings, format_clause) =
+        Default::default();
+    Query {
+        with,
+        body: Box::new(body),
+        order_by,
+        limit_clause,
+        fetch,
+        locks: Vec::new(),
+        for_clause,
+        settings,
+        format_clause,
+        pipe_operators: Vec::new(),
+    }
+}
+
+/// Returns a placeholder for a query body that was moved out.
+pub(super) fn no_rows() -> SetExpr {
+    SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
+}
+
+pub(crate) fn derived(query: Query, alias: Option<TableAlias>) -> TableFactor {
+    TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
+}
+
+pub(super) fn alias(name: &str, columns: &[&str]) -> TableAlias {
+    let columns = columns
+        .iter()
+        .map(|name| TableAliasColumnDef { name: exact(*name), data_type: None })
+        .collect();
+    TableAlias { explicit: true, name: exact(name), columns, at: None }
+}
+
+/// Parses an internal query and replaces its first table with `table`.
+pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
+    let mut query = tokens::query(sql)?;
+    if let SetExpr::Select(select) = query.body.as_mut()
+        && let Some(from) = select.from.first_mut()
+    {
+        from.relation = table;
+    }
+    Ok(query)
+}
+
+/// Marks a query so that it is not wrapped. The marker is an empty `SETTINGS` clause, which
+/// PostgreSQL lacks and DataFusion ignores.
+fn keep(query: &mut Query) {
+    query.settings = Some(Vec::new());
+}
+
+/// Removes parentheses around a whole query body, and merges the clauses inside them with those
+/// outside.
+fn unwrap(query: &mut Query) -> Result<()> {
+    fn add<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
+        match inner.and_then(|inner| outer.replace(inner)) {
+            Some(_) => Err(fault(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
+            None => Ok(()),
+        }
+    }
+    while let SetExpr::Query(inner) = query.body.as_mut() {
+        let inner = std::mem::replace(inner.as_mut(), of_body(no_rows()));
+        query.body = inner.body;
+        query.locks.extend(inner.locks);
+        add(&mut query.with, inner.with, "WITH")?;
+        add(&mut query.order_by, inner.order_by, "ORDER BY")?;
+        add(&mut query.fetch, inner.fetch, "FETCH")?;
+        match (&mut query.limit_clause, inner.limit_clause) {
+            (
+                Some(LimitClause::LimitOffset { limit, offset, .. }),
+                Some(LimitClause::LimitOffset { limit: count, offset: skip, .. }),
+            ) => add(limit, count, "LIMIT").and(add(offset, skip, "OFFSET"))?,
+            (outer, inner) => add(outer, inner, "LIMIT")?,
+        }
+    }
+    Ok(())
+}
+
+/// Normalizes a query's outer clauses. `VALUES` and set operations are moved into `FROM`, where
+/// their column types are resolved.
+pub(super) fn query(query: &mut Query) -> Result<()> {
+    unwrap(query)?;
+    if !query.locks.is_empty() {
+        return Err(read_only());
+    }
+    if let Some(fetch) = query.fetch.take() {
+        if fetch.with_ties || fetch.percent {
+            return Err(unsupported("FETCH … WITH TIES; write rank()"));
+        }
+        let offset =
+            if let Some(LimitClause::LimitOffset { offset, .. }) = query.limit_clause.take() {
+                offset
+            } else {
+                None
+            };
+        let limit = Some(fetch.quantity.unwrap_or_else(|| number(1)));
+        query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
+    }
+    for table in
+        query.with.iter_mut().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables)
+    {
+        let own = folded(&table.alias.name);
+        let is_own = |name: &ObjectName| {
+            if builtin(name).is_ok_and(|name| name == own) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        };
+        if visit_relations(&table.query, is_own).is_break() {
+            keep(&mut table.query);
+        }
+    }
+    if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
+        let mut inner = of_body(std::mem::replace(&mut query.body, no_rows()));
+        keep(&mut inner);
+        query.body = over("SELECT * FROM t", derived(inner, None))?.body;
+    }
+    Ok(())
+}
+
+/// Returns true if any of the joined tables is `LATERAL`.
+pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
+    let mut tables = all.joins.iter().map(|join| &join.relation).chain([&all.relation]);
+    tables.any(|table| match table {
+        TableFactor::NestedJoin { table_with_joins, .. } => has_lateral(table_with_joins),
+        TableFactor::Derived { lateral, .. } => *lateral,
+        _ => false,
+    })
+}
+
+/// Rewrites table functions and catalog views as subqueries.
+pub(super) fn table(table: &mut TableFactor) -> Result<()> {
+    let call = |name: &ObjectName, args: &[FunctionArg]| {
+        Result::<_>::Ok((builtin(name)?, args.iter().map(argument).collect::<Result<Vec<_>>>()?))
+    };
+    let ((name, arguments), is_numbered, said) = match table {
+        TableFactor::Table { sample: Some(_), .. }
+        | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
+        TableFactor::Table { args: None, .. } => return named(table),
+        TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
+        TableFactor::Table { alias: Some(own), .. } if own.name == exact(MARK) => return Ok(()),
+        TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
+            (call(name, &args.args)?, *with_ordinality, alias.take())
+        }
+        TableFactor::Function { name, args, with_ordinality, alias, .. } => {
+            (call(name, args)?, *with_ordinality, alias.take())
+        }
+        TableFactor::UNNEST { array_exprs, with_ordinality, alias, with_offset: false, .. } => {
+            (("unnest".to_owned(), std::mem::take(array_exprs)), *with_ordinality, alias.take())
+        }
+        other => return Err(unsupported(format!("{other} in FROM"))),
+    };
+    let mut said = said.unwrap_or_else(|| alias(&name, &[]));
+    let is_column = |expr: &Expr| match expr {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
+        Expr::Function(Function { args: FunctionArguments::List(list), .. })
+            if list.args.iter().any(|it| {
+                matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
+            }) =>
+        {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    };
+    let lateral = visit_expressions(&arguments, is_column).is_break();
+    let (query, mut columns) = match catalog::view(&format!("pg_catalog.{name}()")) {
+        Some(view) => (tokens::query(view)?, Vec::new()),
+        None => rows_of(&name, arguments, is_numbered)?,
+    };
+    if let Some(first) = columns.first_mut().filter(|first| first.is_empty()) {
+        *first =
+            if name.contains("_array_elements") { "value".to_owned() } else { folded(&said.name) };
+    }
+    let unsaid = columns.into_iter().skip(said.columns.len());
+    said.columns
+        .extend(unsaid.map(|name| TableAliasColumnDef { name: exact(name), data_type: None }));
+    *table = TableFactor::Derived {
+        lateral,
+        subquery: Box::new(query),
+        alias: Some(said),
+        sample: None,
+    };
+    Ok(())
+}
+
+pub(super) fn argument(argument: &FunctionArg) -> Result<Expr> {
+    match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr.clone()),
+        other => Err(unsupported(format!("{other} as an argument"))),
+    }
+}
+
+/// Qualifies catalog table names with their schema, and expands catalog views.
+fn named(table: &mut TableFactor) -> Result<()> {
+    let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
+    let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
+    if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
+        return Err(fault(
+            SYNTAX_ERROR,
+            "syntax error: a table name must be unquoted or in double quotes",
+        ));
+    }
+    said.get_or_insert_with(|| alias(parts.last().map_or("", String::as_str), &[]));
+    let (schema, own) = match &parts[..] {
+        [own] if own.starts_with("pg_") && catalog::has(own) => ("pg_catalog", own),
+        // Ignore the database name, which a client may choose freely.
+        [.., schema, own] => (schema.as_str(), own),
+        _ => return Ok(()),
+    };
+    *name = ObjectName::from(vec![exact(schema), exact(own)]);
+    if let Some(view) = catalog::view(&format!("{schema}.{own}")) {
+        *table = derived(tokens::query(view)?, said.take());
+    }
+    Ok(())
+}
+
+/// Returns the query that produces a function's rows, and its column names. An empty name means
+/// that the column is named after the table.
+fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query, Vec<String>)> {
+    let whole = |argument: &Expr| match argument {
+        Expr::Value(said) => matches!(said.value, Value::Number(..))
+            .then(|| said.to_string().parse::<i64>().ok())
+            .flatten(),
+        _ => None,
+    };
+    // A series with constant bounds is generated without building an array, so it may have any
+    // length.
+    if let Some(bounds) = arguments
+        .iter()
+        .map(whole)
+        .collect::<Option<Vec<_>>>()
+        .filter(|_| name == "generate_series" && !is_numbered)
+        && matches!(bounds[..], [from, to] | [from, to, 1..=i64::MAX] if from <= to)
+    {
+        let kind =
+            if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
+        let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
+        return Ok((
+            tokens::query(&format!(
+                "SELECT value::{kind} FROM generate_series({}) AS \"{MARK}\"",
+                bounds.join(", ")
+            ))?,
+            vec![String::new()],
+        ));
+    }
+    let call = |name: &str| Expr::Function(function(name, arguments.clone()));
+    let list = |name: &str| Expr::Function(function(&format!("{MARK}{name}"), arguments.clone()));
+    let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
+        "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.clone()),
+        "unnest" => (vec![""], arguments.clone()),
+        _ if name.starts_with("json") && name.contains("_each") => (
+            vec!["key", "value"],
+            vec![
+                list(&format!("{}_object_keys", name.split('_').next().unwrap_or(name))),
+                list(name),
+            ],
+        ),
+        _ if expressions::gives_rows(name) && name != "regexp_matches" => {
+            (vec![""], vec![list(name)])
+        }
+        _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
+        _ => return Ok((template("SELECT $1", &[call(name)])?, vec![String::new()])),
+    };
+    let mut items: Vec<String> =
+        (1..=lists.len()).map(|place| format!("unnest(${place}) AS c{place}")).collect();
+    if is_numbered {
+        if columns.iter().filter(|name| **name == "unnest").count() > 1 {
+            return Err(unsupported("WITH ORDINALITY for several arrays"));
+        }
+        items.push("generate_subscripts($1, 1)::int8".to_owned());
+        columns.push("ordinality");
+    }
+    let has_query = |expr: &Expr| {
+        if matches!(expr, Expr::Subquery(_)) || is_array_of_query(expr) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    if items.len() > 1 && visit_expressions(&lists, has_query).is_break() {
+        return Err(unsupported(format!(
+            "a subquery as the argument of {name} with several columns"
+        )));
+    }
+    Ok((
+        template(&format!("SELECT {}", items.join(", ")), &lists)?,
+        columns.into_iter().map(str::to_owned).collect(),
+    ))
+}
+
+pub(super) fn is_array_of_query(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)))
+}
+
+/// Returns the alias for the rows of `ARRAY(SELECT …)`.
+pub(super) fn of_array() -> TableAlias {
+    alias(&format!("array{MARK}"), &["item"])
+}
+
+/// Rewrites `ARRAY(SELECT …)` as an aggregate that preserves row order.
+pub(super) fn gathered(query: Query) -> Result<Query> {
+    over("SELECT coalesce(array_agg(item), '{}') FROM t", derived(query, Some(of_array())))
+}

@@ -1,0 +1,113 @@
+//! Size limits for a fully expanded syntax tree. DataFusion plans without yielding, in time that is
+//! quadratic or cubic in these sizes.
+
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    Expr, GroupByExpr, Select, TableFactor, TableWithJoins, Visit, visit_expressions,
+};
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::joins_conditions;
+use super::scope::ScopeColumn;
+use crate::error::fault;
+
+/// The maximum nesting depth of expressions, not counting `AND` and `OR`.
+const DEPTH_MAX: usize = 128;
+/// The maximum number of expression nodes.
+const PARTS_MAX: usize = 400_000;
+/// The maximum number of items in a select list or `GROUP BY`, as in PostgreSQL.
+pub(super) const ITEMS_MAX: usize = 1_664;
+/// The maximum number of grouping sets, as in PostgreSQL.
+const GROUPING_SETS_MAX: usize = 4_096;
+/// The maximum number of keys across all grouping sets.
+const KEYS_OF_SETS_MAX: usize = 256;
+/// The maximum number of tables in one `FROM` clause.
+const TABLES_MAX: usize = 64;
+
+/// The current expression depth and the number of nodes seen so far.
+#[derive(Default)]
+pub(super) struct TreeBudget {
+    depth: usize,
+    parts: usize,
+}
+
+pub(super) fn within(count: usize, most: usize, what: &str) -> Result<()> {
+    match count <= most {
+        true => Ok(()),
+        false => Err(fault(TOO_LARGE, format!("a statement may have at most {most} {what}"))),
+    }
+}
+
+fn levels(expr: &Expr) -> usize {
+    match expr {
+        Expr::CompoundFieldAccess { access_chain, .. } => access_chain.len(),
+        other => usize::from(!joins_conditions(other)),
+    }
+}
+
+impl TreeBudget {
+    fn count(&mut self, parts: usize) -> Result<()> {
+        self.parts += parts;
+        within(self.parts, PARTS_MAX, "expression nodes after expansion; split it into smaller statements")
+    }
+
+    pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
+        self.depth += levels(expr);
+        let what =
+            "levels in an expression; write its parts with WITH, or concat() instead of many ||";
+        within(self.depth, DEPTH_MAX, what).and_then(|()| self.count(1))
+    }
+
+    pub(super) fn leave(&mut self, expr: &Expr) {
+        self.depth -= levels(expr);
+    }
+
+    /// Copies the columns of a `*`, counting them against the limit.
+    pub(super) fn columns(&mut self, all: &[Rc<ScopeColumn>]) -> Result<Vec<ScopeColumn>> {
+        all.iter()
+            .map(|it| Ok(ScopeColumn { name: it.name.clone(), value: self.copy(&it.value)? }))
+            .collect()
+    }
+
+    /// Clones `part`, counting its nodes against the limit.
+    pub(super) fn copy<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
+        let mut parts = 0;
+        let _: ControlFlow<()> = visit_expressions(part, |expr| {
+            // A long literal counts by its length, because each copy duplicates it.
+            parts += if let Expr::Value(said) = expr { 1 + said.to_string().len() / 64 } else { 1 };
+            ControlFlow::Continue(())
+        });
+        self.count(parts).map(|()| part.clone())
+    }
+}
+
+fn tables(from: &TableWithJoins) -> usize {
+    let one = |table: &TableFactor| match table {
+        TableFactor::NestedJoin { table_with_joins, .. } => tables(table_with_joins),
+        _ => 1,
+    };
+    one(&from.relation) + from.joins.iter().map(|join| one(&join.relation)).sum::<usize>()
+}
+
+pub(super) fn select(select: &Select) -> Result<()> {
+    within(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
+    within(select.from.iter().map(tables).sum(), TABLES_MAX, "tables in one FROM")?;
+    let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
+    // Returns (number of keys, number of grouping sets).
+    let size = |key: &Expr| match key {
+        Expr::Cube(all) => (all.iter().flatten().count(), 1 << all.len().min(31)),
+        Expr::Rollup(all) => (all.iter().flatten().count(), all.len() + 1),
+        Expr::GroupingSets(all) => (all.iter().flatten().count(), all.len()),
+        Expr::Tuple(all) => (all.len(), 1),
+        _ => (1, 1),
+    };
+    let (keys, sets) = keys
+        .iter()
+        .map(size)
+        .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
+    within(sets, GROUPING_SETS_MAX, "grouping sets")?;
+    within(keys, if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX }, "keys in this kind of GROUP BY")
+}

@@ -1,0 +1,474 @@
+//! Aggregate and window functions. DataFusion's functions do the accumulation, but the types are
+//! PostgreSQL's: for example, the sum of `bigint` values is `numeric`.
+
+use datafusion::error::Result;
+use datafusion::execution::FunctionRegistry;
+use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
+use datafusion::logical_expr::{
+    Expr, SortExpr, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition, cast, lit,
+};
+
+use super::ExprContext;
+use super::conditions::may_fail;
+use crate::error::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault, unsupported};
+use crate::functions::GROWING;
+use crate::values::PgType;
+
+/// Aggregates of two numbers, for which DataFusion's implementation is used directly.
+const OF_PAIRS: [&str; 12] = [
+    "corr",
+    "covar_pop",
+    "covar_samp",
+    "regr_avgx",
+    "regr_avgy",
+    "regr_count",
+    "regr_intercept",
+    "regr_r2",
+    "regr_slope",
+    "regr_sxx",
+    "regr_sxy",
+    "regr_syy",
+];
+const SPREADS: [&str; 6] =
+    ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"];
+/// The remaining aggregates. PostgreSQL has `first_value` and `last_value` only as window
+/// functions.
+const OTHERS: [&str; 23] = [
+    "array_agg",
+    "avg",
+    "bit_and",
+    "bit_or",
+    "bit_xor",
+    "bool_and",
+    "bool_or",
+    "count",
+    "every",
+    "first_value",
+    "grouping",
+    "json_agg",
+    "json_object_agg",
+    "jsonb_agg",
+    "jsonb_object_agg",
+    "last_value",
+    "max",
+    "min",
+    "mode",
+    "percentile_cont",
+    "percentile_disc",
+    "string_agg",
+    "sum",
+];
+const OF_WINDOWS: [&str; 9] = [
+    "row_number",
+    "rank",
+    "dense_rank",
+    "percent_rank",
+    "cume_dist",
+    "ntile",
+    "lag",
+    "lead",
+    "nth_value",
+];
+
+pub(crate) fn is_aggregate(name: &str) -> bool {
+    OF_PAIRS.iter().chain(&SPREADS).chain(&OTHERS).chain(&OF_WINDOWS).any(|known| *known == name)
+}
+
+/// The input rows of an aggregate or window call, as its `DISTINCT`, `FILTER`, `ORDER BY` and
+/// `OVER` clauses define them.
+#[derive(Clone)]
+struct AggregateInput<'t> {
+    place: ExprContext<'t>,
+    is_distinct: bool,
+    filter: Option<Expr>,
+    order: Vec<SortExpr>,
+    window: Option<WindowFunctionParams>,
+}
+
+impl ExprContext<'_> {
+    pub(super) fn aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
+        let (arguments, is_distinct, filter, order, mut window) = match carrier {
+            Expr::AggregateFunction(AggregateFunction { params, .. }) => {
+                (params.args, params.distinct, params.filter, params.order_by, None)
+            }
+            Expr::WindowFunction(call) => (
+                call.params.args.clone(),
+                call.params.distinct,
+                call.params.filter.clone(),
+                Vec::new(),
+                Some(call.params),
+            ),
+            _ => return Err(self.undefined(name, &[])),
+        };
+        let read =
+            || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
+        if window.is_none()
+            && read().any(Expr::contains_outer)
+            && !read().any(Expr::any_column_refs)
+        {
+            // PostgreSQL would evaluate this aggregate in the outer query.
+            return Err(unsupported(format!(
+                "{name} over only outer-query columns in a subquery; move it to the outer query"
+            )));
+        }
+        let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
+            let is_near = |bound: &WindowFrameBound| {
+                !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
+            };
+            frame.units == WindowFrameUnits::Range
+                && (is_near(&frame.start_bound) || is_near(&frame.end_bound))
+        });
+        for key in window.iter_mut().flat_map(|window| &mut window.order_by) {
+            key.expr = self.rank(std::mem::take(&mut key.expr))?;
+            if has_range {
+                // A day in a frame offset is a day in the session's time zone.
+                key.expr = self.in_zone(std::mem::take(&mut key.expr))?;
+            }
+        }
+        let filter = filter.map(|filter| self.truth(*filter)).transpose()?;
+        let typed = |argument| {
+            let argument = self.argument(argument);
+            if self.kind(&argument)? == PgType::Unknown
+                && ["count", "min", "max", "array_agg"].contains(&name)
+            {
+                self.convert(argument, &PgType::Text)
+            } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
+                // DataFusion would also evaluate the argument for rows that the filter excludes.
+                self.case(vec![self.typing.again(filter)?, argument, Expr::default()], false)
+            } else {
+                Ok(argument)
+            }
+        };
+        let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
+        let rows = AggregateInput { place: self, is_distinct, filter, order, window };
+        match (OF_WINDOWS.contains(&name), &rows.window) {
+            (true, None) => Err(fault(
+                WRONG_STATEMENT,
+                format!("window function {name} requires an OVER clause"),
+            )),
+            (true, _) => rows.of_window(name, arguments),
+            _ => rows.of_group(name, arguments),
+        }
+    }
+}
+
+impl AggregateInput<'_> {
+    /// Builds a call to DataFusion's function `name` over these rows.
+    fn engine(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+        let typing = self.place.typing;
+        let (engine, filter) = (
+            &typing.engine,
+            self.filter.as_ref().map(|filter| typing.again(filter).map(Box::new)).transpose()?,
+        );
+        let args =
+            arguments.iter().map(|argument| typing.again(argument)).collect::<Result<_>>()?;
+        let Some(window) = &self.window else {
+            let by = if self.is_distinct { ExprContext::key } else { ExprContext::rank };
+            let key = |key: &SortExpr| Ok(key.with_expr(by(self.place, typing.again(&key.expr)?)?));
+            let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
+            let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
+            return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
+                engine.udaf(name)?,
+                args,
+                self.is_distinct,
+                filter,
+                order,
+                None,
+            )));
+        };
+        let fun = match engine.udwf(name) {
+            Ok(own) => WindowFunctionDefinition::WindowUDF(own),
+            Err(_) => WindowFunctionDefinition::AggregateUDF(engine.udaf(name)?),
+        };
+        Ok(Expr::WindowFunction(Box::new(WindowFunction {
+            fun,
+            params: WindowFunctionParams { args, filter, ..window.clone() },
+        })))
+    }
+
+    fn of_window(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let place = self.place;
+        let count = |count: &Expr| match place
+            .constant(&place.convert(count.clone(), &PgType::Int4)?)?
+        {
+            Some(count) if !count.is_null() && (count.int() > 0 || name.starts_with('l')) => {
+                Ok(lit(count.int()))
+            }
+            Some(count) if !count.is_null() => {
+                Err(fault(INVALID_VALUE, format!("argument of {name} must be greater than zero")))
+            }
+            _ => Err(unsupported(format!("{name} with a non-constant count"))),
+        };
+        match (name, &mut arguments[..]) {
+            ("row_number" | "rank" | "dense_rank", []) => {
+                Ok(cast(self.engine(name, &[])?, PgType::Int8.arrow()))
+            }
+            ("percent_rank" | "cume_dist", []) | ("lag" | "lead", [_]) => {
+                self.engine(name, &arguments)
+            }
+            ("ntile", [parts]) => {
+                Ok(cast(self.engine(name, &[count(parts)?])?, PgType::Int4.arrow()))
+            }
+            ("lag" | "lead" | "nth_value", [value, rows]) => {
+                self.engine(name, &[value.clone(), count(rows)?])
+            }
+            ("lag" | "lead", [value, rows, otherwise]) => {
+                // DataFusion accepts only a constant as the default value.
+                let is_there = self.engine(name, &[lit(true), count(rows)?])?;
+                place.case(
+                    vec![
+                        is_there,
+                        self.engine(name, &[value.clone(), count(rows)?])?,
+                        otherwise.clone(),
+                    ],
+                    false,
+                )
+            }
+            _ => Err(place.undefined(name, &arguments)),
+        }
+    }
+
+    /// Returns the rows where `value` is not NULL, ordered by `value`.
+    fn sorted_by(&self, value: &Expr, ascending: bool) -> Self {
+        let filter = self.filter.iter().cloned().fold(value.clone().is_not_null(), Expr::and);
+        Self {
+            filter: Some(filter),
+            order: vec![value.clone().sort(ascending, false)],
+            ..self.clone()
+        }
+    }
+
+    /// Builds a call to a collecting aggregate. With `DISTINCT` the values are sorted, because
+    /// PostgreSQL removes duplicates by sorting.
+    fn gathered(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+        let order = arguments
+            .first()
+            .filter(|_| self.is_distinct && self.order.is_empty())
+            .map(|value| vec![value.clone().sort(true, false)]);
+        Self { order: order.unwrap_or_else(|| self.order.clone()), ..self.clone() }
+            .engine(name, arguments)
+    }
+
+    fn of_group(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let (place, kinds) = (self.place, self.place.kinds(&arguments)?);
+        let floats = || {
+            arguments
+                .iter()
+                .map(|number| place.convert(number.clone(), &PgType::Float8))
+                .collect::<Result<Vec<_>>>()
+        };
+        let are_numbers = kinds.iter().all(PgType::is_number);
+        match (name, &arguments[..], &kinds[..]) {
+            ("count", [], _) => self.engine(name, &[lit(1_i64)]),
+            ("count" | "first_value" | "last_value", [_], _) | ("grouping", [_, ..], _) => {
+                self.engine(name, &arguments)
+            }
+            ("sum", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
+                self.sum(value, kind)
+            }
+            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.engine(name, &floats()?),
+            ("avg", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
+                let sum = self.sum(value, kind)?;
+                let sum = if are_numbers { place.convert(sum, &PgType::NUMERIC)? } else { sum };
+                place.call("/", vec![sum, self.engine("count", &arguments)?])
+            }
+            ("min" | "max", [value], [PgType::Interval]) if self.window.is_none() => {
+                Self { is_distinct: false, ..self.sorted_by(value, name == "min") }
+                    .engine("first_value", &arguments)
+            }
+            ("min" | "max", _, [PgType::Interval]) => {
+                let span = self.engine(name, &[place.key(arguments[0].clone())?])?;
+                place.call("interval of", vec![span])
+            }
+            ("min" | "max", _, [kind])
+                if !matches!(kind, PgType::Json | PgType::Jsonb | PgType::Record) =>
+            {
+                self.engine(name, &arguments)
+            }
+            // DataFusion's versions cannot retract rows that leave the frame.
+            ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) if self.window.is_some() => {
+                self.engine(if name == "bool_or" { "max" } else { "min" }, &arguments)
+            }
+            ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
+                self.engine(&name.replace("every", "bool_and"), &arguments)
+            }
+            ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
+                self.engine(name, &arguments)
+            }
+            _ if name.ends_with("_agg") => self.of_all(name, &arguments, &kinds),
+            (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
+                let answer = self.engine(name, &floats()?)?;
+                Ok(if name == "regr_count" { cast(answer, PgType::Int8.arrow()) } else { answer })
+            }
+            (_, [_], [kind]) if SPREADS.contains(&name) && are_numbers => {
+                let answer = self.engine(&name.replace("variance", "var_samp"), &floats()?)?;
+                if kind.widens_to(&PgType::NUMERIC) {
+                    place.convert(answer, &PgType::NUMERIC)
+                } else {
+                    Ok(answer)
+                }
+            }
+            ("mode", [], _) | ("percentile_cont" | "percentile_disc", [_], _)
+                if self.window.is_none() =>
+            {
+                self.of_ordered(name, arguments)
+            }
+            _ => Err(place.undefined(name, &arguments)),
+        }
+    }
+
+    /// Builds the aggregates that collect every value, such as `array_agg`.
+    fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[PgType]) -> Result<Expr> {
+        let place = self.place;
+        match (name, arguments, kinds) {
+            ("array_agg", _, [PgType::List(_)]) => Err(unsupported("arrays of several dimensions")),
+            ("array_agg", [_], _) => self.gathered(name, arguments),
+            ("string_agg", [value, between], _)
+                if kinds.iter().all(|kind| kind.widens_to(&PgType::Text)) =>
+            {
+                let between = place.convert(between.clone(), &PgType::Text)?;
+                let between = place.constant(&between)?.ok_or_else(|| {
+                    unsupported("string_agg with a non-constant delimiter")
+                })?;
+                let value = if kinds[0] == PgType::Unknown {
+                    place.convert(value.clone(), &PgType::Text)?
+                } else {
+                    value.clone()
+                };
+                self.gathered(name, &[value, lit(between.text())])
+            }
+            ("json_agg" | "jsonb_agg", [_], _)
+            | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
+                let lists = arguments
+                    .iter()
+                    .map(|value| self.gathered("array_agg", std::slice::from_ref(value)));
+                place.function(&format!("{name} of"), lists.collect::<Result<_>>()?)
+            }
+            _ => Err(place.undefined(name, arguments)),
+        }
+    }
+
+    fn sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
+        let place = self.place;
+        match kind {
+            // DataFusion's sum would wrap around on overflow.
+            PgType::Numeric(_) => {
+                let sums = [value.clone(), place.convert(value.clone(), &PgType::Float8)?];
+                place.function(
+                    "sum of",
+                    sums.map(|value| self.engine("sum", &[value]))
+                        .into_iter()
+                        .collect::<Result<_>>()?,
+                )
+            }
+            PgType::Int2 | PgType::Int4 | PgType::Float8 => {
+                self.engine("sum", std::slice::from_ref(value))
+            }
+            PgType::Int8 => self.engine("sum", &[cast(value.clone(), PgType::Numeric(0).arrow())]),
+            PgType::Float4 => place.convert(self.engine("sum", std::slice::from_ref(value))?, kind),
+            _ if self.is_distinct => Err(unsupported("DISTINCT in a sum of intervals")),
+            _ => {
+                let part = |name: &str| {
+                    place.convert(
+                        self.engine("sum", &[place.function(name, vec![value.clone()])?])?,
+                        &PgType::Int8,
+                    )
+                };
+                place.function(
+                    "interval of",
+                    ["months of", "days of", "microseconds of"]
+                        .into_iter()
+                        .map(part)
+                        .collect::<Result<_>>()?,
+                )
+            }
+        }
+    }
+
+    /// Builds an array with one percentile for each element of an array of fractions.
+    fn of_fractions(&self, name: &str, fraction: Expr) -> Result<Expr> {
+        let place = self.place;
+        let fractions = place.convert(fraction, &PgType::Float8.list())?;
+        let fractions = match (place.constant(&fractions)?, super::coercion::own_call(&fractions)) {
+            (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
+            (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
+                array.args[1..].to_vec()
+            }
+            _ => {
+                return Err(unsupported(format!("{name} with non-constant fractions")));
+            }
+        };
+        place.call(
+            "array",
+            fractions
+                .into_iter()
+                .map(|fraction| self.of_ordered(name, vec![fraction]))
+                .collect::<Result<_>>()?,
+        )
+    }
+
+    /// Builds an ordered-set aggregate (`WITHIN GROUP`).
+    fn of_ordered(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let (place, [key]) = (self.place, &self.order[..]) else {
+            return Err(self.place.undefined(name, &arguments));
+        };
+        let (kind, value) = (place.kind(&key.expr)?, place.key(key.expr.clone())?);
+        let known = Self { order: Vec::new(), ..self.sorted_by(&value, true) };
+        let all = || {
+            place.engine(
+                "array_sort",
+                vec![
+                    known.engine("array_agg", std::slice::from_ref(&value))?,
+                    lit(if key.asc { "ASC" } else { "DESC" }),
+                ],
+            )
+        };
+        let back = |answer| {
+            if kind == PgType::Interval {
+                place.function("interval of", vec![answer])
+            } else {
+                Ok(answer)
+            }
+        };
+        let Some(fraction) = arguments.pop() else {
+            return back(place.function("mode of", vec![all()?])?);
+        };
+        if place.kind(&fraction)?.item().is_some() {
+            return self.of_fractions(name, fraction);
+        }
+        let fraction = place.constant(&place.convert(fraction, &PgType::Float8)?)?;
+        let fraction = fraction
+            .ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
+        if !(0.0..=1.0).contains(&fraction.float()) {
+            return Err(fault(
+                OUT_OF_RANGE,
+                format!("percentile value {} is not between 0 and 1", fraction.float()),
+            ));
+        }
+        let (count, part) = (
+            cast(known.engine("count", std::slice::from_ref(&value))?, PgType::Float8.arrow()),
+            lit(fraction.float()),
+        );
+        let at =
+            |at: Expr| place.engine("array_element", vec![all()?, cast(at, PgType::Int8.arrow())]);
+        let answer = if name == "percentile_disc" {
+            at(place
+                .engine("greatest", vec![place.engine("ceil", vec![count * part])?, lit(1.0)])?)?
+        } else if kind.is_number() || kind == PgType::Interval {
+            // DataFusion's own function interpolates to only six digits.
+            let between = part * (count - lit(1.0));
+            let (below, above) = (
+                place.engine("floor", vec![between.clone()])?,
+                place.engine("ceil", vec![between.clone()])?,
+            );
+            let [low, high] = [below.clone(), above]
+                .map(|place_from_0| place.convert(at(place_from_0 + lit(1.0))?, &PgType::Float8));
+            let low = low?;
+            low.clone() + (between - below) * (high? - low)
+        } else {
+            return Err(place.undefined(name, std::slice::from_ref(&key.expr)));
+        };
+        let answer = back(answer)?;
+        place.case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
+    }
+}

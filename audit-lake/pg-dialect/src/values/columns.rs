@@ -1,0 +1,240 @@
+//! Reads values from Arrow arrays and writes values to them.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, BooleanArray, BooleanBuilder,
+    Decimal128Array, Decimal128Builder, Float64Array, Float64Builder, Int64Array, Int64Builder,
+    IntervalMonthDayNanoArray, IntervalMonthDayNanoBuilder, ListArray, NullArray, StringArray,
+    StringBuilder,
+};
+use datafusion::arrow::buffer::{NullBuffer, OffsetBuffer};
+use datafusion::arrow::compute::{CastOptions, cast_with_options};
+use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNano};
+use datafusion::error::Result;
+
+use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text, time};
+use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
+
+/// The maximum number of elements in an array value that is read.
+const ITEMS_MAX: usize = 1_000_000;
+const NANOS_PER_MICRO: i64 = 1_000;
+
+/// Casts an Arrow array. A value that does not fit is an error.
+fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    Ok(cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })?)
+}
+
+/// Reads values from an Arrow array.
+pub(crate) struct ValueReader {
+    nulls: Option<NullBuffer>,
+    values: TypedColumn,
+}
+
+enum TypedColumn {
+    Bool(BooleanArray),
+    Int(Int64Array),
+    Numeric(Decimal128Array, u8),
+    Float(Float64Array),
+    Text(StringArray),
+    Bytes(BinaryArray),
+    Interval(IntervalMonthDayNanoArray),
+    List(OffsetBuffer<i32>, Box<ValueReader>),
+    Record(Vec<(PgType, ValueReader)>, PgTimeZone),
+}
+
+impl ValueReader {
+    /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
+    /// in them.
+    pub(crate) fn of(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
+        let kind = PgType::of(array.data_type());
+        let own = || cast(array, &kind.arrow());
+        let values = match &kind {
+            PgType::Bool => TypedColumn::Bool(own()?.as_boolean().clone()),
+            PgType::Numeric(scale) => TypedColumn::Numeric(own()?.as_primitive().clone(), *scale),
+            PgType::Float4 | PgType::Float8 => {
+                TypedColumn::Float(cast(array, &DataType::Float64)?.as_primitive().clone())
+            }
+            PgType::Unknown | PgType::Text | PgType::Json | PgType::Jsonb => {
+                TypedColumn::Text(cast(array, &DataType::Utf8)?.as_string().clone())
+            }
+            PgType::Bytea => TypedColumn::Bytes(own()?.as_binary().clone()),
+            PgType::Interval => TypedColumn::Interval(own()?.as_primitive().clone()),
+            PgType::List(_) => {
+                let list = match array.data_type() {
+                    DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
+                        cast(array, &DataType::List(Arc::clone(item)))?
+                    }
+                    _ => Arc::clone(array),
+                };
+                let list = list.as_list::<i32>();
+                TypedColumn::List(list.offsets().clone(), Box::new(Self::of(list.values(), zone)?))
+            }
+            PgType::Record => {
+                let field =
+                    |field: &ArrayRef| Ok((PgType::of(field.data_type()), Self::of(field, zone)?));
+                TypedColumn::Record(
+                    array.as_struct().columns().iter().map(field).collect::<Result<_>>()?,
+                    zone,
+                )
+            }
+            _ => TypedColumn::Int(cast(&own()?, &DataType::Int64)?.as_primitive().clone()),
+        };
+        Ok(Self { nulls: array.logical_nulls(), values })
+    }
+
+    pub(crate) fn get(&self, row: usize) -> Result<PgValue<'_>> {
+        if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+            return Ok(PgValue::Null);
+        }
+        Ok(match &self.values {
+            TypedColumn::Bool(all) => all.value(row).into(),
+            TypedColumn::Int(all) => all.value(row).into(),
+            TypedColumn::Numeric(all, scale) => Decimal { digits: all.value(row), scale: *scale }.into(),
+            TypedColumn::Float(all) => all.value(row).into(),
+            TypedColumn::Text(all) => all.value(row).into(),
+            TypedColumn::Bytes(all) => all.value(row).into(),
+            TypedColumn::Interval(all) => {
+                let IntervalMonthDayNano { months, days, nanoseconds } = all.value(row);
+                PgInterval { months, days, micros: nanoseconds / NANOS_PER_MICRO }.into()
+            }
+            TypedColumn::List(offsets, items) => {
+                let rows = offsets[row] as usize..offsets[row + 1] as usize;
+                if rows.len() > ITEMS_MAX {
+                    let text = format!(
+                        "an array has {} elements, but the maximum is {ITEMS_MAX}; return them as rows instead",
+                        rows.len()
+                    );
+                    return Err(fault(OUT_OF_MEMORY, text));
+                }
+                rows.map(|row| items.get(row)).collect::<Result<_>>()?
+            }
+            TypedColumn::Record(fields, zone) => {
+                let fields = fields.iter().map(|(kind, field)| Ok((kind, field.get(row)?)));
+                text::record(&fields.collect::<Result<Vec<_>>>()?, *zone)?.into()
+            }
+        })
+    }
+}
+
+/// Builds an Arrow array from values.
+pub(crate) struct ValueWriter {
+    kind: PgType,
+    values: TypedBuilder,
+}
+
+enum TypedBuilder {
+    Null(usize),
+    Bool(BooleanBuilder),
+    Int(Int64Builder),
+    Numeric(Decimal128Builder),
+    Float(Float64Builder),
+    Text(StringBuilder),
+    Bytes(BinaryBuilder),
+    Interval(IntervalMonthDayNanoBuilder),
+    /// The length of each array value, and the writer for the elements.
+    List(Vec<Option<usize>>, Box<ValueWriter>),
+}
+
+impl ValueWriter {
+    pub(crate) fn new(kind: &PgType, rows: usize) -> Self {
+        let values = match kind {
+            PgType::Unknown => TypedBuilder::Null(0),
+            PgType::Bool => TypedBuilder::Bool(BooleanBuilder::with_capacity(rows)),
+            PgType::Numeric(_) => TypedBuilder::Numeric(
+                Decimal128Builder::with_capacity(rows).with_data_type(kind.arrow()),
+            ),
+            PgType::Float4 | PgType::Float8 => TypedBuilder::Float(Float64Builder::with_capacity(rows)),
+            PgType::Text | PgType::Record => TypedBuilder::Text(StringBuilder::with_capacity(rows, 0)),
+            PgType::Bytea | PgType::Json | PgType::Jsonb => {
+                TypedBuilder::Bytes(BinaryBuilder::with_capacity(rows, 0))
+            }
+            PgType::Interval => TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
+            PgType::List(item) => {
+                TypedBuilder::List(Vec::with_capacity(rows), Box::new(Self::new(item, rows)))
+            }
+            _ => TypedBuilder::Int(Int64Builder::with_capacity(rows)),
+        };
+        Self { kind: kind.clone(), values }
+    }
+
+    /// Appends a value and returns its approximate size in bytes. Fails if it is out of range for
+    /// the column's type.
+    pub(crate) fn push(&mut self, value: &PgValue<'_>) -> Result<usize> {
+        let (kind, given) = (&self.kind, Some(value).filter(|value| !value.is_null()));
+        match &mut self.values {
+            TypedBuilder::Null(rows) => *rows += 1,
+            TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
+            TypedBuilder::Int(all) => {
+                all.append_option(given.map(|value| whole(value.int(), kind)).transpose()?)
+            }
+            TypedBuilder::Numeric(all) => {
+                let scaled = given.map(|value| value.numeric().scaled(kind.scale())).transpose()?;
+                all.append_option(scaled.map(|number| number.digits));
+            }
+            TypedBuilder::Float(all) => {
+                all.append_option(given.map(|value| float(value.float(), kind)).transpose()?)
+            }
+            TypedBuilder::Text(all) => all.append_option(given.map(PgValue::text)),
+            TypedBuilder::Bytes(all) => all.append_option(given.map(PgValue::bytes)),
+            TypedBuilder::Interval(all) => {
+                let PgInterval { months, days, micros } = value.interval();
+                let nanoseconds =
+                    micros.checked_mul(NANOS_PER_MICRO).ok_or_else(PgInterval::out_of_range)?;
+                all.append_option(given.map(|_| IntervalMonthDayNano {
+                    months,
+                    days,
+                    nanoseconds,
+                }));
+            }
+            TypedBuilder::List(lengths, items) => {
+                lengths.push(given.map(|list| list.items().len()));
+                return value.items().iter().map(|item| items.push(item)).sum();
+            }
+        }
+        Ok(size_of::<i64>() + value.bytes().len())
+    }
+
+    pub(crate) fn finish(self) -> Result<ArrayRef> {
+        let array: ArrayRef = match self.values {
+            TypedBuilder::Null(rows) => Arc::new(NullArray::new(rows)),
+            TypedBuilder::Bool(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Int(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Numeric(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Float(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Text(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Bytes(mut all) => Arc::new(all.finish()),
+            TypedBuilder::Interval(mut all) => Arc::new(all.finish()),
+            TypedBuilder::List(lengths, items) => {
+                let items = items.finish()?;
+                let field = Arc::new(Field::new_list_field(items.data_type().clone(), true));
+                let offsets =
+                    OffsetBuffer::from_lengths(lengths.iter().map(|length| length.unwrap_or(0)));
+                let nulls = lengths.iter().map(Option::is_some).collect();
+                Arc::new(ListArray::try_new(field, offsets, items, Some(nulls))?)
+            }
+        };
+        cast(&array, &self.kind.arrow())
+    }
+}
+
+fn whole(number: i64, kind: &PgType) -> Result<i64> {
+    let fits = match kind {
+        PgType::Int2 => i16::try_from(number).is_ok(),
+        PgType::Int4 => i32::try_from(number).is_ok(),
+        PgType::Oid => u32::try_from(number).is_ok(),
+        PgType::Date => return time::checked(number.saturating_mul(time::DAY)).map(|_| number),
+        PgType::Timestamp | PgType::Timestamptz => return time::checked(number),
+        _ => true,
+    };
+    if fits { Ok(number) } else { Err(fault(OUT_OF_RANGE, format!("{kind} out of range"))) }
+}
+
+fn float(number: f64, kind: &PgType) -> Result<f64> {
+    let short = number as f32;
+    let is_lost = short.is_infinite() != number.is_infinite() || (short == 0.0) != (number == 0.0);
+    if *kind == PgType::Float4 && is_lost {
+        return Err(fault(OUT_OF_RANGE, "value out of range for type real"));
+    }
+    Ok(number)
+}

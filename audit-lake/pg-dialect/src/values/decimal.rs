@@ -1,0 +1,216 @@
+//! `numeric`: exact numbers of up to 38 digits. A value that needs more digits is an error.
+
+use std::cmp::Ordering;
+use std::fmt;
+
+use datafusion::arrow::datatypes::i256;
+use datafusion::error::{DataFusionError, Result};
+
+use crate::error::{DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+
+/// The maximum number of digits, before and after the decimal point together.
+pub(crate) const DIGITS_MAX: u8 = 38;
+/// The scale of results that may not terminate, such as quotients and averages. Any `bigint` still
+/// fits before the decimal point.
+pub(crate) const QUOTIENT_SCALE: u8 = 18;
+
+/// The number `digits` / 10^`scale`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Decimal {
+    pub(crate) digits: i128,
+    pub(crate) scale: u8,
+}
+
+/// A rounding mode.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RoundingRule {
+    /// Rounds to the nearest value, and halves away from zero.
+    Nearest,
+    ToZero,
+    Up,
+    Down,
+}
+
+fn overflow() -> DataFusionError {
+    fault(
+        OUT_OF_RANGE,
+        format!(
+            "numeric value out of range: the lake's numbers have at most {DIGITS_MAX} digits; cast to double precision"
+        ),
+    )
+}
+
+pub(crate) fn by_zero() -> DataFusionError {
+    fault(DIVISION_BY_ZERO, "division by zero")
+}
+
+fn ten(power: u32) -> Result<i256> {
+    i256::from_i128(10).checked_pow(power).ok_or_else(overflow)
+}
+
+fn divided(number: i256, by: i256, rounding: RoundingRule) -> Result<i256> {
+    let (whole, rest) = (number.checked_div(by).ok_or_else(by_zero)?, number.wrapping_rem(by));
+    let sign = number.signum().wrapping_mul(by.signum());
+    let is_away = match rounding {
+        RoundingRule::Nearest => {
+            rest.wrapping_abs() >= by.wrapping_abs().wrapping_sub(rest.wrapping_abs())
+        }
+        RoundingRule::ToZero => false,
+        RoundingRule::Up => sign.is_positive(),
+        RoundingRule::Down => sign.is_negative(),
+    };
+    Ok(if is_away && rest != i256::ZERO { whole.wrapping_add(sign) } else { whole })
+}
+
+impl Decimal {
+    /// Rounds `digits` from the scale `scale`, which may be negative, to the scale `to`.
+    fn of(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
+        let shift = i64::from(to) - scale;
+        let power = u32::try_from(shift.unsigned_abs()).unwrap_or(u32::MAX);
+        let digits = match shift.cmp(&0) {
+            Ordering::Equal => digits,
+            Ordering::Greater => digits.checked_mul(ten(power)?).ok_or_else(overflow)?,
+            Ordering::Less => {
+                divided(digits, ten(power.min(2 * u32::from(DIGITS_MAX)))?, rounding)?
+            }
+        };
+        let fits = |digits: &i128| digits.unsigned_abs() < 10_u128.pow(DIGITS_MAX.into());
+        Ok(Self { digits: digits.to_i128().filter(fits).ok_or_else(overflow)?, scale: to })
+    }
+
+    fn wide(self, scale: u8) -> i256 {
+        let more = 10_i128.pow(scale.saturating_sub(self.scale).into());
+        i256::from_i128(self.digits).wrapping_mul(i256::from_i128(more))
+    }
+
+    /// Converts to the scale `to`, rounding to the nearest value.
+    pub(crate) fn scaled(self, to: u8) -> Result<Self> {
+        if to == self.scale {
+            return Ok(self);
+        }
+        Self::of(i256::from_i128(self.digits), self.scale.into(), to, RoundingRule::Nearest)
+    }
+
+    /// Rounds to `decimals` places. A negative count rounds to tens, hundreds and so on.
+    pub(crate) fn rounded(self, decimals: i64, rounding: RoundingRule) -> Result<Self> {
+        let decimals = decimals.clamp(-i64::from(DIGITS_MAX), self.scale.into());
+        let kept =
+            Self::of(i256::from_i128(self.digits), i64::from(self.scale) - decimals, 0, rounding)?;
+        Self::of(
+            i256::from_i128(kept.digits),
+            decimals,
+            u8::try_from(decimals).unwrap_or(0),
+            rounding,
+        )
+    }
+
+    /// Removes trailing fractional zeros.
+    pub(crate) fn trimmed(mut self) -> Self {
+        while self.scale > 0 && self.digits % 10 == 0 {
+            self = Self { digits: self.digits / 10, scale: self.scale - 1 };
+        }
+        self
+    }
+
+    pub(crate) fn negated(self) -> Self {
+        Self { digits: -self.digits, ..self }
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Result<Self> {
+        let scale = self.scale.max(other.scale);
+        Self::of(
+            self.wide(scale).wrapping_add(other.wide(scale)),
+            scale.into(),
+            scale,
+            RoundingRule::Nearest,
+        )
+    }
+
+    pub(crate) fn times(self, other: Self, scale: u8) -> Result<Self> {
+        let product = self.wide(0).wrapping_mul(other.wide(0));
+        Self::of(product, (self.scale + other.scale).into(), scale, RoundingRule::Nearest)
+    }
+
+    pub(crate) fn over(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
+        let (one, other) = (self.trimmed(), other.trimmed());
+        let both = one.scale.max(other.scale);
+        let number = one.wide(both).checked_mul(ten(scale.into())?).ok_or_else(overflow)?;
+        Self::of(divided(number, other.wide(both), rounding)?, scale.into(), scale, rounding)
+    }
+
+    pub(crate) fn modulo(self, other: Self) -> Result<Self> {
+        let scale = self.scale.max(other.scale);
+        let rest = self.wide(scale).checked_rem(other.wide(scale)).ok_or_else(by_zero)?;
+        Self::of(rest, scale.into(), scale, RoundingRule::Nearest)
+    }
+
+    pub(crate) fn compare(self, other: Self) -> Ordering {
+        let scale = self.scale.max(other.scale);
+        self.wide(scale).cmp(&other.wide(scale))
+    }
+
+    /// Returns the nearest `f64`.
+    pub(crate) fn float(self) -> f64 {
+        // Both operands are exact, so the quotient is correctly rounded.
+        if self.digits.unsigned_abs() < 1 << f64::MANTISSA_DIGITS && self.scale <= 22 {
+            return self.digits as f64 / 10_f64.powi(self.scale.into());
+        }
+        self.to_string().parse().unwrap_or(f64::NAN)
+    }
+
+    /// Converts a float, keeping `digits` significant digits as PostgreSQL does.
+    pub(crate) fn of_float(number: f64, digits: u32) -> Result<Self> {
+        let decimals = digits as usize - 1;
+        Ok(Self::read_to(&format!("{number:.decimals$e}"), Some(QUOTIENT_SCALE))?.trimmed())
+    }
+
+    /// Parses a number, keeping the scale that it is written with.
+    pub(crate) fn read(text: &str) -> Result<Self> {
+        Self::read_to(text, None)
+    }
+
+    fn read_to(text: &str, scale_max: Option<u8>) -> Result<Self> {
+        let invalid = || {
+            fault(INVALID_TEXT, format!("invalid input syntax for type numeric: {}", quoted(text)))
+        };
+        let said = text.trim_ascii();
+        if said.parse::<f64>().is_ok() && !said.contains(|letter: char| letter.is_ascii_digit()) {
+            return Err(unsupported(format!("{said} as numeric; cast it to double precision")));
+        }
+        let (number, exponent) = said.split_once(['e', 'E']).unwrap_or((said, "0"));
+        let exponent: i32 = exponent.parse().map_err(|_| invalid())?;
+        let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
+        let (whole, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+        if whole.len() + decimals.len() == 0 {
+            return Err(invalid());
+        }
+        let digits =
+            whole.chars().chain(decimals.chars()).try_fold(i256::ZERO, |all, letter| {
+                let digit = i256::from_i128(letter.to_digit(10).ok_or_else(invalid)?.into());
+                all.checked_mul(i256::from_i128(10))
+                    .and_then(|all| all.checked_add(digit))
+                    .ok_or_else(overflow)
+            })?;
+        let scale = decimals.len() as i64 - i64::from(exponent);
+        let kept = scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
+        let kept =
+            u8::try_from(kept).ok().filter(|kept| *kept <= DIGITS_MAX).ok_or_else(overflow)?;
+        let read = Self::of(digits, scale, kept, RoundingRule::Nearest)?;
+        Ok(if number.starts_with('-') { read.negated() } else { read })
+    }
+}
+
+impl From<i64> for Decimal {
+    fn from(whole: i64) -> Self {
+        Self { digits: whole.into(), scale: 0 }
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, scale) = (if self.digits < 0 { "-" } else { "" }, usize::from(self.scale));
+        let digits = format!("{:01$}", self.digits.unsigned_abs(), scale + 1);
+        let (whole, decimals) = digits.split_at(digits.len() - scale);
+        write!(f, "{sign}{whole}{}{decimals}", if scale > 0 { "." } else { "" })
+    }
+}

@@ -1,0 +1,282 @@
+//! Intervals. Months, days and microseconds are kept separately, and converted into each other only
+//! when necessary.
+
+use std::fmt;
+
+use chrono::Months;
+use datafusion::error::{DataFusionError, Result};
+
+use super::PgTimeZone;
+use super::time::{self, DAY, HOUR, MINUTE, SECOND};
+use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted};
+
+/// The length of a month when it must be converted to days.
+pub(crate) const DAYS_PER_MONTH: i32 = 30;
+
+/// An `interval`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PgInterval {
+    pub(crate) months: i32,
+    pub(crate) days: i32,
+    pub(crate) micros: i64,
+}
+
+/// A unit of an interval, or a field of a date or time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DateTimeUnit {
+    Microsecond,
+    Millisecond,
+    Second,
+    Minute,
+    Hour,
+    Day,
+    Week,
+    Month,
+    Quarter,
+    Year,
+    Decade,
+    Century,
+    Millennium,
+}
+
+impl DateTimeUnit {
+    /// Looks up a unit by its lower-case name.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "microsecond" | "microseconds" | "us" | "usec" | "usecs" => Self::Microsecond,
+            "millisecond" | "milliseconds" | "ms" | "msec" | "msecs" => Self::Millisecond,
+            "second" | "seconds" | "s" | "sec" | "secs" => Self::Second,
+            "minute" | "minutes" | "m" | "min" | "mins" => Self::Minute,
+            "hour" | "hours" | "h" | "hr" | "hrs" => Self::Hour,
+            "day" | "days" | "d" => Self::Day,
+            "week" | "weeks" | "w" => Self::Week,
+            "month" | "months" | "mon" | "mons" => Self::Month,
+            "quarter" | "qtr" => Self::Quarter,
+            "year" | "years" | "y" | "yr" | "yrs" => Self::Year,
+            "decade" | "decades" | "dec" | "decs" => Self::Decade,
+            "century" | "centuries" | "c" | "cent" => Self::Century,
+            "millennium" | "millennia" | "mil" | "mils" => Self::Millennium,
+            _ => return None,
+        })
+    }
+
+    /// Returns one unit as an interval.
+    pub(crate) fn length(self) -> PgInterval {
+        let (months, days, micros) = match self {
+            Self::Microsecond => (0, 0, 1),
+            Self::Millisecond => (0, 0, 1_000),
+            Self::Second => (0, 0, SECOND),
+            Self::Minute => (0, 0, MINUTE),
+            Self::Hour => (0, 0, HOUR),
+            Self::Day => (0, 1, 0),
+            Self::Week => (0, 7, 0),
+            Self::Month => (1, 0, 0),
+            Self::Quarter => (3, 0, 0),
+            Self::Year => (12, 0, 0),
+            Self::Decade => (120, 0, 0),
+            Self::Century => (1_200, 0, 0),
+            Self::Millennium => (12_000, 0, 0),
+        };
+        PgInterval { months, days, micros }
+    }
+
+    /// Returns `count` units as an interval. Fractions of a year are rounded to whole months.
+    pub(crate) fn times(self, count: f64) -> Result<PgInterval> {
+        let length = self.length();
+        match self >= Self::Year {
+            true => Self::Month.times((count * f64::from(length.months)).round_ties_even()),
+            false => length.scaled(|part| part * count),
+        }
+    }
+}
+
+impl PgInterval {
+    pub(crate) fn out_of_range() -> DataFusionError {
+        fault(TIME_OUT_OF_RANGE, "interval out of range")
+    }
+
+    pub(crate) fn new(months: i64, days: i64, micros: i64) -> Result<Self> {
+        let small = |part: i64| i32::try_from(part).map_err(|_| Self::out_of_range());
+        Ok(Self { months: small(months)?, days: small(days)?, micros })
+    }
+
+    /// Converts microseconds to an interval, moving whole days to the days field.
+    pub(crate) fn between(micros: i64) -> Result<Self> {
+        Self::new(0, micros / DAY, micros % DAY)
+    }
+
+    /// Returns the length used for comparisons, in microseconds.
+    pub(crate) fn span(self) -> i128 {
+        (i128::from(self.months) * i128::from(DAYS_PER_MONTH) + i128::from(self.days))
+            * i128::from(DAY)
+            + i128::from(self.micros)
+    }
+
+    pub(crate) fn negated(self) -> Result<Self> {
+        Self::new(-i64::from(self.months), -i64::from(self.days), self.micros.saturating_neg())
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Result<Self> {
+        let sum = |one: i32, other: i32| i64::from(one) + i64::from(other);
+        Self::new(
+            sum(self.months, other.months),
+            sum(self.days, other.days),
+            self.micros.saturating_add(other.micros),
+        )
+    }
+
+    /// Applies a multiplication or division to each field. Fractional months carry into days, and
+    /// fractional days into the time.
+    pub(crate) fn scaled(self, by: impl Fn(f64) -> f64) -> Result<Self> {
+        let near = |number: f64| (number * 1e6).round_ties_even() / 1e6;
+        let (months, days) = (by(self.months.into()), by(self.days.into()));
+        let of_months = near(months.fract() * f64::from(DAYS_PER_MONTH));
+        let seconds = near((days.fract() + of_months.fract()) * (DAY / SECOND) as f64);
+        let more_days = (seconds / (DAY / SECOND) as f64).trunc();
+        let micros = (by(self.micros as f64)
+            + (seconds - more_days * (DAY / SECOND) as f64) * SECOND as f64)
+            .round_ties_even();
+        if !micros.is_finite() || micros.abs() >= i64::MAX as f64 {
+            return Err(Self::out_of_range());
+        }
+        Self::new(
+            months as i64,
+            (days.trunc() + of_months.trunc() + more_days) as i64,
+            micros as i64,
+        )
+    }
+
+    /// Adds the interval to a timestamp. Months and days follow the calendar in `zone`; the rest is
+    /// elapsed time.
+    pub(crate) fn after(self, mut moment: i64, zone: PgTimeZone) -> Result<i64> {
+        if self.months != 0 {
+            let (local, months) =
+                (time::civil(zone.local(moment))?, Months::new(self.months.unsigned_abs()));
+            let moved = if self.months > 0 {
+                local.checked_add_months(months)
+            } else {
+                local.checked_sub_months(months)
+            };
+            moment =
+                zone.moment(moved.ok_or_else(time::out_of_range)?.and_utc().timestamp_micros());
+        }
+        if self.days != 0 {
+            moment = zone.moment(time::checked(
+                zone.local(moment).saturating_add(DAY.saturating_mul(self.days.into())),
+            )?);
+        }
+        time::checked(moment.saturating_add(self.micros))
+    }
+
+    /// Parses an interval in PostgreSQL's format, with or without spaces, or in ISO 8601 format.
+    pub(crate) fn read(text: &str) -> Result<Self> {
+        let lower = text.trim_ascii().to_ascii_lowercase();
+        let parts = match lower.strip_prefix('p') {
+            Some(rest) => of_iso(rest),
+            None => of_words(lower.trim_start_matches('@')),
+        };
+        let invalid = || {
+            fault(INVALID_TIME, format!("invalid input syntax for type interval: {}", quoted(text)))
+        };
+        let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
+        let mut all = Self::default();
+        for (at, (count, unit)) in parts.iter().enumerate() {
+            if *unit == DateTimeUnit::Quarter || parts[..at].iter().any(|(_, before)| before == unit) {
+                return Err(invalid());
+            }
+            all = all.plus(unit.times(*count)?)?;
+        }
+        if lower.ends_with("ago") { all.negated() } else { Ok(all) }
+    }
+}
+
+/// Splits a string into its leading number and the rest.
+fn counted(text: &str) -> (&str, &str) {
+    let digits = text.trim_start_matches(['+', '-', ' ']);
+    let rest =
+        digits.trim_start_matches(|letter: char| letter.is_ascii_digit() || ":.".contains(letter));
+    (&text[..text.len() - rest.len()], rest)
+}
+
+fn of_words(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
+    let (mut rest, mut parts) = (text.trim_end_matches("ago").trim_ascii(), Vec::new());
+    while !rest.is_empty() {
+        let (count, after) = counted(rest);
+        let count = count.replace(' ', "");
+        let sign = if count.starts_with('-') { -1.0 } else { 1.0 };
+        let unit = after.trim_ascii_start();
+        rest = unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
+        let unit = &unit[..unit.len() - rest.len()];
+        if count.contains(':') {
+            let numbers: Vec<f64> =
+                count.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+            let units = [DateTimeUnit::Hour, DateTimeUnit::Minute, DateTimeUnit::Second];
+            let units = &units[usize::from(numbers.len() == 2 && count.contains('.'))..];
+            if !unit.is_empty()
+                || numbers.len() > units.len()
+                || numbers[1..].iter().any(|part| *part >= 60.0)
+            {
+                return None;
+            }
+            parts.extend(numbers.iter().map(|part| part.abs() * sign).zip(units.iter().copied()));
+        } else if let Some((months, after)) = after.strip_prefix('-').map(counted) {
+            let months = months.parse::<u8>().ok().filter(|months| *months < 12)?;
+            parts.extend([
+                (count.parse().ok()?, DateTimeUnit::Year),
+                (f64::from(months) * sign, DateTimeUnit::Month),
+            ]);
+            rest = after;
+        } else {
+            let unsaid = if rest.is_empty() {
+                Some(DateTimeUnit::Second)
+            } else {
+                counted(rest).0.contains(':').then_some(DateTimeUnit::Day)
+            };
+            parts.push((
+                count.parse().ok()?,
+                if unit.is_empty() { unsaid? } else { DateTimeUnit::named(unit)? },
+            ));
+        }
+        rest = rest.trim_start_matches([' ', ',']);
+    }
+    Some(parts)
+}
+
+fn of_iso(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
+    let (date, clock) = text.split_once('t').unwrap_or((text, ""));
+    let mut parts = Vec::new();
+    for (half, m) in [(date, DateTimeUnit::Month), (clock, DateTimeUnit::Minute)] {
+        for part in half.split_inclusive(|letter: char| letter.is_ascii_alphabetic()) {
+            let (count, unit) = counted(part);
+            parts.push((count.parse().ok()?, if unit == "m" { m } else { DateTimeUnit::named(unit)? }));
+        }
+    }
+    Some(parts)
+}
+
+impl fmt::Display for PgInterval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A positive field that follows a negative one gets an explicit `+`.
+        let (mut parts, mut plus) = (Vec::new(), "");
+        for (count, unit) in
+            [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
+        {
+            if count != 0 {
+                parts.push(format!(
+                    "{}{count} {unit}{}",
+                    if count > 0 { plus } else { "" },
+                    if count == 1 { "" } else { "s" }
+                ));
+                plus = if count < 0 { "+" } else { "" };
+            }
+        }
+        if self.micros != 0 || parts.is_empty() {
+            parts.push(format!(
+                "{}{}",
+                if self.micros < 0 { "-" } else { plus },
+                time::write_clock(self.micros.unsigned_abs())
+            ));
+        }
+        f.write_str(&parts.join(" "))
+    }
+}

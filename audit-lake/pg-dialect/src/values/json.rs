@@ -1,0 +1,157 @@
+//! JSON values. `json` keeps its input text. `jsonb` is normalized, so that equal documents have
+//! equal text.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use datafusion::error::{DataFusionError, Result};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::{Decimal, PgType, PgValue, PgTimeZone, text};
+use crate::error::{fault, unsupported};
+
+/// The maximum nesting depth when a whole document is processed.
+const DEPTH_MAX: usize = 64;
+/// The maximum number of members in an object or elements in an array.
+const PARTS_MAX: usize = 1_000_000;
+
+/// The outermost level of a JSON document. Nested values remain unparsed text.
+pub(crate) enum ShallowJson<'j> {
+    /// The members in document order, including duplicate keys.
+    Object(Vec<(String, &'j str)>),
+    Array(Vec<&'j str>),
+    Scalar(&'j str),
+}
+
+struct ShallowJsonVisitor;
+
+impl<'j> Visitor<'j> for ShallowJsonVisitor {
+    type Value = ShallowJson<'j>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'j>>(self, mut object: A) -> Result<ShallowJson<'j>, A::Error> {
+        let members = std::iter::from_fn(|| object.next_entry::<String, &RawValue>().transpose())
+            .take(PARTS_MAX);
+        members
+            .map(|member| member.map(|(name, value)| (name, value.get())))
+            .collect::<Result<_, _>>()
+            .map(ShallowJson::Object)
+    }
+
+    fn visit_seq<A: serde::de::SeqAccess<'j>>(self, mut array: A) -> Result<ShallowJson<'j>, A::Error> {
+        let elements =
+            std::iter::from_fn(|| array.next_element::<&RawValue>().transpose()).take(PARTS_MAX);
+        elements
+            .map(|element| element.map(RawValue::get))
+            .collect::<Result<_, _>>()
+            .map(ShallowJson::Array)
+    }
+}
+
+fn invalid(text: &str) -> DataFusionError {
+    text::invalid(text, &PgType::Json)
+}
+
+impl<'j> ShallowJson<'j> {
+    /// Parses the outermost level of a string that [`checked`] has accepted.
+    pub(crate) fn of(text: &'j str) -> Result<Self> {
+        let text = text.trim_ascii();
+        if !text.starts_with(['{', '[']) {
+            return Ok(Self::Scalar(text));
+        }
+        serde_json::Deserializer::from_str(text).deserialize_any(ShallowJsonVisitor).map_err(|_| invalid(text))
+    }
+
+    /// Returns the last member with this key.
+    pub(crate) fn member(&self, name: &str) -> Option<&'j str> {
+        let Self::Object(members) = self else { return None };
+        members.iter().rfind(|(its, _)| its == name).map(|(_, value)| *value)
+    }
+
+    /// Returns an element by 0-based index. Negative indexes count from the end.
+    pub(crate) fn element(&self, place: i64) -> Option<&'j str> {
+        let Self::Array(elements) = self else { return None };
+        let place = if place < 0 { place + elements.len() as i64 } else { place };
+        elements.get(usize::try_from(place).ok()?).copied()
+    }
+}
+
+pub(crate) fn checked(text: &str) -> Result<&str> {
+    serde_json::from_str::<&RawValue>(text).map(|_| text).map_err(|_| invalid(text))
+}
+
+/// Converts a JSON value as `->>` does: a string loses its quotes, and `null` becomes `None`.
+pub(crate) fn unquoted(json: &str) -> Result<Option<Cow<'_, str>>> {
+    match json.trim_ascii() {
+        "null" => Ok(None),
+        text if text.starts_with('"') => serde_json::from_str::<String>(text)
+            .map(|text| Some(text.into()))
+            .map_err(|_| invalid(text)),
+        other => Ok(Some(other.into())),
+    }
+}
+
+pub(crate) fn string(text: &str) -> String {
+    serde_json::to_string(text).unwrap_or_default()
+}
+
+/// Normalizes a document as `jsonb` does: keys are deduplicated and sorted, shortest first.
+pub(crate) fn normal(text: &str) -> Result<String> {
+    normal_within(checked(text)?, DEPTH_MAX)
+}
+
+fn normal_within(text: &str, depth: usize) -> Result<String> {
+    let too_deep =
+        || fault(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"));
+    let inner = |text| normal_within(text, depth.checked_sub(1).ok_or_else(too_deep)?);
+    Ok(match ShallowJson::of(text)? {
+        ShallowJson::Object(members) => {
+            let sorted: BTreeMap<_, _> =
+                members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
+            let members = sorted
+                .into_iter()
+                .map(|((_, name), value)| Ok(format!("{}: {}", string(name), inner(value)?)));
+            format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(", "))
+        }
+        ShallowJson::Array(elements) => {
+            format!("[{}]", elements.into_iter().map(inner).collect::<Result<Vec<_>>>()?.join(", "))
+        }
+        ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
+        ShallowJson::Scalar(text) if text.starts_with('"') => string(&unquoted(text)?.unwrap_or_default()),
+        ShallowJson::Scalar(number) => Decimal::read(number)?.to_string(),
+    })
+}
+
+/// Converts any value to JSON.
+pub(crate) fn of(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<String> {
+    let written = || text::write(value, kind, zone);
+    Ok(match (value, kind) {
+        (PgValue::Null, _) => "null".to_owned(),
+        (PgValue::Bool(truth), _) => truth.to_string(),
+        (_, PgType::Record) => return Err(unsupported("records as JSON; write json_build_object")),
+        (PgValue::List(items), PgType::List(kind)) => {
+            format!(
+                "[{}]",
+                items
+                    .iter()
+                    .map(|item| of(item, kind, zone))
+                    .collect::<Result<Vec<_>>>()?
+                    .join(",")
+            )
+        }
+        (_, PgType::Json | PgType::Jsonb) => value.text().to_owned(),
+        _ if kind.is_number() && value.float().is_finite() => written()?.into_owned(),
+        (_, PgType::Timestamp | PgType::Timestamptz) => {
+            let text = written()?.replace(' ', "T");
+            let has_hours_alone = text[text.len() - 3..].starts_with(['+', '-']);
+            format!("\"{text}{}\"", if has_hours_alone { ":00" } else { "" })
+        }
+        _ => string(&written()?),
+    })
+}

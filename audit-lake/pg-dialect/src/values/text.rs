@@ -1,0 +1,221 @@
+//! PostgreSQL's text format for values.
+
+use std::borrow::Cow;
+use std::fmt::{Display, LowerExp};
+use std::num::IntErrorKind;
+
+use datafusion::error::{DataFusionError, Result};
+
+use super::decimal::QUOTIENT_SCALE;
+use super::time::{self, DAY};
+use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, json};
+use crate::error::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+
+/// Formats a value. NULL becomes an empty string.
+pub(crate) fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
+    Ok(Cow::Owned(match (value, kind) {
+        (PgValue::Null | PgValue::Text(_), _) => return Ok(value.text().into()),
+        (PgValue::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
+        (PgValue::Int(days), PgType::Date) => time::write_date(days.saturating_mul(DAY))?,
+        (PgValue::Int(micros), PgType::Time) => time::write_clock(micros.unsigned_abs()),
+        (PgValue::Int(micros), PgType::Timestamp) => time::write(*micros, None)?,
+        (PgValue::Int(micros), PgType::Timestamptz) => time::write(*micros, Some(zone))?,
+        (PgValue::Int(whole), _) => whole.to_string(),
+        (PgValue::Numeric(number), _) => shown(*number).to_string(),
+        (PgValue::Float(number), PgType::Float4) => float(*number as f32, f32::DIGITS),
+        (PgValue::Float(number), _) => float(*number, f64::DIGITS),
+        (PgValue::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
+        (PgValue::Interval(interval), _) => interval.to_string(),
+        (PgValue::List(items), _) => {
+            let item = |item: &PgValue<'_>| {
+                let text = write(item, kind.item().unwrap_or(kind), zone)?;
+                Ok(match item {
+                    PgValue::Null => "NULL".to_owned(),
+                    PgValue::List(_) => text.into_owned(),
+                    _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
+                    _ => {
+                        marked(&text, "{}", |text| text.replace('\\', "\\\\").replace('"', "\\\""))
+                    }
+                })
+            };
+            format!("{{{}}}", items.iter().map(item).collect::<Result<Vec<_>>>()?.join(","))
+        }
+    }))
+}
+
+/// Removes the trailing zeros that only pad a quotient to its fixed scale.
+pub(super) fn shown(number: Decimal) -> Decimal {
+    if number.scale == QUOTIENT_SCALE { number.trimmed() } else { number }
+}
+
+pub(super) fn record(fields: &[(&PgType, PgValue<'_>)], zone: PgTimeZone) -> Result<String> {
+    let field = |(kind, value): &(&PgType, PgValue<'_>)| match value {
+        PgValue::Null => Ok(String::new()),
+        _ => Ok(marked(&write(value, kind, zone)?, "()", |text| {
+            text.replace('\\', "\\\\").replace('"', "\"\"")
+        })),
+    };
+    Ok(format!("({})", fields.iter().map(field).collect::<Result<Vec<_>>>()?.join(",")))
+}
+
+fn is_blank(letter: char) -> bool {
+    letter.is_ascii_whitespace() || letter == '\u{b}'
+}
+
+/// Quotes an array element or record field if it would otherwise not be parsed as a single item.
+fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
+    let is_special =
+        |letter| is_blank(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
+    if text.is_empty() || text.contains(is_special) {
+        format!("\"{}\"", escaped(text))
+    } else {
+        text.to_owned()
+    }
+}
+
+/// Formats a float with the fewest digits that round-trip. Uses an exponent if it is small or has
+/// more than `digits` digits before the point.
+fn float(number: impl Display + LowerExp, digits: u32) -> String {
+    let short = format!("{number:e}");
+    let Some((mantissa, exponent)) = short.split_once('e') else {
+        return short.replace("inf", "Infinity");
+    };
+    match exponent.parse::<i64>() {
+        Ok(exponent) if !(-4..i64::from(digits)).contains(&exponent) => {
+            format!("{mantissa}e{exponent:+03}")
+        }
+        _ => number.to_string(),
+    }
+}
+
+pub(super) fn invalid(text: &str, kind: &PgType) -> DataFusionError {
+    fault(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quoted(text)))
+}
+
+/// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
+pub(crate) fn read<'t>(
+    text: &'t str,
+    kind: &PgType,
+    zone: PgTimeZone,
+    now: Option<i64>,
+) -> Result<PgValue<'t>> {
+    let said = text.trim_matches(is_blank);
+    let too_large =
+        || fault(OUT_OF_RANGE, format!("value {} is out of range for type {kind}", quoted(text)));
+    Ok(match kind {
+        PgType::Unknown | PgType::Text => text.into(),
+        PgType::Bool => truth(said).ok_or_else(|| invalid(text, kind))?.into(),
+        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match said.parse::<i64>() {
+            Ok(whole) => whole.into(),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    IntErrorKind::PosOverflow | IntErrorKind::NegOverflow
+                ) =>
+            {
+                return Err(too_large());
+            }
+            Err(_) => return Err(invalid(text, kind)),
+        },
+        PgType::Numeric(_) => Decimal::read(text)?.into(),
+        PgType::Float4 | PgType::Float8 => {
+            let number: f64 = said.parse().map_err(|_| invalid(text, kind))?;
+            let has_digits = said
+                .split(['e', 'E'])
+                .next()
+                .is_some_and(|digits| digits.contains(|digit| ('1'..='9').contains(&digit)));
+            if has_digits && (number.is_infinite() || number == 0.0) {
+                return Err(too_large());
+            }
+            number.into()
+        }
+        PgType::Json => json::checked(text)?.into(),
+        PgType::Jsonb => json::normal(text)?.into(),
+        PgType::Bytea => match text.strip_prefix("\\x") {
+            Some(digits) => hex::decode(digits.replace(is_blank, "")).ok(),
+            None => unescaped(text),
+        }
+        .ok_or_else(|| invalid(text, kind))?
+        .into(),
+        PgType::Date => (time::read(text, kind, zone, now)? / DAY).into(),
+        PgType::Time | PgType::Timestamp | PgType::Timestamptz => {
+            time::read(text, kind, zone, now)?.into()
+        }
+        PgType::Interval => PgInterval::read(text)?.into(),
+        PgType::Record => return Err(unsupported("record values in text format as input")),
+        PgType::List(of) => {
+            let item = |item: Option<String>| {
+                item.map_or(Ok(PgValue::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
+            };
+            items(said)?.into_iter().map(item).collect::<Result<_>>()?
+        }
+    })
+}
+
+pub(crate) fn truth(text: &str) -> Option<bool> {
+    let text = text.to_ascii_lowercase();
+    let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
+    let (yes, no) = (says(["true", "yes", "on", "1"]), says(["false", "no", "off", "0"]));
+    (yes != no).then_some(yes)
+}
+
+/// Decodes the `bytea` escape format, where `\\` and `\ooo` are the only escapes.
+pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some((before, after)) = text.split_once('\\') {
+        bytes.extend(before.bytes());
+        let (byte, rest) = match after.strip_prefix('\\') {
+            Some(rest) => (b'\\', rest),
+            None => (u8::from_str_radix(after.get(..3)?, 8).ok()?, &after[3..]),
+        };
+        bytes.push(byte);
+        text = rest;
+    }
+    bytes.extend(text.bytes());
+    Some(bytes)
+}
+
+/// Splits an array literal such as `{a,"b, c",NULL}` into its elements.
+fn items(text: &str) -> Result<Vec<Option<String>>> {
+    let malformed = || fault(INVALID_TEXT, format!("malformed array literal: {}", quoted(text)));
+    let inside =
+        text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
+    let (mut rest, mut items) = (inside.trim_start_matches(is_blank), Vec::new());
+    if rest.starts_with('{') {
+        return Err(unsupported("arrays of several dimensions"));
+    }
+    while !rest.is_empty() {
+        let is_quoted = rest.starts_with('"');
+        // `kept` is the length without trailing whitespace, which is significant only inside
+        // quotes.
+        let (mut letters, mut item, mut kept, mut is_marked) =
+            (rest[usize::from(is_quoted)..].chars(), String::new(), 0, is_quoted);
+        loop {
+            rest = letters.as_str();
+            match letters.next() {
+                Some('"') if is_quoted => {
+                    break rest = letters.as_str().trim_start_matches(is_blank);
+                }
+                None | Some(',') if !is_quoted && kept > 0 => break item.truncate(kept),
+                None => return Err(malformed()),
+                Some('"' | '{' | '}' | ',') if !is_quoted => return Err(malformed()),
+                Some(blank) if is_blank(blank) => item.push(blank),
+                Some(letter) => {
+                    is_marked |= letter == '\\';
+                    item.push(if letter == '\\' {
+                        letters.next().ok_or_else(malformed)?
+                    } else {
+                        letter
+                    });
+                    kept = item.len();
+                }
+            }
+        }
+        items.push(Some(item).filter(|item| is_marked || !item.eq_ignore_ascii_case("null")));
+        if !rest.is_empty() {
+            let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_blank));
+            rest = next.filter(|next| !next.is_empty()).ok_or_else(malformed)?;
+        }
+    }
+    Ok(items)
+}

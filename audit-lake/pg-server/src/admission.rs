@@ -1,0 +1,188 @@
+//! Admission control for the SQL port.
+//!
+//! Unauthenticated connections take no session slot and are evicted by newer ones. Sessions are
+//! counted per responsible person.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+use writ_model::ids::PrincipalId;
+use writ_model::sqlstate::SqlState;
+
+use super::wire::FatalError;
+
+/// The maximum number of connections that have not logged in yet. One more evicts the oldest.
+pub const LOGINS_MAX: usize = 256;
+/// The maximum number of concurrent auditor sessions. All other users share a separate limit of the
+/// same size.
+pub const SESSIONS_MAX: usize = 128;
+/// The maximum number of concurrent sessions for one person, including their agents' sessions.
+pub const SESSIONS_PER_PERSON_MAX: usize = 32;
+/// The number of slots reserved for people with fewer than [`FEW_SESSIONS`], so that a few
+/// dashboards cannot lock everyone else out.
+const SESSIONS_RESERVED: usize = 32;
+/// The number of sessions that a client tool needs: one for the catalog and one for queries.
+const FEW_SESSIONS: usize = 2;
+
+/// PostgreSQL's SQLSTATE `too_many_connections`.
+const TOO_MANY: SqlState = SqlState("53300");
+
+/// Tracks the pending logins and open sessions on the port.
+#[derive(Debug, Default)]
+pub(super) struct SessionAdmission {
+    logins: Mutex<PendingLogins>,
+    /// Session counts, keyed by (is an auditor, responsible person).
+    sessions: Mutex<HashMap<(bool, PrincipalId), usize>>,
+}
+
+#[derive(Debug, Default)]
+struct PendingLogins {
+    /// Pending logins by sequence number, oldest first.
+    under_way: BTreeMap<u64, CancellationToken>,
+    last: u64,
+}
+
+/// A connection that has not logged in yet.
+#[derive(Debug)]
+pub(super) struct LoginSlot {
+    admission: Arc<SessionAdmission>,
+    number: u64,
+    /// Cancelled when a newer connection evicts this one.
+    pub(super) given_up: CancellationToken,
+}
+
+impl Drop for LoginSlot {
+    fn drop(&mut self) {
+        self.admission.logins.lock().under_way.remove(&self.number);
+    }
+}
+
+/// A session's slot, which is released on drop.
+#[derive(Debug)]
+pub(super) struct SqlSessionSlot {
+    admission: Arc<SessionAdmission>,
+    person: (bool, PrincipalId),
+}
+
+impl Drop for SqlSessionSlot {
+    fn drop(&mut self) {
+        let mut sessions = self.admission.sessions.lock();
+        if let Some(count) = sessions.get_mut(&self.person) {
+            *count -= 1;
+            if *count == 0 {
+                sessions.remove(&self.person);
+            }
+        }
+    }
+}
+
+impl SessionAdmission {
+    /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
+    /// so idle connections cannot lock anyone out.
+    pub(super) fn login(self: &Arc<Self>) -> LoginSlot {
+        let given_up = CancellationToken::new();
+        let mut logins = self.logins.lock();
+        if logins.under_way.len() >= LOGINS_MAX
+            && let Some((_, oldest)) = logins.under_way.pop_first()
+        {
+            oldest.cancel();
+        }
+        logins.last += 1;
+        let number = logins.last;
+        logins.under_way.insert(number, given_up.clone());
+        LoginSlot { admission: Arc::clone(self), number, given_up }
+    }
+
+    /// Returns the number of open sessions.
+    pub(super) fn sessions(&self) -> usize {
+        self.sessions.lock().values().sum()
+    }
+
+    /// Reserves a slot for a session that `person` is responsible for.
+    pub(super) fn session(
+        self: &Arc<Self>,
+        person: &PrincipalId,
+        audits: bool,
+    ) -> Result<SqlSessionSlot, FatalError> {
+        let (mut sessions, whose) = (self.sessions.lock(), (audits, person.clone()));
+        let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
+        let all: usize = alike.map(|(_, count)| count).sum();
+        let theirs = sessions.get(&whose).copied().unwrap_or(0);
+        let is_crowded = all + SESSIONS_RESERVED >= SESSIONS_MAX;
+        if theirs >= if is_crowded { FEW_SESSIONS } else { SESSIONS_PER_PERSON_MAX } {
+            let text = format!(
+                "{person} has {theirs} sessions with the lake already, and {all} of {SESSIONS_MAX} are open; close some of them first"
+            );
+            return Err(FatalError::new(TOO_MANY, text));
+        }
+        if all >= SESSIONS_MAX {
+            let text = format!(
+                "{all} sessions with the lake are open already; try again when some have ended"
+            );
+            return Err(FatalError::new(TOO_MANY, text));
+        }
+        sessions.insert(whose.clone(), theirs + 1);
+        Ok(SqlSessionSlot { admission: Arc::clone(self), person: whose })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn person(name: &str) -> PrincipalId {
+        format!("user:{name}").parse().expect("an id")
+    }
+
+    #[test]
+    fn the_oldest_silent_connection_gives_way() {
+        let admission = Arc::new(SessionAdmission::default());
+        let mut logins: Vec<LoginSlot> = (0..LOGINS_MAX).map(|_| admission.login()).collect();
+        assert!(logins.iter().all(|login| !login.given_up.is_cancelled()));
+        // One that has logged in makes room.
+        drop(logins.pop());
+        let next = admission.login();
+        assert!(!logins[0].given_up.is_cancelled());
+        let another = admission.login();
+        assert!(logins[0].given_up.is_cancelled());
+        assert!([&logins[1], &next, &another].iter().all(|login| !login.given_up.is_cancelled()));
+        drop((logins, next, another));
+        assert!(admission.logins.lock().under_way.is_empty());
+    }
+
+    #[test]
+    fn one_person_does_not_take_all_sessions() {
+        let admission = Arc::new(SessionAdmission::default());
+        let open = |name: &str| admission.session(&person(name), false);
+        let mut places: Vec<SqlSessionSlot> =
+            (0..SESSIONS_PER_PERSON_MAX).map(|_| open("erin").expect("a place")).collect();
+        assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
+        places.push(open("root").expect("another's"));
+        for n in places.len()..SESSIONS_MAX {
+            places.push(open(&format!("u{}", n / FEW_SESSIONS)).expect("a place"));
+        }
+        assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY);
+        admission.session(&person("last"), true).expect("auditors have places of their own");
+        drop(places.remove(0));
+        open("last").expect("one has ended");
+        drop(places);
+        assert!(admission.sessions.lock().is_empty());
+    }
+
+    #[test]
+    fn nor_do_ten() {
+        let admission = Arc::new(SessionAdmission::default());
+        let all_of = |n| {
+            let open = || admission.session(&person(&format!("u{n}")), true).ok();
+            std::iter::from_fn(open).collect::<Vec<_>>()
+        };
+        let mut places: Vec<_> = (0..11).map(all_of).collect();
+        let counts: Vec<_> = places.iter().map(Vec::len).collect();
+        assert_eq!(counts, [32, 32, 32, 2, 2, 2, 2, 2, 2, 2, 2]);
+        places.truncate(1);
+        places[0].pop();
+        assert_eq!(all_of(0).len(), 1, "one of theirs has ended");
+    }
+}

@@ -1,0 +1,160 @@
+//! Starts and connects to SQL processes. The lake starts the session processes, and they start
+//! their runners in the same way.
+
+use std::convert::Infallible;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::OwnedFd;
+use writ_lake_query::memory::resource_ledger::reach;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixListener;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+
+use rustix::fs::OFlags;
+use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use writ_audit::keys::PublicKey;
+
+use writ_lake_query::workers::WorkerRoster;
+
+/// The temporary name of a socket while it is being bound.
+const SOCKET: &str = "sql.sock";
+/// The environment variable that holds the lake's public checkpoint key.
+pub(crate) const KEY_VARIABLE: &str = "WRIT_LAKE_KEY";
+/// Allocator settings that return freed memory to the system promptly: mimalloc after a delay in
+/// milliseconds and without huge pages, and the C library at once for large blocks. Otherwise the
+/// memory of successive large queries would add up.
+const GIVE_BACK: [(&str, &str); 3] = [
+    ("MIMALLOC_PURGE_DELAY", "50"),
+    ("MIMALLOC_ALLOW_THP", "0"),
+    ("MALLOC_MMAP_THRESHOLD_", "524288"),
+];
+/// The logging variables that a child process inherits.
+const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
+
+/// A program that calls [`serve`](crate::sql_process::serve) with its last argument.
+#[derive(Debug, Clone)]
+pub struct SqlProgram {
+    /// The path of the executable.
+    pub program: PathBuf,
+    /// Its arguments. The tables directory is appended to them.
+    pub arguments: Vec<String>,
+}
+
+/// A handle to an unlinked Unix socket. No other process can connect to it, and it leaves no file
+/// behind.
+#[derive(Debug)]
+pub(crate) struct UnlinkedSocket(File);
+
+impl UnlinkedSocket {
+    /// Binds a socket, and returns the handle and the listening end. No other bind may run in
+    /// `directory` at the same time.
+    pub(crate) fn bind(directory: &Path) -> io::Result<(Self, OwnedFd)> {
+        let open = |path: &Path, flags: OFlags| {
+            OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path)
+        };
+        // A socket address is limited to 108 bytes. Going through the directory's descriptor allows
+        // a path of any length.
+        let directory = open(directory, OFlags::DIRECTORY)?;
+        let path = reach(&directory).join(SOCKET);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            // Left by a process that was killed just here.
+            _ => {}
+        }
+        let listener = UnixListener::bind(&path)?;
+        let socket = open(&path, OFlags::PATH)?;
+        std::fs::remove_file(&path)?;
+        Ok((Self(socket), listener.into()))
+    }
+
+    pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
+        UnixStream::connect(reach(&self.0)).await
+    }
+}
+
+
+/// The settings shared by all SQL processes of a lake.
+#[derive(Debug, Clone)]
+pub(crate) struct ProcessLauncher {
+    pub(crate) program: SqlProgram,
+    pub(crate) tables: PathBuf,
+    /// The lake's public checkpoint key.
+    pub(crate) key: PublicKey,
+}
+
+/// A running SQL process.
+#[derive(Debug)]
+pub(crate) struct SqlChild {
+    pub(crate) id: u32,
+    child: tokio::process::Child,
+    /// The child exits when this socket closes, including when this process is killed.
+    alive: UnixStream,
+}
+
+impl ProcessLauncher {
+    /// Starts a process that serves `listener` and writes its spill files to `spill`.
+    pub(crate) fn start(
+        &self,
+        listener: OwnedFd,
+        spill: &Path,
+        account: (&str, String),
+    ) -> io::Result<SqlChild> {
+        let (alive, watched) = std::os::unix::net::UnixStream::pair()?;
+        alive.set_nonblocking(true)?;
+        let mut command = Command::new(&self.program.program);
+        command
+            .args(&self.program.arguments)
+            .arg(&self.tables)
+            .env_clear()
+            .envs(VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .env("TMPDIR", spill)
+            .envs(GIVE_BACK)
+            .envs([account])
+            .env(KEY_VARIABLE, self.key.to_string())
+            .stdin(Stdio::from(listener))
+            .stdout(Stdio::from(OwnedFd::from(watched)))
+            // Only the lake should receive Ctrl-C. It then stops this process.
+            .process_group(0)
+            .arg0("writ");
+        let child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
+        Ok(SqlChild {
+            id: child.id().unwrap_or_default(),
+            child,
+            alive: UnixStream::from_std(alive)?,
+        })
+    }
+}
+
+impl SqlChild {
+    /// Sends roster updates to the process, and kills it when `stop` is cancelled. Fails if the
+    /// process exits on its own.
+    pub(crate) async fn run(
+        mut self,
+        roster: watch::Receiver<WorkerRoster>,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
+        let ended: ExitStatus = tokio::select! {
+            () = stop.cancelled() => return self.child.kill().await,
+            ended = self.child.wait() => ended?,
+            never = tell(&mut self.alive, roster) => match never {},
+        };
+        Err(io::Error::other(format!("process {}: {ended}", self.id)))
+    }
+}
+
+/// Sends each roster to the process as one line of JSON.
+async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<WorkerRoster>) -> Infallible {
+    loop {
+        let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
+        line.push(b'\n');
+        // A failed write means that the process has exited, which the caller detects.
+        if process.write_all(&line).await.is_err() || roster.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}

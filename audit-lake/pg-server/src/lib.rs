@@ -1,0 +1,258 @@
+//! The PostgreSQL-protocol port for auditors. It authenticates clients and relays messages between
+//! them and their SQL sessions, which run elsewhere.
+
+pub(crate) mod launch;
+pub(crate) mod listen;
+pub(crate) mod runners;
+pub(crate) mod sql_host;
+pub mod sql_process;
+mod admission;
+mod query_report;
+mod auditor;
+mod login;
+pub(crate) mod recorder;
+mod refused_logins;
+mod relay;
+pub(crate) mod session;
+mod watcher;
+mod wire;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use writ_model::ids::PrincipalId;
+use writ_model::time::Timestamp;
+use writ_node::Clock;
+use writ_node::token::VerifiedToken;
+
+use crate::listen;
+use writ_lake_query::scope::ReadScope;
+use crate::sql_host::{SessionConnector, SessionEndpoint};
+use admission::{SessionAdmission, LoginSlot};
+use auditor::AuditorHeader;
+use login::{AuthenticatedClient, LoginResult};
+use recorder::LakeRecorder;
+use watcher::SessionWatcher;
+
+pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
+pub use relay::MESSAGE_BYTES_MAX;
+pub use session::STATEMENT_MAX;
+
+/// The time limit from connecting to sending the password.
+pub const LOGIN_MAX: Duration = Duration::from_secs(15);
+/// The time limit for handling a cancel request.
+const CANCEL_MAX: Duration = Duration::from_secs(5);
+/// How long connections stay open after shutdown begins, so that clients can be notified.
+const STOP_MAX: Duration = Duration::from_millis(500);
+
+/// The authenticated identity of an auditor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditorIdentity {
+    /// The token that the auditor presented.
+    pub token: VerifiedToken,
+    /// The data that the auditor may read.
+    pub scope: ReadScope,
+}
+
+impl AuditorIdentity {
+    /// Returns the principal and everyone it acts for, ending with the responsible person. Logging
+    /// out any of them ends the session.
+    pub fn involved(&self) -> impl Iterator<Item = &PrincipalId> {
+        std::iter::once(self.token.principal()).chain(self.token.actor().chain_ids())
+    }
+}
+
+/// The reason why a client may not read the lake.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AuthError {
+    /// The token is not valid.
+    #[error("{0}")]
+    BadToken(String),
+    /// The token is valid; its holder may not read the lake.
+    #[error("{0}")]
+    NotAllowed(String),
+}
+
+/// Decides who may read the lake. The password is a token.
+pub trait Authenticator: Send + Sync {
+    /// Checks `password` for `user` at `now`.
+    fn authenticate(
+        &self,
+        user: &str,
+        password: &str,
+        now: Timestamp,
+    ) -> Result<AuditorIdentity, AuthError>;
+
+    /// Checks that a logged-in user may still read at `now`.
+    fn still_reads(&self, identity: &AuditorIdentity, now: Timestamp) -> Result<(), AuthError>;
+}
+
+/// The server's dependencies, other than its listener.
+#[derive(Clone)]
+pub(crate) struct PgPorts {
+    /// Connects to the SQL sessions.
+    pub(crate) connector: Arc<SessionConnector>,
+    /// Authenticates clients.
+    pub(crate) authenticator: Arc<dyn Authenticator>,
+    /// Records queries and refused logins.
+    pub(crate) recorder: Arc<LakeRecorder>,
+    /// The source of the current time.
+    pub(crate) clock: Clock,
+    /// The TLS configuration. A new certificate applies from the next connection on.
+    pub(crate) tls: watch::Receiver<Arc<rustls::ServerConfig>>,
+    /// Announces principals whose sessions must end now.
+    pub(crate) end_sessions: broadcast::Sender<PrincipalId>,
+    /// Cancelled when the lake stops.
+    pub(crate) stop: CancellationToken,
+    /// Open connections and usage counters.
+    pub(crate) usage: Arc<PortUsage>,
+}
+
+/// Usage of the port, for metrics.
+#[derive(Debug, Default)]
+pub(crate) struct PortUsage {
+    admission: Arc<SessionAdmission>,
+    questions: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl PortUsage {
+    /// Returns the number of open sessions.
+    pub(crate) fn sessions(&self) -> u64 {
+        self.admission.sessions() as u64
+    }
+
+    /// Returns the number of queries recorded since startup.
+    pub(crate) fn questions(&self) -> u64 {
+        self.questions.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of connections that were refused with an error message.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+}
+
+/// Serves auditors until the lake stops, and then notifies them of the shutdown.
+pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
+    let sum_up = async {
+        while tokio::time::timeout(refused_logins::PERIOD, ports.stop.cancelled()).await.is_err() {
+            ports.stop.run_until_cancelled(ports.recorder.sum_up_refusals()).await;
+        }
+    };
+    tokio::join!(connections(listener, &ports), sum_up);
+    // Records that are queued by then are committed when the lake closes.
+    let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.sum_up_refusals()).await;
+}
+
+async fn connections(listener: TcpListener, ports: &PgPorts) {
+    let tasks = TaskTracker::new();
+    loop {
+        let (socket, peer) = tokio::select! {
+            () = ports.stop.cancelled() => break,
+            accepted = listen::accept(&listener) => accepted,
+        };
+        let ports = ports.clone();
+        let login = ports.usage.admission.login();
+        tasks.spawn(async move {
+            let overdue = async {
+                ports.stop.cancelled().await;
+                tokio::time::sleep(STOP_MAX).await;
+            };
+            let ended = tokio::select! {
+                ended = connection(socket, peer, &ports, login) => ended,
+                () = overdue => Ok(()),
+            };
+            if let Err(error) = ended {
+                tracing::info!(%peer, %error, "connection ended");
+            }
+        });
+    }
+    tasks.close();
+    tasks.wait().await;
+}
+
+/// Handles one connection from start to end.
+async fn connection(
+    socket: TcpStream,
+    peer: SocketAddr,
+    ports: &PgPorts,
+    login: LoginSlot,
+) -> io::Result<()> {
+    let opened = tokio::select! {
+        opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
+        () = login.given_up.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
+    };
+    match opened {
+        LoginResult::Cancel(packet, client) => {
+            // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
+            let heard = login.given_up.run_until_cancelled(cancel(&packet, ports)).await;
+            if let Some(mut client) = client {
+                // libpq reports a failure if the connection closes without a TLS shutdown.
+                client.shutdown().await?;
+            }
+            heard.unwrap_or(Ok(()))
+        }
+        LoginResult::Refused(refused) => {
+            drop(login);
+            ports.recorder.refused(refused).await;
+            Ok(())
+        }
+        LoginResult::Session(logged_in) => {
+            drop(login);
+            session(*logged_in, peer, ports).await
+        }
+    }
+}
+
+/// Forwards a cancel request to every process that hosts sessions, and waits until each has handled
+/// it.
+async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
+    let tell = async |way: &SessionEndpoint| {
+        let mut session = way.connect().await?;
+        AuditorHeader::nobody().write(&mut session).await?;
+        session.write_all(packet).await?;
+        session.read_to_end(&mut Vec::new()).await
+    };
+    let mut heard = Vec::new();
+    for way in ports.connector.in_use() {
+        heard.push(tell(way));
+    }
+    let heard = tokio::time::timeout(CANCEL_MAX, futures::future::join_all(heard)).await?;
+    heard.into_iter().try_for_each(|heard| heard.map(drop))
+}
+
+async fn session(logged_in: AuthenticatedClient, peer: SocketAddr, ports: &PgPorts) -> io::Result<()> {
+    let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
+    let principal = identity.token.principal();
+    let responsible = identity.involved().last().unwrap_or(principal);
+    let admission = &ports.usage.admission;
+    let _place = match admission.session(responsible, identity.scope.is_of_an_auditor()) {
+        Ok(place) => place,
+        Err(refusal) => return Err(login::refuse(&mut client, &refusal, ports).await),
+    };
+    tracing::info!(%principal, %peer, "auditor connected");
+    let logouts = ports.end_sessions.subscribe().into();
+    let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
+    let mut session = ports.connector.connect(&identity.scope).await?;
+    AuditorHeader::of(&identity).write(&mut session).await?;
+    // Watch for a disconnect separately, because the relay stops reading from the client under
+    // backpressure.
+    let same = listen::DisconnectDetector::of(client.get_ref().0)?;
+    let refusal = tokio::select! {
+        () = same.closed() => None,
+        refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
+    };
+    if let Some(refusal) = refusal {
+        tracing::info!(%principal, %peer, reason = %refusal.text, "session ended");
+    }
+    Ok(())
+}

@@ -1,0 +1,330 @@
+//! Reports the queries that a session runs on the lake, so that they can be audited.
+//!
+//! The session reports a query, based on its plan, before it sends any result. The relay withholds
+//! everything after the report until the query is recorded.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, OrderBy, Query, SetExpr, TableFactor, TableWithJoins, Value,
+};
+use parking_lot::Mutex;
+use pgwire::messages::PgWireBackendMessage;
+use pgwire::messages::response::NotificationResponse;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use writ_audit::record::{BindValue, BindValues};
+
+use writ_lake_query::plan::read_detection::LakeReadFlag;
+
+/// The interval after which an identical query is recorded again.
+const AGAIN_AFTER: Duration = Duration::from_secs(3_600);
+/// The maximum number of recorded queries that a session remembers for deduplication.
+const KNOWN_MAX: usize = 4_096;
+/// The column by which a client tails the audit log: it asks for rows after the last value it has
+/// seen.
+const PLACE: &str = "lake_index";
+
+/// The value of a parameter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum ReportedValue {
+    Null,
+    Text(String),
+    /// Binary data, hex-encoded.
+    Binary(String),
+}
+
+/// A query and its parameter values, as a session reports them for auditing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct QueryReport {
+    text: String,
+    /// The session's time zone, which affects the meaning of times. Empty means UTC.
+    zone: String,
+    /// The settings that the query reads, with their values. They can determine which data it
+    /// selects.
+    settings: Vec<(String, String)>,
+    binds: Vec<ReportedValue>,
+    /// Set if the query tails the audit log.
+    #[serde(skip)]
+    following: Option<TailPosition>,
+}
+
+/// A query that tails the audit log: a digest of the query without its position, and the position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TailPosition([u8; 32], i64);
+
+impl QueryReport {
+    pub(super) fn new(text: &str, values: &[Option<Bytes>], zone: &str) -> Self {
+        let is_text = |text: &&str| !text.chars().any(char::is_control);
+        let bound = |value: &Option<Bytes>| match value {
+            None => ReportedValue::Null,
+            Some(value) => match std::str::from_utf8(value).ok().filter(is_text) {
+                Some(text) => ReportedValue::Text(text.to_owned()),
+                None => ReportedValue::Binary(hex::encode(value)),
+            },
+        };
+        let binds = values.iter().map(bound).collect();
+        Self {
+            text: text.to_owned(),
+            zone: zone.to_owned(),
+            settings: Vec::new(),
+            binds,
+            following: None,
+        }
+    }
+
+    /// Adds what planning found: the settings that the query reads, and its tail position.
+    pub(super) fn reads(&mut self, settings: Vec<(String, String)>, following: Option<TailPosition>) {
+        (self.settings, self.following) = (settings, following);
+    }
+
+    /// Returns the size in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let length = |bound: &ReportedValue| {
+            if let ReportedValue::Text(value) | ReportedValue::Binary(value) = bound { value.len() } else { 0 }
+        };
+        self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
+    }
+
+    /// Returns the SQL as it is recorded, preceded by `SET` statements for the time zone and the
+    /// settings that it reads.
+    pub(super) fn text(&self) -> String {
+        let zone = Some(&self.zone).filter(|zone| !zone.is_empty());
+        let zone = zone.map(|zone| format!("SET TIME ZONE '{zone}'; "));
+        let set = |(name, value): &(String, String)| {
+            let is_plain =
+                name.chars().all(|letter| letter.is_ascii_alphabetic() || "_.".contains(letter));
+            let name =
+                if is_plain { name.clone() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+            format!("SET {name} = '{}'; ", value.replace('\'', "''"))
+        };
+        zone.into_iter().chain(self.settings.iter().map(set)).chain([self.text.clone()]).collect()
+    }
+
+    /// Encodes the query as a `NotificationResponse`, which the relay intercepts and never
+    /// forwards.
+    fn message(&self) -> PgWireBackendMessage {
+        let payload = serde_json::to_string(self).unwrap_or_default();
+        let notification = NotificationResponse::new(0, String::new(), payload);
+        PgWireBackendMessage::NotificationResponse(notification)
+    }
+
+    /// Decodes the body of such a message: a process id, an empty channel name, and the query as
+    /// JSON.
+    pub(super) fn read(message: &[u8]) -> Option<Self> {
+        let said = message.get(size_of::<i32>()..)?.strip_prefix(b"\0")?.strip_suffix(b"\0")?;
+        serde_json::from_slice(said).ok()
+    }
+
+    /// Returns the parameter values as they are recorded.
+    pub(super) fn binds(&self) -> BindValues {
+        if self.binds.is_empty() {
+            return BindValues::None;
+        }
+        let value = |bound: &ReportedValue| match bound {
+            ReportedValue::Null => BindValue::Null,
+            ReportedValue::Text(text) => BindValue::Text(text.clone()),
+            ReportedValue::Binary(bytes) => BindValue::Binary(hex::decode(bytes).unwrap_or_default()),
+        };
+        BindValues::Clear(self.binds.iter().map(value).collect())
+    }
+}
+
+/// Tracks which of a session's queries must be reported.
+#[derive(Debug)]
+pub(super) struct QueryReporter {
+    asking: Arc<LakeReadFlag>,
+    state: Mutex<QueryReporterState>,
+}
+
+#[derive(Debug, Default)]
+struct QueryReporterState {
+    /// The statement that is running.
+    current: Option<QueryReport>,
+    /// The time at which each query was last reported, and its tail position.
+    known: HashMap<[u8; 32], (Instant, i64)>,
+}
+
+impl QueryReporter {
+    pub(super) fn new(asking: Arc<LakeReadFlag>) -> Self {
+        Self { asking, state: Mutex::default() }
+    }
+
+    /// Marks the start of a statement.
+    pub(super) fn begin(&self, asked: QueryReport) {
+        let _of_the_last = self.asking.take();
+        self.state.lock().current = Some(asked);
+    }
+
+    /// Marks the end of a statement, after any report for it has been queued.
+    pub(super) fn end(&self) {
+        self.state.lock().current = None;
+    }
+
+    /// Notes that the current statement reads the lake.
+    pub(super) fn reads_the_lake(&self) {
+        self.asking.set();
+    }
+
+    /// Returns the report that must precede any output to the client, if the statement reads the
+    /// lake and has not been reported yet.
+    pub(super) fn to_say(&self) -> Option<PgWireBackendMessage> {
+        if !self.asking.take() {
+            return None;
+        }
+        let mut state = self.state.lock();
+        let asked = state.current.clone()?;
+        state.is_new(&asked, Instant::now()).then(|| asked.message())
+    }
+}
+
+impl QueryReporterState {
+    fn is_new(&mut self, asked: &QueryReport, now: Instant) -> bool {
+        let (text, from) = match &asked.following {
+            Some(TailPosition(digest, from)) => (Ok(digest), *from),
+            None => (Err(&asked.text), 0),
+        };
+        let shape = serde_json::to_vec(&(text, &asked.zone, &asked.settings, &asked.binds))
+            .unwrap_or_default();
+        let shape: [u8; 32] = Sha256::digest(shape).into();
+        let is_known =
+            |(at, known): &(Instant, i64)| now.duration_since(*at) < AGAIN_AFTER && from >= *known;
+        if self.known.get(&shape).is_some_and(is_known) {
+            return false;
+        }
+        if self.known.len() >= KNOWN_MAX {
+            self.known.clear();
+        }
+        self.known.insert(shape, (now, from));
+        true
+    }
+}
+
+/// Recognizes a query that tails the audit log, so that repeated polls can be deduplicated.
+///
+/// Returns the digest of `WHERE lake_index > 7 AND …` with the 7 replaced by 0, and the position 7.
+/// From a later position, the same query covers fewer records. All other numbers remain part of the
+/// digest. Returns `None` if `lake_index` might be something other than a record's position.
+pub(super) fn following(query: &Query) -> Option<TailPosition> {
+    let mut query = Some(query).filter(|query| is_in_order(query))?.clone();
+    let SetExpr::Select(select) = query.body.as_mut() else { return None };
+    let number = select.selection.as_mut().and_then(place_of)?;
+    let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
+    // Hash the debug form, because two different strings with quotes in them may print as the same
+    // SQL.
+    Some(TailPosition(Sha256::digest(format!("{query:?}")).into(), place))
+}
+
+/// Returns true if a query reads a single table and is either unordered or ordered by `lake_index`.
+fn is_in_order(query: &Query) -> bool {
+    let SetExpr::Select(select) = query.body.as_ref() else { return false };
+    let is_table = |from: &TableWithJoins| {
+        from.joins.is_empty() && matches!(from.relation, TableFactor::Table { alias: None, .. })
+    };
+    let is_place =
+        |order: &OrderBy| order.to_string().eq_ignore_ascii_case(&format!("ORDER BY {PLACE}"));
+    query.with.is_none()
+        && matches!(select.from.as_slice(), [from] if is_table(from))
+        && query.order_by.as_ref().is_none_or(is_place)
+}
+
+/// Returns the number in the first `lake_index > n` conjunct of `condition`.
+fn place_of(condition: &mut Expr) -> Option<&mut String> {
+    let Expr::BinaryOp { left, op, right } = condition else { return None };
+    if *op == BinaryOperator::And {
+        let found = place_of(left);
+        return if found.is_some() { found } else { place_of(right) };
+    }
+    let is_place = matches!(left.as_ref(), Expr::Identifier(name) if name.value == PLACE);
+    let Expr::Value(number) = right.as_mut() else { return None };
+    match &mut number.value {
+        Value::Number(number, _) if is_place && *op == BinaryOperator::Gt => Some(number),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_said_is_read() {
+        let values = [None, Some(Bytes::from_static(b"it's")), Some(Bytes::from_static(&[0, 1]))];
+        let asked = QueryReport::new("SELECT 'a\0\u{1}'", &values, "");
+        let mut encoded = bytes::BytesMut::new();
+        asked.message().encode(&mut encoded).expect("encoded");
+        assert_eq!((encoded[0], QueryReport::read(&encoded[5..])), (b'A', Some(asked.clone())));
+        let binary = BindValue::Binary(vec![0, 1]);
+        let expected = vec![BindValue::Null, BindValue::Text("it's".into()), binary];
+        assert_eq!(asked.binds(), BindValues::Clear(expected));
+        assert_eq!(QueryReport::read(b"\0\0\0\0\0{}\0"), None);
+    }
+
+    #[test]
+    fn a_question_in_another_zone_is_another() {
+        let mut state = QueryReporterState::default();
+        let mut is_new =
+            |zone: &str| state.is_new(&QueryReport::new("SELECT now()", &[], zone), Instant::now());
+        assert!(is_new("") && is_new("+03:00") && is_new("+00:03"));
+        assert!(!is_new("+03:00"), "control");
+        assert_eq!(
+            QueryReport::new("SELECT 1", &[], "Asia/Tokyo").text(),
+            "SET TIME ZONE 'Asia/Tokyo'; SELECT 1"
+        );
+    }
+
+    #[test]
+    fn a_setting_cannot_pass_for_the_question() {
+        let mut asked = QueryReport::new("SELECT 2", &[], "");
+        asked.reads(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())], None);
+        assert_eq!(asked.text(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
+    }
+
+    #[test]
+    fn the_same_question_is_new_once_an_hour() {
+        let (mut state, begun) = (QueryReporterState::default(), Instant::now());
+        let mut is_new = |text: &str, value: &str, after: u64| {
+            let mut asked = QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
+            asked.reads(Vec::new(), following(&writ_lake_pg_dialect::tokens::query(text).expect(text)));
+            state.is_new(&asked, begun + Duration::from_secs(after))
+        };
+        assert!(is_new("SELECT * FROM access", "user:dana", 0));
+        assert!(!is_new("SELECT * FROM access", "user:dana", 60));
+        assert!(is_new("SELECT * FROM access", "user:u1002", 60));
+        assert!(is_new("SELECT * FROM access", "user:dana", 3_600));
+        // Whoever follows the record asks from a later place each time.
+        let tail = |place| {
+            format!("SELECT * FROM records WHERE kind = 'gap' AND lake_index > {place} LIMIT 5")
+        };
+        assert!(is_new(&tail(70), "", 0));
+        assert!(!is_new(&tail(80), "", 1) && !is_new(&tail(900), "", 2));
+        assert!(is_new(&tail(69), "", 3), "there are others before that");
+        for far in ["1e18", "999999.0", "99999999999999999999"] {
+            let ask =
+                |place: &str| format!("SELECT '{far}' FROM records WHERE lake_index > {place}");
+            assert!(is_new(&ask(far), "", 3) && is_new(&ask("0"), "", 3), "{far} is no place");
+        }
+        // Other numbers may be names.
+        for text in [
+            "SELECT * FROM access WHERE actor_user = chr(110)",
+            "SELECT * FROM access WHERE actor_user = chr(111)",
+            "SELECT * FROM access WHERE actor_user = chr(100 + (lake_index > 5)::int)",
+            "SELECT * FROM access WHERE actor_user = chr(100 + (lake_index > 6)::int)",
+        ] {
+            assert!(is_new(text, "", 4), "{text}");
+        }
+        // A place that is none.
+        for place in [5, 15, 25] {
+            let query = format!(
+                "SELECT w FROM (SELECT actor_user w, 1 AS lake_index FROM access) x WHERE lake_index > {place} LIMIT 1"
+            );
+            assert!(is_new(&query, "", 5), "{query}");
+            let query =
+                format!("SELECT * FROM access WHERE lake_index > {place} ORDER BY time LIMIT 1");
+            assert!(is_new(&query, "", 5), "{query}");
+        }
+    }
+}

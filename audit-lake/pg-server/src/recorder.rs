@@ -1,0 +1,265 @@
+//! Writes the lake's own audit records: auditors' queries, refused logins and the retention rule.
+//! No result is returned before its query's record is committed.
+//!
+//! An edge knows what the lake has acknowledged, and so detects a rollback of its records. Nobody
+//! else knows the lake's own records. The end of their chain is therefore stored next to the keys,
+//! so removing the newest ones leaves a gap (L1).
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex as Lock;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use writ_audit::record::{RecordBody, ConnectionRefused, RecordGap, LakeQuery, Record, RetentionRule, SourceStarted};
+use writ_audit::chain::{ChainState, ChainedRecord};
+use writ_model::ids::PrincipalId;
+use writ_model::time::Timestamp;
+use writ_node::Clock;
+
+use super::refused_logins::RefusalLimiter;
+use writ_lake_store::error::IngestError;
+use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
+use writ_lake_store::atomic_file;
+use writ_lake_store::ingest::peer::LAKE_PREFIX;
+
+/// The file that stores the end of the lake's own record chain.
+const FILE: &str = "own_records.json";
+/// The number of bytes of queries that one principal may have recorded per [`SHARE_LASTS`].
+const SHARE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const SHARE_LASTS: Duration = Duration::from_secs(3_600);
+
+/// The queued records, and the chain state after them.
+type QueuedRecords = Result<(PendingCommit, ChainState), IngestError>;
+
+/// The last record in the lake's own chain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct OwnChainEnd {
+    seq: u64,
+    /// Its chain hash, in hexadecimal.
+    chain: String,
+    /// True if the lake shut down cleanly after this record.
+    clean: bool,
+}
+
+impl OwnChainEnd {
+    fn of(state: ChainState) -> Self {
+        Self { seq: state.seq, chain: hex::encode(state.chain.0), clean: false }
+    }
+
+    /// Returns the range of records that are missing if the lake's chain is at `state`.
+    fn lost_in(&self, state: ChainState) -> Option<RecordGap> {
+        let other = state.seq == self.seq && hex::encode(state.chain.0) != self.chain;
+        let first = if other { state.seq } else { state.seq + 1 };
+        let reason =
+            "they are not in the tables any more: these were put back to how they were before";
+        (self.seq > 0 && first <= self.seq).then(|| RecordGap {
+            first,
+            last: self.seq,
+            reason: reason.to_owned(),
+        })
+    }
+}
+
+/// Persists the end of the lake's own record chain.
+#[derive(Debug)]
+pub(crate) struct OwnChainEndFile {
+    file: PathBuf,
+    /// The current contents of the file.
+    last: Lock<OwnChainEnd>,
+}
+
+impl OwnChainEndFile {
+    /// Loads the file from the directory `private`, which only the lake writes.
+    pub(crate) fn read(private: &Path) -> Arc<Self> {
+        let file = private.join(FILE);
+        let last = std::fs::read(&file).ok();
+        let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        // A first start counts as following a clean shutdown.
+        let last = Lock::new(last.unwrap_or(OwnChainEnd { clean: true, ..End::default() }));
+        Arc::new(Self { file, last })
+    }
+
+    /// Marks a clean shutdown.
+    pub(crate) fn finish(&self) {
+        let last = self.last.lock().clone();
+        self.keep(OwnChainEnd { clean: true, ..last });
+    }
+
+    fn keep(&self, end: OwnChainEnd) {
+        let mut last = self.last.lock();
+        // Later records may have been committed already.
+        if end.seq < last.seq {
+            return;
+        }
+        let kept = serde_json::to_vec(&end).unwrap_or_default();
+        if let Err(error) = atomic_file::replace(&self.file, &kept) {
+            tracing::warn!(%error, path = %self.file.display(), "could not save the end of the lake's own record chain");
+        }
+        *last = end;
+    }
+}
+
+/// Writes the lake's own audit records.
+pub(crate) struct LakeRecorder {
+    ingest: IngestHandle,
+    source: String,
+    clock: Clock,
+    rule: RetentionRule,
+    /// The current chain state, or `None` if it must be fetched from ingestion.
+    head: Mutex<Option<ChainState>>,
+    /// The end of the chain when the previous process stopped, as far as this machine knows.
+    left: OwnChainEnd,
+    /// The chain's sequence number when this process started.
+    began: OnceLock<u64>,
+    ends: Arc<OwnChainEndFile>,
+    /// For each principal, the start of its quota period and the bytes used in it.
+    shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
+    refusals: Lock<RefusalLimiter>,
+}
+
+impl LakeRecorder {
+    /// Creates the recorder for the lake named `lake`.
+    pub(crate) fn new(
+        ingest: IngestHandle,
+        (lake, ends): (&str, &Arc<OwnChainEndFile>),
+        clock: Clock,
+        rule: RetentionRule,
+    ) -> Arc<Self> {
+        let (source, left) = (format!("{LAKE_PREFIX}{lake}"), ends.last.lock().clone());
+        let (head, shares, ends) = (Mutex::default(), Lock::default(), Arc::clone(ends));
+        Arc::new(Self {
+            ingest,
+            source,
+            clock,
+            rule,
+            head,
+            left,
+            began: OnceLock::new(),
+            ends,
+            shares,
+            refusals: Lock::default(),
+        })
+    }
+
+    /// Queues the records of the lake's start and of its retention rule, ahead of anything ingested
+    /// later. The returned future waits for their commit.
+    pub(crate) async fn begin(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+        let (recorder, written) = (Arc::clone(self), self.put(None).await);
+        async move {
+            if let Err(error) = recorder.settle(written).await {
+                tracing::warn!(%error, "could not record the retention rule; will retry with the next query");
+            }
+        }
+    }
+
+    /// Charges `bytes` to the quota of `id`. Returns false if the quota is exceeded.
+    pub(super) fn has_room(&self, id: &PrincipalId, bytes: usize) -> bool {
+        let mut shares = self.shares.lock();
+        shares.retain(|_, (since, _)| since.elapsed() < SHARE_LASTS);
+        let (_, used) = shares.entry(id.clone()).or_insert_with(|| (Instant::now(), 0));
+        *used = used.saturating_add(bytes);
+        *used <= SHARE_BYTES_MAX
+    }
+
+    /// Records a query. On success the record is committed, and its loss would be detected.
+    pub(super) async fn write(&self, question: LakeQuery) -> Result<(), IngestError> {
+        let written = self.put(Some(RecordBody::Question(question))).await;
+        self.settle(written).await
+    }
+
+    /// Records a refused login, or only counts it if the rate limit is reached.
+    pub(super) async fn refused(&self, refused: ConnectionRefused) {
+        let recorded = self.refusals.lock().count(refused);
+        self.write_refused(recorded).await;
+    }
+
+    /// Records the number of refused logins that were only counted, and starts a new period.
+    pub(super) async fn sum_up_refusals(&self) {
+        let rest = std::mem::take(&mut *self.refusals.lock()).rest();
+        self.write_refused(rest).await;
+    }
+
+    async fn write_refused(&self, refused: Option<ConnectionRefused>) {
+        let Some(refused) = refused else { return };
+        tracing::info!(peer = %refused.client_address, reason = ?refused.reason, "login refused");
+        if let Err(error) =
+            self.settle(self.put(Some(RecordBody::ConnectionRefused(refused))).await).await
+        {
+            tracing::warn!(%error, "a refused login could not be recorded");
+        }
+    }
+
+    /// Waits until the queued records are committed.
+    async fn settle(&self, written: QueuedRecords) -> Result<(), IngestError> {
+        let committed = async {
+            let (pending, state) = written?;
+            pending.committed().await?;
+            Ok(state)
+        };
+        match committed.await {
+            Ok(state) => {
+                // Do not block the runtime, whose threads also serve the edges.
+                blocking(|| self.ends.keep(OwnChainEnd::of(state)));
+                Ok(())
+            }
+            Err(error) => {
+                // A failed commit also fails all later records, so the next write resumes from the
+                // lake's state.
+                *self.head.lock().await = None;
+                Err(error)
+            }
+        }
+    }
+
+    async fn put(&self, body: Option<RecordBody>) -> QueuedRecords {
+        let mut head = self.head.lock().await;
+        let mut bodies = Vec::new();
+        let mut state = match *head {
+            Some(known) => known,
+            None => {
+                let state = self.ingest.resume(&self.source).await?;
+                bodies = self.opening(state);
+                state
+            }
+        };
+        bodies.extend(body);
+        let at = (self.clock)();
+        let framed = bodies.into_iter().map(|body| self.frame(&mut state, at, body)).collect();
+        // Advance the head only once the records are queued.
+        *head = None;
+        let pending = self.ingest.submit_soon(&self.source, framed).await?;
+        *head = Some(state);
+        Ok((pending, state))
+    }
+
+    /// Returns the startup records to write if the chain is at `state`. Empty once this process's
+    /// start has been recorded.
+    fn opening(&self, state: ChainState) -> Vec<RecordBody> {
+        if state.seq > *self.began.get_or_init(|| state.seq) {
+            return Vec::new();
+        }
+        let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
+        // A chain that was written on another machine is not known to have ended cleanly.
+        let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
+        let mut bodies = vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
+        let mut end = self.ends.last.lock();
+        if let Some(gap) = end.lost_in(state) {
+            tracing::error!(%gap, "some of the lake's own records are missing from its tables");
+            bodies.push(RecordBody::Gap(gap));
+            // Continue the chain from the lake's state.
+            *end = OwnChainEnd::of(state);
+        }
+        bodies.push(RecordBody::Retention(self.rule.clone()));
+        bodies
+    }
+
+    fn frame(&self, state: &mut ChainState, at: Timestamp, body: RecordBody) -> ChainedRecord {
+        let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
+        let bytes = record.to_bytes_apart(rand::random());
+        let (seq, chain) = state.append(&bytes);
+        ChainedRecord { seq, bytes, chain }
+    }
+}

@@ -1,0 +1,348 @@
+//! Relays messages between an auditor's client and its session after login.
+//!
+//! Authorization is checked again whenever either side sends data. Losing it also ends an idle
+//! session.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::net::UnixStream;
+use writ_model::sqlstate::{CANNOT_CONNECT_NOW, CONNECTION_FAILURE, TOO_LARGE};
+
+use super::wire::{ERROR, FrameTracker, FatalError, SessionOutput, TERMINATE};
+
+/// The size of the relay's buffer, in bytes.
+const CHUNK_BYTES: usize = 16 * 1024;
+/// The maximum size of a client message, in bytes. It exceeds the limits on SQL and parameter
+/// values, so that exceeding those gives an error without ending the session.
+pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// The time limit for a session to start.
+const BEGIN_MAX: Duration = Duration::from_secs(15);
+/// The time limit for sending the final error. Without it, a client that does not read would keep
+/// its session slot.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+
+/// The interval at which a client is probed while the relay is not reading from it. If it has
+/// closed with data still unread, only a write reveals that.
+const KNOCK_EVERY: Duration = Duration::from_millis(200);
+/// The probe: a `ParameterStatus`, which is valid between any two messages, for a setting that
+/// never changes.
+const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
+
+/// State that the client-to-session direction shares with the opposite direction.
+#[derive(Debug, Default)]
+struct RelayFlags {
+    /// True if the client has sent `Terminate`.
+    goodbye: AtomicBool,
+    /// True while the session has not accepted all of the client's data.
+    is_held_up: AtomicBool,
+}
+
+/// Authorization and audit hooks for the relay.
+pub(super) trait RelayHooks {
+    /// Checks that the client is still authorized.
+    fn may_go_on(&self) -> Result<(), FatalError>;
+
+    /// Completes when the session must end, regardless of any traffic in flight.
+    async fn ended(&self) -> FatalError;
+
+    /// Handles a query that the session reports. The client receives nothing more until this
+    /// returns.
+    async fn asked(&self, question: &[u8]) -> Result<(), FatalError>;
+}
+
+/// Relays messages until one side closes or `watch` refuses. Returns the refusal, if any, after
+/// trying to send it to the client.
+pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
+    client: C,
+    mut session: UnixStream,
+    startup: &[u8],
+    watch: &impl RelayHooks,
+) -> io::Result<Option<FatalError>> {
+    let (mut from_client, mut to_client) = split(client);
+    let (mut answers, signs) = (ResponseForwarder::default(), RelayFlags::default());
+    let passing = async {
+        if let Err(refusal) = begin(&mut session, startup).await {
+            return Ok(Some(refusal));
+        }
+        let (mut from_session, mut to_session) = session.into_split();
+        tokio::select! {
+            refusal = ask(&mut from_client, &mut to_session, watch, &signs) => refusal,
+            refusal = answers.pass(&mut from_session, &mut to_client, watch, &signs) => refusal,
+        }
+    };
+    let refusal = tokio::select! {
+        refusal = passing => refusal?,
+        refusal = watch.ended() => Some(refusal),
+    };
+    if let Some(refusal) = &refusal {
+        let _unheard =
+            tokio::time::timeout(LAST_WORDS_MAX, answers.end(&mut to_client, refusal)).await;
+    }
+    Ok(refusal)
+}
+
+/// Starts a session. Fails if it does not respond within [`BEGIN_MAX`].
+async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalError> {
+    let begun = async {
+        session.write_all(startup).await?;
+        session.readable().await
+    };
+    match tokio::time::timeout(BEGIN_MAX, begun).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) | Err(_) => {
+            let text = "the lake's SQL process is not responding; try again, and check the lake's log if the problem persists";
+            Err(FatalError::new(CANNOT_CONNECT_NOW, text))
+        }
+    }
+}
+
+/// Forwards the client's messages to the session. Returns `None` if the client disconnects.
+async fn ask<C: AsyncRead>(
+    from_client: &mut ReadHalf<C>,
+    to_session: &mut (impl AsyncWrite + Unpin),
+    watch: &impl RelayHooks,
+    signs: &RelayFlags,
+) -> io::Result<Option<FatalError>> {
+    let (mut frames, mut chunk) = (FrameTracker::default(), vec![0; CHUNK_BYTES]);
+    loop {
+        let read = from_client.read(&mut chunk).await?;
+        let bytes = &chunk[..read];
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        // Check in the middle of a message too: a statement that was started while authorized may
+        // be completed much later.
+        if let Err(refusal) = watch.may_go_on() {
+            return Ok(Some(refusal));
+        }
+        let longest = frames.pass(bytes);
+        if longest > MESSAGE_BYTES_MAX {
+            let text = format!(
+                "a message has {longest} bytes, but the maximum is {MESSAGE_BYTES_MAX}; split it into smaller statements"
+            );
+            return Ok(Some(FatalError::new(TOO_LARGE, text)));
+        }
+        signs.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
+        signs.is_held_up.store(true, Ordering::Relaxed);
+        to_session.write_all(bytes).await?;
+        signs.is_held_up.store(false, Ordering::Relaxed);
+    }
+}
+
+/// The state of the session-to-client direction.
+#[derive(Debug, Default)]
+struct ResponseForwarder {
+    frames: FrameTracker,
+    /// True if a write to the client may be incomplete.
+    under_way: bool,
+}
+
+impl ResponseForwarder {
+    /// Forwards the session's messages to the client. A session closes only after the client's
+    /// `Terminate` or its own error; any other close means that its process died.
+    async fn pass<C: AsyncWrite>(
+        &mut self,
+        from_session: &mut (impl AsyncRead + Unpin),
+        to_client: &mut WriteHalf<C>,
+        watch: &impl RelayHooks,
+        signs: &RelayFlags,
+    ) -> io::Result<Option<FatalError>> {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        loop {
+            let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
+            else {
+                if signs.is_held_up.load(Ordering::Relaxed) && self.frames.is_between() {
+                    self.say(to_client, KNOCK).await?;
+                }
+                continue;
+            };
+            // A process that dies may cause a connection reset.
+            let read = read.unwrap_or(0);
+            if read == 0 {
+                let in_order = signs.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
+                let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
+                return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
+            }
+            // Results may come long after the request: a query string can have many statements, and
+            // a client may read slowly.
+            if let Err(refusal) = watch.may_go_on() {
+                return Ok(Some(refusal));
+            }
+            for said in self.frames.sift(&chunk[..read]) {
+                match said {
+                    SessionOutput::Question(question) => {
+                        if let Err(refusal) = watch.asked(&question).await {
+                            return Ok(Some(refusal));
+                        }
+                    }
+                    SessionOutput::Answer(answer) => self.say(to_client, &answer).await?,
+                }
+            }
+        }
+    }
+
+    async fn say<C: AsyncWrite>(
+        &mut self,
+        to_client: &mut WriteHalf<C>,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        self.under_way = true;
+        to_client.write_all(bytes).await?;
+        to_client.flush().await?;
+        self.under_way = false;
+        Ok(())
+    }
+
+    /// Sends the final error, unless a message is partly written, and closes the connection.
+    async fn end<C: AsyncWrite>(
+        &self,
+        to_client: &mut WriteHalf<C>,
+        refusal: &FatalError,
+    ) -> io::Result<()> {
+        if !self.under_way && self.frames.is_between() {
+            to_client.write_all(&refusal.message()).await?;
+        }
+        to_client.shutdown().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{QUESTION, message};
+    use std::cell::Cell;
+    use tokio::io::duplex;
+    use writ_model::sqlstate::AUTHENTICATION;
+
+    /// Asks only for the right to read.
+    struct AuthorizationOnly<F>(F);
+
+    impl<F: Fn() -> Result<(), FatalError>> RelayHooks for AuthorizationOnly<F> {
+        fn may_go_on(&self) -> Result<(), FatalError> {
+            self.0()
+        }
+        async fn ended(&self) -> FatalError {
+            std::future::pending().await
+        }
+        async fn asked(&self, question: &[u8]) -> Result<(), FatalError> {
+            let refused = FatalError::new(AUTHENTICATION, "it cannot be recorded");
+            if question == b"recorded" { Ok(()) } else { Err(refused) }
+        }
+    }
+
+    /// What a client hears that says this, one after the other, to a session that answers so.
+    async fn talk(
+        said: &[Vec<u8>],
+        answer: impl AsyncFnOnce(UnixStream),
+        may_go_on: impl Fn() -> Result<(), FatalError>,
+    ) -> (Option<FatalError>, Vec<u8>) {
+        let (mut client, relayed) = duplex(1024);
+        let (theirs, ours) = UnixStream::pair().expect("a pair");
+        let client = async {
+            let mut heard = Vec::new();
+            client.read_buf(&mut heard).await.expect("it is ready");
+            for message in said {
+                client.write_all(message).await.expect("said");
+                client.read_buf(&mut heard).await.expect("an answer");
+            }
+            let _rest = client.read_to_end(&mut heard).await.expect("the end");
+            heard
+        };
+        let right = AuthorizationOnly(may_go_on);
+        let relaying = relay(relayed, ours, b"start", &right);
+        let (refusal, heard, ()) = tokio::join!(relaying, client, answer(theirs));
+        (refusal.expect("no broken connection"), heard)
+    }
+
+    async fn echo(mut session: UnixStream) {
+        session.read_exact(&mut [0; 5]).await.expect("the start");
+        session.write_all(&message(b'Z', b"I")).await.expect("ready");
+        let mut chunk = [0; 64];
+        while let Ok(read @ 1..) = session.read(&mut chunk).await {
+            session.write_all(&chunk[..read]).await.expect("said");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_right_is_asked_for_at_each_statement() {
+        // For the greeting, for two statements and their answers, and for a third.
+        let left = Cell::new(6);
+        let right = || {
+            left.set(left.get() - 1);
+            let lost = FatalError::new(AUTHENTICATION, "no auditor any more");
+            if left.get() > 0 { Ok(()) } else { Err(lost) }
+        };
+        let query = message(b'Q', b"SELECT 1\0");
+        let (refusal, heard) = talk(&vec![query.clone(); 3], echo, right).await;
+        let refusal = refusal.expect("refused");
+        assert_eq!(refusal.text, "no auditor any more");
+        let all = [message(b'Z', b"I"), query.clone(), query, refusal.message()].concat();
+        assert_eq!(heard, all);
+    }
+
+    #[tokio::test]
+    async fn nothing_more_is_heard_once_the_right_is_lost() {
+        for is_lost in [true, false] {
+            let answer = message(b'D', b"of a text that was sent in time");
+            let late = async |mut session: UnixStream| {
+                session.read_exact(&mut [0; 5]).await.expect("the start");
+                session.write_all(&answer).await.expect("said");
+            };
+            let lost = || FatalError::new(AUTHENTICATION, "no auditor any more");
+            let (_, heard) = talk(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
+            assert_eq!(heard.starts_with(&answer), !is_lost);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_session_that_dies_is_explained() {
+        let dying = async |mut session: UnixStream| {
+            session.read_exact(&mut [0; 5]).await.expect("the start");
+            session.write_all(&message(b'Z', b"I")).await.expect("ready");
+        };
+        let (refusal, heard) = talk(&[], dying, || Ok(())).await;
+        let refusal = refusal.expect("it is said");
+        assert_eq!(refusal.state, CONNECTION_FAILURE);
+        assert!(heard.ends_with(&refusal.message()));
+        // It ended because its client said so.
+        let in_order = async |mut session: UnixStream| {
+            session.write_all(&message(b'Z', b"I")).await.expect("ready");
+            session.read_exact(&mut [0; 10]).await.expect("the start and the end");
+        };
+        assert_eq!(talk(&[message(TERMINATE, b"")], in_order, || Ok(())).await.0, None);
+        // Nothing can be said in the middle of a message.
+        let cut = async |mut session: UnixStream| {
+            session.write_all(&message(b'D', b"half of it")[..9]).await.expect("half");
+            session.read_exact(&mut [0; 5]).await.expect("the start");
+        };
+        assert_eq!(talk(&[], cut, || Ok(())).await.1.len(), 9);
+    }
+
+    #[tokio::test]
+    async fn nothing_is_heard_of_an_answer_whose_question_is_not_recorded() {
+        let session = async |mut session: UnixStream| {
+            let said = [
+                message(QUESTION, b"recorded"),
+                message(b'D', b"an answer"),
+                message(QUESTION, b"lost"),
+                message(b'D', b"another"),
+            ];
+            session.write_all(&said.concat()).await.expect("said");
+        };
+        let (refusal, heard) = talk(&[], session, || Ok(())).await;
+        let refusal = refusal.expect("refused");
+        assert_eq!(refusal.text, "it cannot be recorded");
+        assert_eq!(heard, [message(b'D', b"an answer"), refusal.message()].concat());
+    }
+
+    #[tokio::test]
+    async fn a_message_that_is_too_long_is_not_waited_for() {
+        let mut huge = message(b'Q', b"");
+        huge[1..].copy_from_slice(&u32::MAX.to_be_bytes());
+        let (refusal, _) = talk(&[huge], echo, || Ok(())).await;
+        assert_eq!(refusal.expect("refused").state, TOO_LARGE);
+    }
+}

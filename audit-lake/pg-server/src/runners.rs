@@ -1,0 +1,358 @@
+//! Runners: the processes that plan and execute statements for one session process.
+//!
+//! DataFusion cannot always be interrupted. Planning time is cubic in a statement's size, and one
+//! pattern match can take hours. A process can always be killed. Each person therefore gets a
+//! runner of their own while they have statements running. It is killed if work continues after a
+//! statement has ended, which leaves their session and everyone else's statements intact.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+use writ_node::directory::private_directory;
+
+use writ_lake_store::disk_space::{SHORT_BYTES, has_free};
+use writ_lake_query::memory::resource_ledger::RUNNERS_MAX;
+use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
+use writ_lake_query::memory::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, ResourceLedger, OF_AUDITORS, SharedResource};
+use writ_lake_query::memory::resident_memory;
+use writ_lake_query::memory::resident_memory::{GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, ResidentSizes};
+use writ_lake_query::task_tracker::{GRACE, WORKED_MIN};
+use writ_lake_query::workers::WorkerRoster;
+
+/// The total resident size at which the largest runner is killed at once, in bytes. Its statements
+/// are cancelled at a lower limit.
+const CEILING_BYTES: u64 = 750 * 1024 * 1024;
+/// The time that the total may exceed the lower limit before the largest runner is killed. The
+/// memory is then held by cursors, or was never released.
+const TOO_LARGE_MAX: Duration = Duration::from_secs(1);
+/// The memory that runners of non-auditors may use on top of what auditors leave free, in bytes.
+const BESIDE_AUDITORS_BYTES: u64 = 150 * 1024 * 1024;
+/// The interval between measurements while no runner is leased.
+const LOOK_AT_REST_EVERY: Duration = Duration::from_secs(1);
+/// The grace period for leftover work of a completed statement, if killing its runner would also
+/// abort other statements.
+const GRACE_BESIDE_OTHERS: Duration = Duration::from_secs(5);
+/// The grace period for leftover work in a runner that gets no CPU time.
+const GRACE_WITHOUT_WORK: Duration = Duration::from_secs(10);
+/// The time after the last free runner is leased at which a spare is started, for the next person
+/// or as a replacement.
+const SPARE_AFTER: Duration = Duration::from_millis(200);
+/// The idle time after which a free runner is stopped. The first free runner is always kept.
+const FREE_MAX: Duration = Duration::from_secs(60);
+
+/// The pool of runners.
+#[derive(Debug)]
+pub(crate) struct RunnerPool {
+    launch: ProcessLauncher,
+    /// The parent of each runner's spill directory.
+    spill: PathBuf,
+    roster: watch::Receiver<WorkerRoster>,
+    ledger: ResourceLedger,
+    places: Mutex<[Option<RunnerSlot>; RUNNERS_MAX]>,
+    taken: Notify,
+}
+
+#[derive(Debug)]
+struct RunnerSlot {
+    runner: Arc<RunnerProcess>,
+    /// The number of leases that each person holds.
+    people: HashMap<String, usize>,
+    /// The time at which it last became leased or free.
+    since: Instant,
+}
+
+#[derive(Debug)]
+struct RunnerProcess {
+    id: u32,
+    socket: UnlinkedSocket,
+    /// Cancelled once the runner is serving, or has failed to start.
+    started: CancellationToken,
+    kill: CancellationToken,
+    ended: CancellationToken,
+    /// The most recent memory measurement.
+    sizes: Mutex<ResidentSizes>,
+    cause: OnceLock<KillReason>,
+}
+
+/// The reason why a runner was killed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum KillReason {
+    /// A statement kept running after it had ended.
+    Stubborn,
+    TooLarge,
+    /// Records need the disk space that its spill files use.
+    DiskFull,
+}
+
+/// A lease on a runner for the duration of one statement.
+#[derive(Debug)]
+pub(crate) struct RunnerLease {
+    all: Arc<RunnerPool>,
+    runner: Arc<RunnerProcess>,
+    person: String,
+}
+
+impl RunnerSlot {
+    fn is_alive(&self) -> bool {
+        !self.runner.kill.is_cancelled()
+    }
+
+    fn is_free(&self) -> bool {
+        self.is_alive() && self.people.is_empty()
+    }
+
+    fn kill(&self, cause: KillReason) {
+        if self.is_alive() && self.runner.cause.set(cause).is_ok() {
+            let why = match cause {
+                KillReason::Stubborn => "a statement kept running after it had ended",
+                KillReason::TooLarge => "statements exceeded the memory limit",
+                KillReason::DiskFull => "records need the disk space of its spill files",
+            };
+            tracing::warn!(process = self.runner.id, statements = ?self.people, "{why}; killing the runner");
+        }
+        self.runner.kill.cancel();
+    }
+}
+
+impl RunnerPool {
+    /// Creates the pool, with one runner ready for the first statement.
+    pub(crate) fn start(
+        launch: ProcessLauncher,
+        spill: PathBuf,
+        roster: watch::Receiver<WorkerRoster>,
+    ) -> io::Result<Arc<Self>> {
+        let (ledger, (places, taken)) = (ResourceLedger::new()?, Default::default());
+        let all = Arc::new(Self { launch, spill, roster, ledger, places, taken });
+        all.add(&mut *all.places.lock()).transpose()?;
+        Ok(all)
+    }
+
+    /// Leases a runner. In order of preference: the one that this person already uses, a free one,
+    /// a new one, or the one with the fewest people.
+    pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
+        let mut places = self.places.lock();
+        let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
+            places.iter().position(|place| place.as_ref().is_some_and(holds))
+        };
+        let known = first(&|place| place.is_alive() && place.people.contains_key(person))
+            .or_else(|| first(&|place| place.is_free() && place.runner.started.is_cancelled()))
+            .or_else(|| first(&RunnerSlot::is_free));
+        let at = known.map(Ok).or_else(|| self.add(&mut *places)).transpose()?;
+        let place = match at {
+            Some(at) => places[at].as_mut(),
+            None => places.iter_mut().flatten().min_by_key(|it| (!it.is_alive(), it.people.len())),
+        };
+        let place = place.ok_or(io::ErrorKind::NotFound)?;
+        if place.people.is_empty() {
+            place.since = Instant::now();
+        }
+        *place.people.entry(person.to_owned()).or_default() += 1;
+        self.taken.notify_one();
+        Ok(RunnerLease {
+            all: Arc::clone(self),
+            runner: Arc::clone(&place.runner),
+            person: person.into(),
+        })
+    }
+
+    /// Starts a runner and returns its slot, or `None` if all slots are taken.
+    fn add(self: &Arc<Self>, places: &mut [Option<RunnerSlot>]) -> Option<io::Result<usize>> {
+        let at = places.iter().position(Option::is_none)?;
+        let mut start = || {
+            let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
+            let spill = self.spill.join(at.to_string());
+            // On a full disk, the runner can still answer queries that fit in memory.
+            let _none = private_directory(&spill);
+            let account = (LEDGER_VARIABLE, self.ledger.name(at));
+            let process = self.launch.start(listener, &spill, account)?;
+            let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
+            let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
+            let runner = Arc::new(runner);
+            tokio::spawn(Arc::clone(self).keep(at, Arc::clone(&runner), process, spill));
+            places[at] = Some(RunnerSlot { runner, people: HashMap::new(), since: Instant::now() });
+            Ok(at)
+        };
+        Some(start())
+    }
+
+    /// Supervises a runner from its start until its slot is free again.
+    async fn keep(
+        self: Arc<Self>,
+        at: usize,
+        runner: Arc<RunnerProcess>,
+        process: SqlChild,
+        spill: PathBuf,
+    ) {
+        let started = async {
+            // Probe for readiness: a serving runner closes a connection that sends nothing.
+            let _started = runner.started.drop_guard_ref();
+            let mut probe = runner.socket.connect().await?;
+            probe.shutdown().await?;
+            probe.read_to_end(&mut Vec::new()).await
+        };
+        if let (Err(error), _) =
+            tokio::join!(process.run(self.roster.clone(), &runner.kill), started)
+        {
+            tracing::error!(%error, "a query runner has stopped");
+        }
+        runner.kill.cancel();
+        self.ledger.clear(at);
+        let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
+        self.places.lock()[at] = None;
+        runner.ended.cancel();
+    }
+
+    /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
+    /// slot in the lake's ledger.
+    pub(crate) async fn look_after(self: &Arc<Self>, account: &LedgerSlot) {
+        let mut had_room = Instant::now();
+        loop {
+            self.keep_disk_free();
+            let all = self.keep_small(account, &mut had_room);
+            if !self.keep_enough(all) {
+                let _either = tokio::time::timeout(LOOK_AT_REST_EVERY, self.taken.notified()).await;
+                had_room = Instant::now();
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
+    /// otherwise hold them for hours.
+    fn keep_disk_free(&self) {
+        if has_free(&self.spill, SHORT_BYTES) {
+            return;
+        }
+        for (at, place) in self.places.lock().iter().enumerate() {
+            if let Some(place) = place
+                && self.ledger.of(at, SharedResource::Disk) > 0
+            {
+                place.kill(KillReason::DiskFull);
+            }
+        }
+    }
+
+    /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
+    /// the number of bytes that count against the limit.
+    fn keep_small(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
+        let places = self.places.lock();
+        let alive = places.iter().flatten().filter(|place| place.is_alive());
+        let mut sizes: Vec<_> =
+            alive.map(|it| (resident_memory::of(it.runner.id).unwrap_or_default(), it)).collect();
+        sizes.sort_by_key(|(bytes, _)| *bytes);
+        let here = resident_memory::of(std::process::id()).unwrap_or_default()
+            + sizes.iter().map(|it| it.0).sum::<u64>();
+        account.set(SharedResource::Resident, here);
+        let mut all = match account.place() {
+            OF_AUDITORS => here,
+            _ => here + account.of_others(SharedResource::Resident).saturating_sub(BESIDE_AUDITORS_BYTES),
+        };
+        while all > RESIDENT_BYTES_MAX
+            && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_free())
+        {
+            let (bytes, free) = sizes.remove(at);
+            free.runner.kill.cancel();
+            all -= bytes;
+        }
+        for (at, (own, place)) in sizes.iter().enumerate() {
+            let is_largest = at + 1 == sizes.len();
+            *place.runner.sizes.lock() = ResidentSizes { own: *own, all: if is_largest { all } else { 0 } };
+        }
+        match sizes.last().filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > GROWN_BYTES_MIN)
+        {
+            Some(_) if all <= CEILING_BYTES && had_room.elapsed() <= TOO_LARGE_MAX => return all,
+            Some((_, largest)) => largest.kill(KillReason::TooLarge),
+            None => {}
+        }
+        *had_room = Instant::now();
+        all
+    }
+
+    /// Stops idle runners, and starts a spare if needed. Returns true if any runner is leased.
+    fn keep_enough(self: &Arc<Self>, all: u64) -> bool {
+        let mut places = self.places.lock();
+        let alive = || places.iter().flatten().filter(|place| place.is_alive());
+        for free in alive().filter(|place| place.is_free()).skip(1) {
+            if free.since.elapsed() > FREE_MAX {
+                free.runner.kill.cancel();
+            }
+        }
+        let longest = alive().filter(|it| !it.is_free()).map(|it| it.since.elapsed()).max();
+        let is_wanted = longest.is_some_and(|taken| taken > SPARE_AFTER)
+            && all < RESIDENT_BYTES_MAX / 2
+            && !alive().any(RunnerSlot::is_free);
+        if is_wanted && let Some(Err(error)) = self.add(&mut *places) {
+            // A statement that needs a runner reports the error itself.
+            tracing::debug!(%error, "no spare runner");
+        }
+        longest.is_some()
+    }
+}
+
+impl RunnerLease {
+    /// Connects once the runner is serving, so that its startup does not count as the statement's
+    /// work.
+    pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
+        self.runner.started.cancelled().await;
+        self.runner.socket.connect().await
+    }
+
+    pub(crate) fn sizes(&self) -> ResidentSizes {
+        *self.runner.sizes.lock()
+    }
+
+    /// Kills a runner whose connection broke, and waits until it is gone. Returns the reason if the
+    /// pool had already killed it.
+    pub(crate) async fn lost(&self) -> Option<KillReason> {
+        self.runner.kill.cancel();
+        self.runner.ended.cancelled().await;
+        self.runner.cause.get().copied()
+    }
+
+    /// Kills the runner after the grace period for the leftover work of a statement that has just
+    /// ended. `is_urgent` returns true once the statement was cancelled.
+    pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
+        let (ended, before) = (Instant::now(), resident_memory::busy(self.runner.id));
+        tokio::time::sleep(GRACE).await;
+        while ended.elapsed() < GRACE_WITHOUT_WORK {
+            let worked = resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
+            let is_alone = self.in_place(|place| place.people.values().sum::<usize>() == 1);
+            if worked.is_none_or(|worked| worked >= WORKED_MIN)
+                && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)
+            {
+                break;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        self.in_place(|place| place.kill(KillReason::Stubborn));
+        self.runner.ended.cancelled().await;
+    }
+
+    /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
+    fn in_place<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
+        let mut places = self.all.places.lock();
+        places.iter_mut().flatten().find(|it| Arc::ptr_eq(&it.runner, &self.runner)).map(look)
+    }
+}
+
+impl Drop for RunnerLease {
+    fn drop(&mut self) {
+        self.in_place(|place| {
+            place.people.retain(|person, leases| {
+                *leases -= usize::from(*person == self.person);
+                *leases > 0
+            });
+            if place.people.is_empty() {
+                place.since = Instant::now();
+            }
+        });
+    }
+}

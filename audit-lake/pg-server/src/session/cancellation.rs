@@ -1,0 +1,62 @@
+//! Ends a statement early: on a cancel request, on the client's `statement_timeout`, or at the
+//! lake's own time limit. The caller then drops the statement, which stops all DataFusion work for
+//! it.
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use datafusion::error::{DataFusionError, Result};
+use futures::FutureExt;
+use pgwire::api::ConnectionHandle;
+use tokio_util::sync::CancellationToken;
+
+use writ_lake_pg_dialect::error::{ENDED, INTERNAL, fault};
+use writ_lake_store::delta::table::MERGED_KEPT;
+
+/// The time limit for one statement, including the time that the client takes to read the result.
+pub const STATEMENT_MAX: Duration = Duration::from_secs(480);
+// The files that a statement reads must outlive it, even if they are compacted in the meantime.
+const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
+
+/// Starts a statement with the client's timeout `given`. The returned future completes with the
+/// error for the client when the statement must end.
+pub(super) async fn end_of_statement(
+    cancel: &ConnectionHandle,
+    given: Option<Duration>,
+    gone: CancellationToken,
+) -> impl Future<Output = DataFusionError> + Send + use<> {
+    let (given, cancelled) =
+        (given.filter(|given| *given < STATEMENT_MAX), cancel.start_query().await);
+    async move {
+        let cancelled = async {
+            // An error only means that no cancel request can arrive any more.
+            if cancelled.await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            () = gone.cancelled() => ended("canceling statement: the client has disconnected".to_owned()),
+            () = cancelled => ended("canceling statement due to user request".to_owned()),
+            () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
+                Some(_) => "canceling statement due to statement timeout".to_owned(),
+                None => format!(
+                    "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
+                    STATEMENT_MAX.as_secs()
+                ),
+            }),
+        }
+    }
+}
+
+/// Runs a statement and turns a panic into an error, so that the session continues. DataFusion
+/// panics when some joins run out of memory.
+pub(super) async fn survive<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
+    AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
+        let text = "the query engine aborted this statement, possibly because it ran out of memory; query less data at a time";
+        Err(fault(INTERNAL, text))
+    })
+}
+
+fn ended(text: String) -> DataFusionError {
+    fault(ENDED, text)
+}

@@ -1,0 +1,484 @@
+//! Parses the supported statements. None of them changes anything outside its own session, and a
+//! statement that writes cannot be represented.
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::sql::sqlparser::ast::Query;
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use serde::{Deserialize, Serialize};
+use writ_model::sqlstate::SYNTAX_ERROR;
+
+use super::copy_out::CopyOutOptions;
+use super::settings;
+use writ_lake_pg_dialect::BoundedDialect;
+use writ_lake_pg_dialect::error::{fault, quoted, unsupported};
+use writ_lake_pg_dialect::functions::in_quotes;
+use writ_lake_pg_dialect::tokens;
+use writ_lake_pg_dialect::tokens::syntax_error;
+use writ_lake_pg_dialect::values::text::truth;
+use writ_lake_pg_dialect::{SettingChange, read_only};
+
+/// The leading keywords of the supported statements, other than queries.
+const COMMANDS: [&str; 21] = [
+    "explain",
+    "copy",
+    "declare",
+    "fetch",
+    "move",
+    "close",
+    "set",
+    "reset",
+    "show",
+    "begin",
+    "start transaction",
+    "commit",
+    "end",
+    "rollback",
+    "abort",
+    "savepoint",
+    "release",
+    "discard",
+    "deallocate",
+    "unlisten",
+    "prepare",
+];
+
+/// The commands that contain a query or are rewritten as one.
+const WITH_QUERY: [&str; 4] = ["explain", "copy", "declare", "show"];
+
+/// The leading keywords of PostgreSQL's other statements, which are refused as writes.
+const WRITING: [&str; 27] = [
+    "alter",
+    "analyze",
+    "call",
+    "checkpoint",
+    "cluster",
+    "comment",
+    "create",
+    "delete",
+    "do",
+    "drop",
+    "grant",
+    "import",
+    "insert",
+    "listen",
+    "load",
+    "lock",
+    "merge",
+    "notify",
+    "reassign",
+    "refresh",
+    "reindex",
+    "revoke",
+    "security",
+    "truncate",
+    "update",
+    "vacuum",
+    "execute",
+];
+
+/// The way in which a query's rows are used.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum QueryPurpose {
+    /// The rows are sent to the client.
+    Answer,
+    /// The rows are sent to the client, with the command tag `SHOW`.
+    Show,
+    Explain {
+        verbose: bool,
+        analyze: bool,
+    },
+    Copy(CopyOutOptions),
+    Declare {
+        name: String,
+        is_held: bool,
+        is_binary: bool,
+    },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum SessionCommand {
+    Empty,
+    Query(QueryPurpose),
+    /// `FETCH` or `MOVE`. A `count` of `None` means `ALL`.
+    Fetch {
+        cursor: String,
+        count: Option<u64>,
+        is_move: bool,
+    },
+    /// `CLOSE`. `None` means `ALL`.
+    Close(Option<String>),
+    /// Changes to settings, and the command tag to reply with.
+    Set(Vec<SettingChange>, String),
+    ResetAll,
+    Begin(Vec<SettingChange>, String),
+    End {
+        commits: bool,
+        chains: bool,
+    },
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    DiscardAll,
+    /// `DEALLOCATE`. `None` means `ALL`.
+    Deallocate(Option<String>),
+}
+
+impl SessionCommand {
+    /// Parses one statement. Also returns its query, if it has one.
+    pub(super) fn read(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
+        let grammar = BoundedDialect::default();
+        let mut words = CommandParser(grammar.parser(tokens), None);
+        let command = words.command()?;
+        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected()) }
+    }
+
+    /// Returns true if the tokens start a command that cannot contain a query.
+    pub(super) fn is_plain(tokens: &[Token]) -> bool {
+        let Some(Token::Word(first)) = tokens.first() else { return false };
+        let is_it = |words: &&str| {
+            words.split(' ').next().is_some_and(|word| first.value.eq_ignore_ascii_case(word))
+        };
+        COMMANDS.iter().find(|words| is_it(words)).is_some_and(|words| !WITH_QUERY.contains(words))
+    }
+
+    /// Returns true if the command is allowed in a failed transaction.
+    pub(super) fn ends_failure(&self) -> bool {
+        matches!(self, Self::Empty | Self::End { .. } | Self::RollbackTo(_))
+    }
+}
+
+/// A parser for the remaining tokens of a statement, and the query found so far.
+pub(super) struct CommandParser<'g>(Parser<'g>, Option<Box<Query>>);
+
+impl CommandParser<'_> {
+    fn is_at_end(&self) -> bool {
+        self.0.peek_token_ref().token == Token::EOF
+    }
+
+    pub(super) fn unexpected(&self) -> DataFusionError {
+        let near = if self.is_at_end() {
+            "end of input".to_owned()
+        } else {
+            format!("or near {}", quoted(&self.0.peek_token_ref().to_string()))
+        };
+        fault(SYNTAX_ERROR, format!("syntax error at {near}"))
+    }
+
+    fn is(&self, at: usize, word: &str) -> bool {
+        matches!(&self.0.peek_nth_token_ref(at).token, Token::Word(its) if its.quote_style.is_none() && its.value.eq_ignore_ascii_case(word))
+    }
+
+    /// Consumes these space-separated keywords if all of them come next. Returns true if it did.
+    pub(super) fn take(&mut self, words: &str) -> bool {
+        let come = words.split(' ').enumerate().all(|(at, word)| self.is(at, word));
+        words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
+        come
+    }
+
+    fn one_of<'w>(&mut self, choices: &[&'w str]) -> Option<&'w str> {
+        choices.iter().copied().find(|words| self.take(words))
+    }
+
+    fn expect(&mut self, words: &str) -> Result<()> {
+        if self.take(words) { Ok(()) } else { Err(self.unexpected()) }
+    }
+
+    pub(super) fn mark(&mut self, token: &Token) -> bool {
+        self.0.consume_token(token)
+    }
+
+    pub(super) fn name(&mut self) -> Result<String> {
+        let Token::Word(word) = self.0.peek_token().token else { return Err(self.unexpected()) };
+        self.0.advance_token();
+        Ok(if word.quote_style.is_some() { word.value } else { word.value.to_ascii_lowercase() })
+    }
+
+    /// Parses an identifier, a string or a number.
+    pub(super) fn value(&mut self) -> Result<String> {
+        let sign = if self.mark(&Token::Minus) {
+            "-"
+        } else {
+            self.mark(&Token::Plus).then_some("").unwrap_or_default()
+        };
+        match self.0.peek_token().token {
+            Token::SingleQuotedString(text) | Token::Number(text, _) => {
+                self.0.advance_token();
+                Ok(format!("{sign}{text}"))
+            }
+            _ => self.name(),
+        }
+    }
+
+    /// Parses one or more comma-separated items.
+    pub(super) fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.mark(&Token::Comma) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Parses a comma-separated list and its closing parenthesis. The opening one must already be
+    /// consumed.
+    pub(super) fn enclosed<T>(
+        &mut self,
+        item: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let items = self.list(item)?;
+        if self.mark(&Token::RParen) { Ok(items) } else { Err(self.unexpected()) }
+    }
+
+    /// Parses the value of an option in parentheses. Returns `None` if it has no value.
+    pub(super) fn said(&mut self) -> Result<Option<String>> {
+        if matches!(self.0.peek_token_ref().token, Token::Comma | Token::RParen) {
+            Ok(None)
+        } else {
+            self.value().map(Some)
+        }
+    }
+
+    fn query(&mut self) -> Result<Box<Query>> {
+        if WRITING.iter().any(|word| self.is(0, word)) {
+            return Err(read_only());
+        }
+        let begins = ["select", "with", "values"].iter().any(|word| self.is(0, word))
+            || self.0.peek_token_ref().token == Token::LParen;
+        if begins { self.0.parse_query().map_err(syntax_error) } else { Err(self.unexpected()) }
+    }
+
+    /// Parses the rest of the statement as a query.
+    fn query_for(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
+        self.1 = Some(self.query()?);
+        Ok(SessionCommand::Query(purpose))
+    }
+
+    fn command(&mut self) -> Result<SessionCommand> {
+        let name_or_all =
+            |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
+        Ok(match self.one_of(&COMMANDS) {
+            None => self.query_for(QueryPurpose::Answer)?,
+            Some("explain") => self.explain()?,
+            Some("copy") => self.copy()?,
+            Some("declare") => self.declare()?,
+            Some(word @ ("fetch" | "move")) => self.fetch(word == "move")?,
+            Some("close") => SessionCommand::Close(name_or_all(self)?),
+            Some("set") => SessionCommand::Set(self.set()?, "SET".into()),
+            Some("reset") if self.take("all") => SessionCommand::ResetAll,
+            Some("reset") => SessionCommand::Set(
+                vec![SettingChange { name: self.setting()?, value: None, is_local: false }],
+                "RESET".into(),
+            ),
+            Some("show") => self.show()?,
+            Some(word @ ("begin" | "start transaction")) => {
+                self.one_of(&["work", "transaction"]);
+                SessionCommand::Begin(
+                    self.modes("", true)?,
+                    if word == "begin" { "BEGIN" } else { "START TRANSACTION" }.into(),
+                )
+            }
+            Some("savepoint") => SessionCommand::Savepoint(self.name()?),
+            Some("release") => SessionCommand::Release(self.behind("savepoint")?),
+            Some("discard") => match self
+                .one_of(&["all", "plans", "sequences", "temporary", "temp"])
+                .ok_or_else(|| self.unexpected())?
+            {
+                "all" => SessionCommand::DiscardAll,
+                "plans" => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
+                "sequences" => SessionCommand::Set(Vec::new(), "DISCARD SEQUENCES".into()),
+                _ => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
+            },
+            Some("deallocate") => {
+                self.take("prepare");
+                SessionCommand::Deallocate(name_or_all(self)?)
+            }
+            // Connection poolers send this before they reuse a connection.
+            Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
+                SessionCommand::Set(Vec::new(), "UNLISTEN".into())
+            }
+            Some("prepare" | "unlisten") => {
+                return Err(unsupported("PREPARE; drivers' own prepared statements work"));
+            }
+            Some(word) => {
+                self.one_of(&["work", "transaction"]);
+                match word == "rollback" && self.take("to") {
+                    true => SessionCommand::RollbackTo(self.behind("savepoint")?),
+                    false => SessionCommand::End {
+                        commits: ["commit", "end"].contains(&word),
+                        chains: self.one_of(&["and chain", "and no chain"]) == Some("and chain"),
+                    },
+                }
+            }
+        })
+    }
+
+    /// Parses a name, optionally preceded by the keyword `word`.
+    fn behind(&mut self, word: &str) -> Result<String> {
+        self.take(word);
+        self.name()
+    }
+
+    fn explain(&mut self) -> Result<SessionCommand> {
+        let (mut analyze, mut verbose) =
+            (self.one_of(&["analyze", "analyse"]).is_some(), self.take("verbose"));
+        if !self.is(1, "select") && self.mark(&Token::LParen) {
+            for (name, value) in self.enclosed(|words| Ok((words.name()?, words.said()?)))? {
+                let is_on = value.as_deref().and_then(truth).unwrap_or(true);
+                match name.as_str() {
+                    "analyze" => analyze = is_on,
+                    "verbose" => verbose = is_on,
+                    "format" if value.as_deref() != Some("text") => {
+                        return Err(unsupported("EXPLAIN formats other than text"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.query_for(QueryPurpose::Explain { verbose, analyze })
+    }
+
+    fn copy(&mut self) -> Result<SessionCommand> {
+        let query = if self.mark(&Token::LParen) {
+            let query = self.query()?;
+            self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
+            query
+        } else {
+            let mut table = vec![in_quotes(&self.name()?)];
+            while self.mark(&Token::Period) {
+                table.push(in_quotes(&self.name()?));
+            }
+            let columns = if self.mark(&Token::LParen) {
+                self.enclosed(|words| Ok(in_quotes(&words.name()?)))?.join(", ")
+            } else {
+                "*".to_owned()
+            };
+            let text = format!("SELECT {columns} FROM {}", table.join("."));
+            super::limits::check(&text)?;
+            Box::new(tokens::query(&text)?)
+        };
+        if !self.take("to stdout") {
+            return Err(read_only());
+        }
+        self.take("with");
+        self.1 = Some(query);
+        Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::read(self)?)))
+    }
+
+    fn declare(&mut self) -> Result<SessionCommand> {
+        let (name, mut is_binary) = (self.name()?, false);
+        while let Some(option) =
+            self.one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
+        {
+            is_binary |= option == "binary";
+        }
+        self.expect("cursor")?;
+        let is_held = self.one_of(&["with hold", "without hold"]) == Some("with hold");
+        self.expect("for")?;
+        self.query_for(QueryPurpose::Declare { name, is_held, is_binary })
+    }
+
+    fn fetch(&mut self, is_move: bool) -> Result<SessionCommand> {
+        let goes_back =
+            self.one_of(&["prior", "first", "last", "absolute", "relative", "backward"]).is_some();
+        self.one_of(&["next", "forward"]);
+        let count = match self.0.peek_token_ref().token {
+            Token::Number(..) | Token::Minus | Token::Plus => {
+                Some(self.value()?.parse().unwrap_or(0))
+            }
+            _ => (!self.take("all")).then_some(1),
+        };
+        if goes_back || count == Some(0) {
+            return Err(unsupported(
+                "cursor movement other than forward; write FETCH 100 or MOVE 100",
+            ));
+        }
+        self.one_of(&["from", "in"]);
+        Ok(SessionCommand::Fetch { cursor: self.name()?, count, is_move })
+    }
+
+    /// Parses the name of a setting and folds it to lower case.
+    fn setting(&mut self) -> Result<String> {
+        let spelled = [
+            "time zone",
+            "transaction isolation level",
+            "session authorization",
+            "names",
+            "schema",
+        ];
+        if let Some(words) = self.one_of(&spelled) {
+            let names = [
+                "timezone",
+                "transaction_isolation",
+                "session_authorization",
+                "client_encoding",
+                "search_path",
+            ];
+            return Ok(spelled
+                .iter()
+                .zip(names)
+                .find(|(known, _)| **known == words)
+                .map_or(words, |(_, name)| name)
+                .to_owned());
+        }
+        let mut name = self.name()?;
+        while self.mark(&Token::Period) {
+            name = format!("{name}.{}", self.name()?);
+        }
+        Ok(name.to_lowercase())
+    }
+
+    fn show(&mut self) -> Result<SessionCommand> {
+        let text = match self.setting()?.as_str() {
+            "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
+            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), in_quotes(settings::spelled(name))),
+        };
+        self.1 = Some(Box::new(tokens::query(&text)?));
+        Ok(SessionCommand::Query(QueryPurpose::Show))
+    }
+
+    fn set(&mut self) -> Result<Vec<SettingChange>> {
+        if self.take("session characteristics as transaction") {
+            return self.modes("default_", false);
+        }
+        let is_local =
+            !self.is(1, "authorization") && self.one_of(&["local", "session"]) == Some("local");
+        if self.take("transaction") {
+            return self.modes("", true);
+        }
+        let name = self.setting()?;
+        let _is_said = self.take("to") || self.mark(&Token::Eq);
+        let value = match self.take("default") || name == "timezone" && self.take("local") {
+            true => None,
+            false if name == "search_path" => {
+                Some(self.list(|words| Ok(in_quotes(&words.value()?)))?.join(", "))
+            }
+            false => Some(self.list(Self::value)?.join(", ")),
+        };
+        Ok(vec![SettingChange { name, value, is_local }])
+    }
+
+    /// Parses transaction modes. Every transaction is read-only, whichever mode it requests.
+    fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<SettingChange>> {
+        let mut changes = Vec::new();
+        while !self.is_at_end() {
+            if self.take("isolation level") {
+                let level = self.one_of(&settings::LEVELS).ok_or_else(|| self.unexpected())?;
+                changes.push(SettingChange {
+                    name: format!("{prefix}transaction_isolation"),
+                    value: Some(level.to_owned()),
+                    is_local,
+                });
+            } else if self
+                .one_of(&["read only", "read write", "deferrable", "not deferrable"])
+                .is_none()
+                && !self.mark(&Token::Comma)
+            {
+                return Err(self.unexpected());
+            }
+        }
+        Ok(changes)
+    }
+}

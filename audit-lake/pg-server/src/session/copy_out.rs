@@ -1,0 +1,274 @@
+//! `COPY (SELECT …) TO STDOUT` in PostgreSQL's text, CSV and binary formats. psql's `\copy` and
+//! drivers use it for large results.
+
+use bytes::BytesMut;
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use pgwire::messages::PgWireBackendMessage;
+use pgwire::messages::copy::{CopyDone, CopyOutResponse};
+use serde::{Deserialize, Serialize};
+use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
+
+use super::commands::CommandParser;
+use super::rows::{FormatCodes, ResultRows};
+use super::runner::SessionConnection;
+use writ_lake_pg_dialect::error::{INVALID_VALUE, fault, quoted, unsupported};
+use writ_lake_pg_dialect::values::PgTimeZone;
+use writ_lake_pg_dialect::values::text::truth;
+
+/// The type byte of `CopyData`.
+const DATA: u8 = b'd';
+/// The header of the binary format (signature, no flags, no extension) and its trailer.
+const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+enum CopyOutFormat {
+    #[default]
+    Text,
+    Csv,
+    Binary,
+}
+
+/// The options of a `COPY` statement.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct CopyOutOptions {
+    format: CopyOutFormat,
+    delimiter: Option<char>,
+    null: Option<String>,
+    quote: Option<char>,
+    escape: Option<char>,
+    header: bool,
+    /// The `FORCE_QUOTE` columns. An empty list means all columns.
+    forced: Option<Vec<String>>,
+}
+
+impl CopyOutOptions {
+    /// Parses the options, in either the parenthesized or the legacy syntax.
+    pub(super) fn read(words: &mut CommandParser<'_>) -> Result<Self> {
+        let mut style = Self::default();
+        if words.mark(&Token::LParen) {
+            words.enclosed(|words| match words.name()?.as_str() {
+                "force_quote" => style.force(words),
+                name => style.take(name, words.said()?.as_deref()),
+            })?;
+        }
+        while let Ok(name) = words.name() {
+            match name.as_str() {
+                "csv" | "binary" => style.take("format", Some(&name))?,
+                "header" => style.header = true,
+                "force" if words.take("quote") => style.force(words)?,
+                _ => {
+                    words.take("as");
+                    style.take(&name, Some(&words.value()?))?;
+                }
+            }
+        }
+        style.checked()
+    }
+
+    fn force(&mut self, words: &mut CommandParser<'_>) -> Result<()> {
+        self.forced = Some(match words.mark(&Token::Mul) {
+            true => Vec::new(),
+            false if words.mark(&Token::LParen) => words.enclosed(CommandParser::name)?,
+            false => words.list(CommandParser::name)?,
+        });
+        Ok(())
+    }
+
+    fn take(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        let letter = || match value.map(str::as_bytes) {
+            Some([letter]) => Ok(Some(char::from(*letter))),
+            _ => {
+                Err(unsupported(format!("a COPY {name} that is not a single one-byte character")))
+            }
+        };
+        let invalid = || {
+            fault(
+                INVALID_VALUE,
+                format!("COPY {name} cannot be {}", quoted(value.unwrap_or_default())),
+            )
+        };
+        match (name, value) {
+            ("format", Some("text")) => self.format = CopyOutFormat::Text,
+            ("format", Some("csv")) => self.format = CopyOutFormat::Csv,
+            ("format", Some("binary")) => self.format = CopyOutFormat::Binary,
+            ("format", _) => return Err(invalid()),
+            ("delimiter", _) => self.delimiter = letter()?,
+            ("quote", _) => self.quote = letter()?,
+            ("escape", _) => self.escape = letter()?,
+            ("null", Some(null)) => self.null = Some(null.to_owned()),
+            ("header", _) => self.header = value.map_or(Some(true), truth).ok_or_else(invalid)?,
+            ("encoding", Some(name))
+                if ["utf8", "utf-8"].contains(&name.to_lowercase().as_str()) => {}
+            ("encoding", _) => return Err(unsupported("encodings other than UTF8")),
+            _ => {
+                return Err(fault(
+                    SYNTAX_ERROR,
+                    format!("COPY option {} not recognized", quoted(name)),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses options whose output could not be read back.
+    fn checked(self) -> Result<Self> {
+        let ((delimiter, null), is_csv) = (self.marks(), self.format == CopyOutFormat::Csv);
+        if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
+            return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
+        }
+        if self.format == CopyOutFormat::Binary
+            && (self.header || self.delimiter.is_some() || self.null.is_some())
+        {
+            return Err(unsupported("HEADER, DELIMITER and NULL in the binary format"));
+        }
+        let is_escape = delimiter.is_ascii_lowercase()
+            || delimiter.is_ascii_digit()
+            || "\\.".contains(delimiter);
+        let is_taken = if is_csv {
+            delimiter == self.quote() || null.contains(self.quote())
+        } else {
+            is_escape
+        };
+        if is_taken || "\r\n".contains(delimiter) || null.contains(['\r', '\n', delimiter]) {
+            return Err(fault(
+                INVALID_VALUE,
+                "the COPY delimiter, quote and NULL string must not conflict with each other, with escape sequences or with line endings",
+            ));
+        }
+        Ok(self)
+    }
+
+    /// Returns the delimiter and the NULL string.
+    fn marks(&self) -> (char, &str) {
+        let (delimiter, null) = if self.format == CopyOutFormat::Csv { (',', "") } else { ('\t', "\\N") };
+        (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
+    }
+
+    fn quote(&self) -> char {
+        self.quote.unwrap_or('"')
+    }
+
+    /// Formats one line. `None` is NULL. `forced` marks the columns that are always quoted.
+    fn line(&self, values: &[Option<String>], forced: &[bool]) -> String {
+        let ((delimiter, null), mut line) = (self.marks(), String::new());
+        for (at, value) in values.iter().enumerate() {
+            line.extend((at > 0).then_some(delimiter));
+            match value {
+                None => line.push_str(null),
+                // `\.` alone on a line would mark the end of the data.
+                Some(value) if self.format == CopyOutFormat::Csv => {
+                    self.quoted(
+                        value,
+                        forced.get(at) == Some(&true) || value == "\\." && values.len() == 1,
+                        &mut line,
+                    );
+                }
+                Some(value) => escaped(value, delimiter, &mut line),
+            }
+        }
+        line + "\n"
+    }
+
+    fn quoted(&self, value: &str, is_forced: bool, line: &mut String) {
+        let (delimiter, null) = self.marks();
+        let special = |c| c == delimiter || c == self.quote() || c == '\n' || c == '\r';
+        if !is_forced && value != null && !value.contains(special) {
+            return line.push_str(value);
+        }
+        let escape = self.escape.unwrap_or(self.quote());
+        line.push(self.quote());
+        for letter in value.chars() {
+            if letter == self.quote() || letter == escape {
+                line.push(escape);
+            }
+            line.push(letter);
+        }
+        line.push(self.quote());
+    }
+}
+
+fn escaped(value: &str, delimiter: char, line: &mut String) {
+    for letter in value.chars() {
+        match letter {
+            '\\' => line.push_str("\\\\"),
+            '\n' => line.push_str("\\n"),
+            '\r' => line.push_str("\\r"),
+            '\t' => line.push_str("\\t"),
+            '\u{8}' => line.push_str("\\b"),
+            '\u{b}' => line.push_str("\\v"),
+            '\u{c}' => line.push_str("\\f"),
+            other => {
+                if other == delimiter {
+                    line.push('\\');
+                }
+                line.push(other);
+            }
+        }
+    }
+}
+
+/// Sends all rows and returns their number.
+pub(super) async fn send(
+    rows: &mut ResultRows,
+    style: &CopyOutOptions,
+    zone: PgTimeZone,
+    caller: &mut SessionConnection,
+) -> Result<u64> {
+    let names: Vec<Option<String>> =
+        rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
+    if let Some(unknown) =
+        style.forced.iter().flatten().find(|name| !names.iter().flatten().any(|its| its == *name))
+    {
+        return Err(fault(UNDEFINED_COLUMN, format!("column {} does not exist", quoted(unknown))));
+    }
+    let is_forced = |name: &String| {
+        style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
+    };
+    let (forced, is_binary): (Vec<bool>, _) =
+        (names.iter().flatten().map(is_forced).collect(), style.format == CopyOutFormat::Binary);
+    let begin = CopyOutResponse::new(
+        is_binary.into(),
+        names.len() as i16,
+        vec![is_binary.into(); names.len()],
+    );
+    caller.link().say(&PgWireBackendMessage::CopyOutResponse(begin));
+    if style.header {
+        caller.link().say_bytes(DATA, style.line(&names, &[]).as_bytes());
+    }
+    // Drivers expect the binary header in the same message as the first row.
+    let (mut count, mut body, binary) =
+        (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), FormatCodes(vec![1]));
+    while let Some(row) = rows.next(zone, caller).await? {
+        match is_binary {
+            true => rows.write(row, &binary, &mut body)?,
+            false => body.extend_from_slice(style.line(&rows.texts(row)?, &forced).as_bytes()),
+        }
+        caller.link().say_bytes(DATA, &body);
+        caller.link().drain().await?;
+        body.clear();
+        count += 1;
+    }
+    if is_binary {
+        caller.link().say_bytes(DATA, &[&body, BINARY.1].concat());
+    }
+    caller.link().say(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_as_postgresql_writes_them() {
+        let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
+        let line = |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
+        assert_eq!(line(CopyOutOptions::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
+        let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..Style::default() };
+        assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
+        assert_eq!(line(csv.clone()), "\"a,b\",,\"\",\"\"\"x\"\"\n\",t\tab\\,\\.\n");
+        let other = CopyOutOptions { delimiter: Some(';'), null: Some("NULL".into()), ..csv };
+        assert_eq!(line(other), "a,b;NULL;;\"\"\"x\"\"\n\";t\tab\\;\\.\n");
+    }
+}

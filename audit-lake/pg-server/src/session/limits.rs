@@ -1,0 +1,249 @@
+//! Size limits for statements, checked on their tokens before a syntax tree is built.
+//!
+//! Planning is recursive, so a deep tree could overflow the stack. Long expressions are also slow:
+//! a sum with twice the terms takes four times as long to plan. A `WITH` query is planned again at
+//! every reference, so 40 queries that each use the previous one twice would expand to 10^12.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use writ_model::sqlstate::TOO_LARGE;
+
+use writ_lake_pg_dialect::MARK;
+use writ_lake_pg_dialect::error::{fault, unsupported};
+
+/// The maximum length of a query string, in bytes.
+const TEXT_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum number of tokens in a run without a comma, including the runs of the enclosing
+/// parentheses. Lists are not limited, because they make a tree wide, not deep.
+const RUN_TOKENS_MAX: usize = 4_000;
+
+const SET_OPERATIONS_MAX: usize = 1_000;
+
+/// The maximum number of tokens after all references to `WITH` queries are expanded.
+const EXPANDED_TOKENS_MAX: u64 = 200_000;
+
+/// The maximum number of prepared statements in a session. The same limit applies to cursors.
+const KEPT_MAX: usize = 1_024;
+/// The maximum total size of a session's prepared statements, in bytes. The same limit applies to
+/// cursors.
+const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+pub(super) fn check_length(text: &str) -> Result<()> {
+    match text.len() {
+        ..=TEXT_BYTES_MAX => Ok(()),
+        length => Err(too_large(format!(
+            "the query has {length} bytes, but the maximum is {TEXT_BYTES_MAX}; split it into smaller statements"
+        ))),
+    }
+}
+
+/// Refuses a query string that is too large to plan.
+pub(super) fn check(text: &str) -> Result<()> {
+    check_length(text)?;
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
+    // Leave it to the parser to report invalid SQL.
+    let tokens = tokens.unwrap_or_default();
+    let expanded = expanded(&tokens);
+    if expanded > EXPANDED_TOKENS_MAX {
+        return Err(too_large(format!(
+            "the query has {expanded} tokens after its WITH queries are expanded, but the maximum is {EXPANDED_TOKENS_MAX}; use each name less often"
+        )));
+    }
+    let words = || {
+        tokens
+            .iter()
+            .filter_map(|token| if let Token::Word(word) = token { Some(word) } else { None })
+    };
+    if words().any(|word| word.value.contains(MARK)) {
+        return Err(unsupported("the control character U+001F in a name"));
+    }
+    // Each set operation deepens the tree, even if commas come between them.
+    let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
+    if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
+        return Err(too_large(format!(
+            "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
+        )));
+    }
+    let run = longest_run(&tokens);
+    if run > RUN_TOKENS_MAX {
+        return Err(too_large(format!(
+            "an expression has {run} consecutive tokens, but the maximum is {RUN_TOKENS_MAX}; write a list, as in `x IN (1, 2)`, \
+             instead of many OR"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses oversized parameter values, and returns their total size in bytes. Each value is
+/// recorded, and is repeated for each row.
+pub(super) fn check_values(values: &[Option<Bytes>]) -> Result<usize> {
+    let bytes = values.iter().flatten().map(Bytes::len).sum();
+    if bytes > TEXT_BYTES_MAX {
+        return Err(too_large(format!(
+            "the parameter values have {bytes} bytes, but the maximum is {TEXT_BYTES_MAX}; split them across several statements"
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Refuses another prepared statement or cursor if the session's would exceed their limits. `sizes`
+/// are in bytes.
+pub(super) fn check_kept(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
+    let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
+    if count > KEPT_MAX || bytes > KEPT_BYTES_MAX {
+        return Err(too_large(format!(
+            "a session may keep at most {KEPT_MAX} {what}, with {KEPT_BYTES_MAX} bytes in total; close some"
+        )));
+    }
+    Ok(())
+}
+
+fn too_large(text: String) -> DataFusionError {
+    fault(TOO_LARGE, text)
+}
+
+/// The token counts of one level of parentheses.
+#[derive(Debug, Default)]
+struct NestingLevel {
+    /// Tokens since the last comma.
+    run: usize,
+    /// The longest run inside nested parentheses since the last comma.
+    inner: usize,
+    /// The longest run before the last comma.
+    longest: usize,
+}
+
+impl NestingLevel {
+    fn end_run(&mut self) -> usize {
+        self.longest = self.longest.max(self.run + self.inner);
+        (self.run, self.inner) = (0, 0);
+        self.longest
+    }
+}
+
+/// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
+fn longest_run(tokens: &[Token]) -> usize {
+    let (mut outer, mut level) = (Vec::new(), NestingLevel::default());
+    for token in tokens {
+        match token {
+            Token::Whitespace(_) => {}
+            Token::Comma | Token::SemiColon => {
+                level.end_run();
+            }
+            Token::LParen | Token::LBracket => outer.push(std::mem::take(&mut level)),
+            Token::RParen | Token::RBracket => {
+                let inner = level.end_run();
+                level = outer.pop().unwrap_or_default();
+                level.run += 1;
+                level.inner = level.inner.max(inner);
+            }
+            _ => level.run += 1,
+        }
+    }
+    level.end_run()
+}
+
+/// The token count of a parenthesized query, or of the top level.
+#[derive(Debug, Default)]
+struct QueryTokenCount<'t> {
+    /// The query's name in `WITH`.
+    name: Option<&'t str>,
+    /// The last word that could name a following `WITH` query.
+    named: Option<&'t str>,
+    tokens: u64,
+}
+
+/// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
+fn expanded(tokens: &[Token]) -> u64 {
+    let (mut outer, mut query) = (Vec::new(), QueryTokenCount::default());
+    let mut known: HashMap<String, u64> = HashMap::new();
+    let mut after_as = false;
+    for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
+        let mut is_as = false;
+        match token {
+            Token::LParen => {
+                let name = query.named.filter(|_| after_as);
+                outer.push(std::mem::replace(&mut query, QueryTokenCount { name, ..Query::default() }));
+            }
+            Token::RParen => {
+                let Some(around) = outer.pop() else { continue };
+                let inner = std::mem::replace(&mut query, around);
+                query.tokens = query.tokens.saturating_add(inner.tokens);
+                if let Some(name) = inner.name {
+                    known.insert(name.to_lowercase(), inner.tokens);
+                }
+            }
+            Token::Word(word) => {
+                let is = |known: &str| word.value.eq_ignore_ascii_case(known);
+                // `name AS NOT MATERIALIZED (`
+                is_as = is("as") || after_as && (is("not") || is("materialized"));
+                if !is_as {
+                    query.named = Some(&word.value);
+                }
+                let size = known.get(&word.value.to_lowercase()).copied().unwrap_or_default();
+                query.tokens = query.tokens.saturating_add(size.max(1));
+            }
+            _ => query.tokens = query.tokens.saturating_add(1),
+        }
+        after_as = is_as;
+    }
+    outer.iter().fold(query.tokens, |all, query| all.saturating_add(query.tokens))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(text: &str) -> usize {
+        longest_run(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
+    }
+
+    #[test]
+    fn a_run_is_what_makes_a_tree_deep() {
+        assert_eq!(run("1 + 2, 3"), 3);
+        assert_eq!(run("f(1, 2, 3 - 4) + (5 * 6 * 7)"), 9);
+        assert_eq!(run("a IN (1, 2, 3, 4, 5, 6, 7, 8, 9)"), 4);
+        assert_eq!(run("SELECT 1; SELECT 2"), 2);
+        assert_eq!(run(") ) 1"), 3);
+    }
+
+    #[test]
+    fn queries_of_with_count_wherever_they_are_used() {
+        let size = |text: &str| {
+            expanded(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
+        };
+        assert_eq!(size("SELECT 1 FROM t"), 4);
+        assert_eq!(size("WITH a(x) AS MATERIALIZED (SELECT 1, 2, 3) SELECT 1 FROM a, A"), 27);
+        // Tools write a dozen steps, each of which looks at the one before.
+        let steps = |count: usize, uses: &str| {
+            let next = |at: usize| {
+                format!(", s{at} AS (SELECT * FROM {})", uses.replace('?', &format!("s{}", at - 1)))
+            };
+            format!(
+                "WITH s0 AS (SELECT 1 AS x){} SELECT 1",
+                (1..count).map(next).collect::<String>()
+            )
+        };
+        assert!(check(&steps(40, "? l JOIN ? r USING (x)")).is_err());
+        assert!(check(&steps(12, "? l JOIN ? r USING (x)")).is_ok());
+        assert!(check(&steps(100, "?")).is_ok());
+    }
+
+    #[test]
+    fn large_statements_are_refused_and_ordinary_ones_are_not() {
+        let refused = |text: &str| check(text).is_err();
+        assert!(refused(&format!("SELECT 1{}", "+1".repeat(2_999))));
+        assert!(refused(&format!("SELECT '{}'", "x".repeat(TEXT_BYTES_MAX))));
+        // What tools generate: a thousand alternatives, and a list of many keys.
+        let keys = vec!["'01JFK7Z0000000000000000000'"; 20_000].join(", ");
+        assert!(!refused(&format!("SELECT * FROM statements WHERE statement_id IN ({keys})")));
+        let terms = vec!["actor_user = 'user:dana'"; 900].join(" OR ");
+        assert!(!refused(&format!("SELECT * FROM statements WHERE {terms}")));
+        assert!(!refused("this is 'no SQL"));
+    }
+}

@@ -1,0 +1,177 @@
+//! An auditor's SQL session, served on a Unix socket.
+//!
+//! The user has already been authenticated, so nothing here checks credentials. Nothing that
+//! happens here affects the ingestion process, unless the lake is configured to run both in one
+//! process.
+//!
+//! A session holds the protocol state, its settings and the SQL of its statements. A
+//! [runner](crate::runners) plans and executes its queries. [`remote_query`] is the session's side of
+//! that exchange, [`runner`] is the runner's side, and [`runner_protocol`] defines the messages.
+
+mod remote_query;
+mod client;
+mod commands;
+mod copy_out;
+mod limits;
+mod message_stream;
+mod portals;
+mod protocol;
+mod parsing;
+mod rows;
+mod runner;
+mod cancellation;
+mod settings;
+mod runner_protocol;
+mod transaction;
+mod quotas;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use bytes::Bytes;
+use pgwire::api::{ConnectionHandle, ConnectionManager};
+use pgwire::messages::PgWireBackendMessage;
+use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::query_report::QueryReporter;
+use super::auditor::AuditorHeader;
+use writ_lake_pg_dialect::SessionIdentity;
+use writ_lake_pg_dialect::error::PgError;
+use crate::listen::DisconnectDetector;
+use writ_lake_pg_dialect::DATABASE;
+use remote_query::QueryDispatcher;
+use client::ClientConnection;
+use message_stream::MessageStream;
+use portals::{Portal, PreparedStatement};
+use settings::SessionSettings;
+use transaction::Transaction;
+use quotas::QuotaRegistry;
+
+pub(crate) use remote_query::RunnerLocation;
+pub(crate) use runner::QueryExecutor;
+pub use cancellation::STATEMENT_MAX;
+
+/// The maximum size of a cancel request, in bytes.
+const CANCEL_BYTES_MAX: usize = 512;
+/// The size of the cancel key in bytes, as (protocol 3.0, later versions).
+const KEY_BYTES: (usize, usize) = (4, 32);
+
+/// Serves sessions that share their runners.
+#[derive(Debug, Clone)]
+pub(crate) struct SqlSessions {
+    venue: RunnerLocation,
+    people: Arc<QuotaRegistry>,
+    running: Arc<ConnectionManager>,
+    /// The number to assign to the next session.
+    number: Arc<AtomicI32>,
+}
+
+/// The state of one SQL session.
+struct Session {
+    client: ClientConnection,
+    auditor: AuditorHeader,
+    who: SessionIdentity,
+    asker: QueryDispatcher,
+    cancel: Arc<ConnectionHandle>,
+    settings: SessionSettings,
+    /// The setting values last reported to the client.
+    reported: HashMap<&'static str, String>,
+    transaction: Option<Transaction>,
+    statements: HashMap<String, Arc<PreparedStatement>>,
+    /// The open portals, including cursors.
+    portals: HashMap<String, Portal>,
+}
+
+impl SqlSessions {
+    pub(crate) fn new(venue: RunnerLocation) -> Self {
+        let (people, running) = Default::default();
+        Self { venue, people, running, number: Arc::new(AtomicI32::new(1)) }
+    }
+
+    /// Serves one connection until it ends. It carries either a session or a cancel request.
+    pub(crate) async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
+        let auditor = AuditorHeader::read(&mut stream).await?;
+        if auditor.is_nobody() {
+            return self.cancel(stream).await;
+        }
+        // Cancel any running work when the client disconnects.
+        let (same, gone) = (DisconnectDetector::of(&stream)?, CancellationToken::new());
+        let tell = gone.clone().drop_guard();
+        let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
+            let _tell = tell;
+            same.closed().await
+        }));
+        self.session(MessageStream::new(stream), auditor, gone).await
+    }
+
+    async fn session(
+        &self,
+        link: MessageStream,
+        auditor: AuditorHeader,
+        gone: CancellationToken,
+    ) -> io::Result<()> {
+        let (venue, turns) = (self.venue.clone(), self.people.of(&auditor.responsible));
+        let (asking, ending) = Default::default();
+        let asker = QueryDispatcher { venue, turns, asking, ending, gone: gone.clone() };
+        let mut client = ClientConnection::new(link, QueryReporter::new(Arc::clone(&asker.asking)));
+        let Some(startup) = client.startup().await? else {
+            return Ok(());
+        };
+        let settings = match SessionSettings::new(&startup.parameters) {
+            Ok(settings) => settings,
+            Err(error) => {
+                client.refuse("FATAL", PgError::of(&error));
+                return client.flush().await;
+            }
+        };
+        let mut key =
+            vec![0; if startup.protocol_number_minor == 0 { KEY_BYTES.0 } else { KEY_BYTES.1 }];
+        rand::fill(&mut key[..]);
+        let (number, key) =
+            (self.number.fetch_add(1, Ordering::Relaxed), SecretKey::Bytes(key.into()));
+        let (cancel, _known) = self.running.register(number, key.clone());
+        client.say(&PgWireBackendMessage::Authentication(Authentication::Ok));
+        client.say(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
+        let database =
+            startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
+        let (user, scope) = (auditor.principal.clone(), auditor.scope.words());
+        let who = SessionIdentity { user, scope, database, session: number };
+        let (reported, transaction, statements, portals) = Default::default();
+        Session {
+            client,
+            auditor,
+            who,
+            asker,
+            cancel,
+            settings,
+            reported,
+            transaction,
+            statements,
+            portals,
+        }
+        .serve()
+        .await
+    }
+
+    /// Cancels the statement that another session is running. The packet was validated where the
+    /// connection was accepted.
+    async fn cancel(&self, mut stream: UnixStream) -> io::Result<()> {
+        let length = stream.read_u32().await? as usize;
+        let mut packet = vec![0; length.saturating_sub(size_of::<u32>()).min(CANCEL_BYTES_MAX)];
+        stream.read_exact(&mut packet).await?;
+        // The code of the request, the number of the session, and its key.
+        if let Some((_, session)) = packet.split_first_chunk::<4>()
+            && let Some((number, key)) = session.split_first_chunk::<4>()
+        {
+            let key = SecretKey::Bytes(Bytes::copy_from_slice(key));
+            self.running.cancel(i32::from_be_bytes(*number), &key).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,446 @@
+//! Prepared statements and portals: preparing, binding and executing statements.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::error::{DataFusionError, Result};
+use pgwire::api::Type;
+use pgwire::messages::PgWireBackendMessage as Said;
+use pgwire::messages::extendedquery::PortalSuspended;
+use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
+use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
+
+use super::remote_query::RemoteQuery;
+use super::commands::{SessionCommand, QueryPurpose};
+use super::message_stream::LONG_BYTES;
+use super::parsing::ParsedCommand;
+use super::rows::{COLUMN_BYTES, ResultColumn, FormatCodes};
+use super::runner_protocol::{FetchRequest, RawParameter, PlanSummary, PlanRequest, SnapshotChoice, RowEncoding};
+use super::quotas::RetainedMemory;
+use super::{Session, limits};
+use writ_lake_query::plan::result_limits::rows_at_once;
+use writ_lake_pg_dialect::error::{fault, quoted};
+use writ_lake_pg_dialect::values::{PgType, PgTimeZone};
+use writ_lake_pg_dialect::{SettingChange, StatementContext, now};
+use crate::query_report::QueryReport;
+
+/// The memory that a parsed list of short names takes per byte of its SQL.
+const LIST_BYTES_EACH: usize = 16;
+
+/// A parsed statement.
+#[derive(Debug)]
+pub(super) struct PreparedStatement {
+    pub(super) text: String,
+    pub(super) command: SessionCommand,
+    pub(super) parameters: Vec<PgType>,
+    /// The parameter type OIDs, as the client knows them.
+    pub(super) oids: Vec<u32>,
+    /// The result columns, if the statement is a query that returns rows.
+    pub(super) columns: Option<Vec<ResultColumn>>,
+    /// The memory reservation, if the statement outlives its message.
+    pub(super) kept: Option<RetainedMemory>,
+}
+
+impl PreparedStatement {
+    pub(super) fn new(ParsedCommand { text, command }: ParsedCommand) -> Self {
+        Self { text, command, parameters: Vec::new(), oids: Vec::new(), columns: None, kept: None }
+    }
+
+    /// Returns the approximate size in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let has_lists = matches!(
+            self.command,
+            SessionCommand::Query(QueryPurpose::Copy(_)) | SessionCommand::Set(..) | SessionCommand::Begin(..)
+        );
+        let columns = self.parameters.len() + self.columns.as_ref().map_or(0, Vec::len);
+        size_of::<Self>()
+            + self.text.len() * if has_lists { LIST_BYTES_EACH } else { 2 }
+            + COLUMN_BYTES * columns
+    }
+}
+
+/// A statement bound to its parameter values.
+pub(super) struct Portal {
+    statement: Arc<PreparedStatement>,
+    /// The statement as it is reported for auditing.
+    asked: QueryReport,
+    pub(super) formats: FormatCodes,
+    /// The result rows, if the statement is a query.
+    rows: Option<RemoteQuery>,
+    changes: Vec<SettingChange>,
+    life: PortalLifetime,
+    /// The memory reservation, if the portal outlives its message.
+    kept: Option<RetainedMemory>,
+}
+
+/// The lifetime of a portal.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum PortalLifetime {
+    Bound,
+    /// A declared cursor, which lasts until its transaction ends.
+    Cursor,
+    /// A `WITH HOLD` cursor, which outlives its transaction if that commits.
+    ToBeHeld,
+    Held,
+}
+
+impl Portal {
+    /// Handles the end of the transaction. Returns true if the portal survives it.
+    pub(super) fn outlives(&mut self, commits: bool) -> bool {
+        if self.life == PortalLifetime::ToBeHeld && commits {
+            self.life = PortalLifetime::Held;
+        }
+        self.life == PortalLifetime::Held
+    }
+}
+
+pub(super) fn no_portal(name: &str) -> DataFusionError {
+    fault(UNKNOWN_PORTAL, format!("cursor {} does not exist", quoted(name)))
+}
+
+impl Session {
+    /// Plans a statement. Returns `None` if it is not a query.
+    async fn plan(
+        &mut self,
+        statement: &PreparedStatement,
+        (values, formats): (&[Option<Bytes>], &FormatCodes),
+        sees: SnapshotChoice,
+    ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
+        let bytes = limits::check_values(values)? + statement.text.len();
+        if !matches!(statement.command, SessionCommand::Query(..)) {
+            return Ok(None);
+        }
+        let given = |(at, kind): (usize, &PgType)| RawParameter {
+            kind: kind.clone(),
+            bytes: values.get(at).and_then(Option::as_ref).map(hex::encode),
+            is_binary: formats.is_binary(at),
+        };
+        let question = PlanRequest {
+            auditor: self.auditor.clone(),
+            text: statement.text.clone(),
+            scene: StatementContext {
+                zone: self.settings.zone(),
+                began: (self.transaction().began, now()),
+                settings: self.settings.all(),
+                who: self.who.clone(),
+            },
+            parameters: statement.parameters.iter().enumerate().map(given).collect(),
+            rows_at_once: rows_at_once(bytes),
+            sees,
+        };
+        RemoteQuery::plan(&self.asker, question).await.map(Some)
+    }
+
+    /// Infers the parameter types that the client left unspecified, and the result column types.
+    pub(super) async fn prepare(&mut self, statement: &mut PreparedStatement) -> Result<()> {
+        loop {
+            let planned = self.plan(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest).await?;
+            let planned = planned.map(|(_, outline)| outline);
+            let found =
+                planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
+            // A parameter whose type cannot be inferred is `text`.
+            let found: Vec<PgType> = found
+                .iter()
+                .map(|kind| if *kind == PgType::Unknown { PgType::Text } else { kind.clone() })
+                .collect();
+            if std::mem::replace(&mut statement.parameters, found) == statement.parameters {
+                statement.oids.resize(statement.parameters.len(), 0);
+                let all = statement.oids.iter_mut().zip(&statement.parameters);
+                for (oid, kind) in all.filter(|(oid, _)| [0, Type::UNKNOWN.oid()].contains(oid)) {
+                    *oid = kind.wire().oid();
+                }
+                let is_answered = matches!(
+                    statement.command,
+                    SessionCommand::Query(QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. })
+                );
+                statement.columns = planned.filter(|_| is_answered).map(|planned| planned.columns);
+                return Ok(());
+            }
+        }
+    }
+
+    /// Binds a statement. A query is planned again, with its parameter values as ordinary
+    /// constants.
+    pub(super) async fn portal(
+        &mut self,
+        statement: Arc<PreparedStatement>,
+        values: Vec<Option<Bytes>>,
+        of_values: &FormatCodes,
+        formats: FormatCodes,
+    ) -> Result<Portal> {
+        self.admit(&statement.command)?;
+        let zone = Some(self.settings.zone())
+            .filter(|zone| *zone != PgTimeZone::UTC)
+            .map_or("", |_| self.settings.get("TimeZone"));
+        let asked = QueryReport::new(&statement.text, &values, zone);
+        let mut portal = Portal {
+            statement: Arc::clone(&statement),
+            asked,
+            formats,
+            rows: None,
+            changes: Vec::new(),
+            life: PortalLifetime::Bound,
+            kept: None,
+        };
+        let sees = match self.settings.is_repeatable() {
+            true => SnapshotChoice::Pinned(self.transaction().snapshot.clone()),
+            false => SnapshotChoice::Newest,
+        };
+        let Some((answer, planned)) = self.plan(&statement, (&values, of_values), sees).await?
+        else {
+            return Ok(portal);
+        };
+        if planned.parameters.len() > values.len() {
+            return Err(fault(
+                SqlState("42P02"),
+                format!("there is no parameter ${}", planned.parameters.len()),
+            ));
+        }
+        if statement.columns.as_ref().is_some_and(|said| {
+            !said
+                .iter()
+                .zip(&planned.columns)
+                .all(|((_, said), (_, kind))| said.wire() == kind.wire())
+        }) {
+            return Err(writ_lake_pg_dialect::error::unsupported(
+                "a statement whose result column types change with these parameter values; write a cast",
+            ));
+        }
+        if planned.moment.is_some() {
+            self.transaction().snapshot = planned.moment;
+        }
+        portal.asked.reads(planned.settings, planned.following);
+        (portal.rows, portal.changes) = (Some(answer), planned.changes);
+        Ok(portal)
+    }
+
+    /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
+    /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
+    pub(super) fn count(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
+        let free = if name.is_empty() { LONG_BYTES } else { 0 };
+        self.asker.turns.keep((name.len() + bytes).saturating_sub(free))
+    }
+
+    pub(super) fn keep(&mut self, name: String, mut portal: Portal) -> Result<()> {
+        if self.portals.contains_key(&name) {
+            return Err(fault(
+                SqlState("42P03"),
+                format!("cursor {} already exists", quoted(&name)),
+            ));
+        }
+        limits::check_kept(
+            "cursors",
+            self.portals
+                .iter()
+                .map(|(name, portal)| name.len() + portal.asked.bytes())
+                .chain([name.len()]),
+        )?;
+        // The portal keeps its statement alive, even if another statement takes over the name.
+        let bytes = size_of::<Portal>()
+            + portal.statement.bytes()
+            + portal.asked.bytes()
+            + size_of_val(&portal.formats.0[..]);
+        portal.kept = Some(self.count(&name, bytes)?);
+        self.portals.insert(name, portal);
+        Ok(())
+    }
+
+    /// Returns the cursor that a `FETCH` command reads.
+    fn fetched(&self, command: &SessionCommand) -> Result<Option<&Portal>> {
+        let SessionCommand::Fetch { cursor, is_move: false, .. } = command else { return Ok(None) };
+        self.portals
+            .get(cursor)
+            .filter(|portal| portal.rows.is_some())
+            .map(Some)
+            .ok_or_else(|| no_portal(cursor))
+    }
+
+    pub(super) fn fetched_columns(&self, command: &SessionCommand) -> Result<Option<Vec<ResultColumn>>> {
+        Ok(self
+            .fetched(command)?
+            .and_then(|cursor| cursor.rows.as_ref())
+            .map(|rows| rows.columns.clone()))
+    }
+
+    /// Returns the formats of the cursor that a `FETCH` reads. In the simple query protocol, the
+    /// cursor determines whether values are binary.
+    pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<FormatCodes> {
+        self.fetched(&portal.statement.command).ok().flatten().map(|cursor| cursor.formats.clone())
+    }
+
+    /// Returns a portal's result columns, or `None` if it returns no rows.
+    pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<ResultColumn>>> {
+        match (&portal.statement.command, portal.life) {
+            (SessionCommand::Query(QueryPurpose::Copy(_) | QueryPurpose::Declare { .. }), PortalLifetime::Bound) => Ok(None),
+            (SessionCommand::Query(..), _) => Ok(portal.rows.as_ref().map(|rows| rows.columns.clone())),
+            (other, _) => self.fetched_columns(other),
+        }
+    }
+
+    /// Sends up to `most` rows and returns their number.
+    async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: RowEncoding) -> Result<u64> {
+        self.client.questions.begin(portal.asked.clone());
+        std::mem::take(&mut portal.changes)
+            .iter()
+            .try_for_each(|change| self.settings.set(change))?;
+        let Some(rows) = &mut portal.rows else { return Ok(0) };
+        rows.fetch(FetchRequest { most, shape, zone: self.settings.zone() }, &mut self.client).await
+    }
+
+    /// Executes a portal, returning at most `most` rows.
+    pub(super) async fn execute(&mut self, portal: &mut Portal, most: Option<u64>) -> Result<()> {
+        let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
+        self.admit(&statement.command)?;
+        let tag = match &statement.command {
+            SessionCommand::Empty => {
+                return Ok(self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new())));
+            }
+            SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
+                return Err(fault(SqlState("55000"), "this portal has run already"));
+            }
+            SessionCommand::Query(QueryPurpose::Copy(style)) => {
+                let count = self.send(portal, None, RowEncoding::Copy(style.clone())).await?;
+                portal.rows = None;
+                format!("COPY {count}")
+            }
+            SessionCommand::Query(QueryPurpose::Declare { name, is_held, is_binary })
+                if portal.life == PortalLifetime::Bound =>
+            {
+                self.declare(portal, name, *is_held, *is_binary)?;
+                "DECLARE CURSOR".to_owned()
+            }
+            SessionCommand::Query(purpose) => {
+                match (self.send(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
+                    (count, _) if Some(count) == most => {
+                        return Ok(self.client.say(&Said::PortalSuspended(PortalSuspended::new())));
+                    }
+                    (_, QueryPurpose::Show) => "SHOW".to_owned(),
+                    (_, QueryPurpose::Explain { .. }) => "EXPLAIN".to_owned(),
+                    (count, _) => format!("SELECT {count}"),
+                }
+            }
+            SessionCommand::Fetch { cursor: name, count, is_move } => {
+                let mut cursor = self
+                    .portals
+                    .remove(name)
+                    .filter(|cursor| cursor.rows.is_some())
+                    .ok_or_else(|| no_portal(name))?;
+                let shape = if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
+                let count = self.send(&mut cursor, *count, shape).await?;
+                self.portals.insert(name.clone(), cursor);
+                format!("{} {count}", if *is_move { "MOVE" } else { "FETCH" })
+            }
+            other => self.change(other)?.to_owned(),
+        };
+        self.client.complete(&tag);
+        Ok(())
+    }
+
+    fn declare(
+        &mut self,
+        portal: &mut Portal,
+        name: &str,
+        is_held: bool,
+        is_binary: bool,
+    ) -> Result<()> {
+        if !is_held && !self.transaction().is_of_several {
+            self.transaction().needed_for("DECLARE CURSOR")?;
+        }
+        // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
+        self.client.questions.begin(portal.asked.clone());
+        self.client.questions.reads_the_lake();
+        let (statement, asked, life) = (
+            Arc::clone(&portal.statement),
+            portal.asked.clone(),
+            if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor },
+        );
+        let (rows, changes) = (portal.rows.take(), std::mem::take(&mut portal.changes));
+        self.keep(
+            name.to_owned(),
+            Portal {
+                statement,
+                asked,
+                formats: FormatCodes(vec![is_binary.into()]),
+                rows,
+                changes,
+                life,
+                kept: None,
+            },
+        )
+    }
+
+    /// Executes a command that changes only the session. Returns its command tag.
+    fn change<'c>(&mut self, command: &'c SessionCommand) -> Result<&'c str> {
+        match command {
+            SessionCommand::Close(None) => self.portals.clear(),
+            SessionCommand::Close(Some(name)) => {
+                drop(self.portals.remove(name).ok_or_else(|| no_portal(name))?)
+            }
+            SessionCommand::Set(changes, _) => {
+                changes.iter().try_for_each(|change| self.settings.set(change))?
+            }
+            SessionCommand::ResetAll => self.settings.reset(),
+            SessionCommand::Begin(changes, _) => {
+                self.transaction().status = TransactionStatus::Transaction;
+                changes.iter().try_for_each(|change| self.settings.set(change))?;
+            }
+            SessionCommand::End { commits, chains } => return self.end(*commits, *chains),
+            SessionCommand::Savepoint(name) => {
+                let kept = self.asker.turns.keep(name.len() + self.settings.bytes())?;
+                let settings = self.settings.clone();
+                self.transaction().save(name, (settings, kept))?;
+            }
+            SessionCommand::Release(name) => self.transaction().release(name)?,
+            SessionCommand::RollbackTo(name) => self.settings = self.transaction().roll_back_to(name)?,
+            SessionCommand::DiscardAll if self.transaction().is_block() => {
+                return Err(fault(
+                    SqlState("25001"),
+                    "DISCARD ALL cannot run inside a transaction block",
+                ));
+            }
+            SessionCommand::DiscardAll => {
+                self.settings.reset();
+                (self.portals, self.statements) = Default::default();
+            }
+            SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
+            SessionCommand::Deallocate(Some(name)) => {
+                self.statements.remove(name).ok_or_else(|| {
+                    fault(
+                        UNKNOWN_STATEMENT,
+                        format!("prepared statement {} does not exist", quoted(name)),
+                    )
+                })?;
+            }
+            SessionCommand::Empty | SessionCommand::Query(..) | SessionCommand::Fetch { .. } => {}
+        }
+        Ok(match command {
+            SessionCommand::Set(_, tag) | SessionCommand::Begin(_, tag) => tag,
+            SessionCommand::Close(None) => "CLOSE CURSOR ALL",
+            SessionCommand::Close(_) => "CLOSE CURSOR",
+            SessionCommand::Savepoint(_) => "SAVEPOINT",
+            SessionCommand::Release(_) => "RELEASE",
+            SessionCommand::RollbackTo(_) => "ROLLBACK",
+            SessionCommand::DiscardAll => "DISCARD ALL",
+            SessionCommand::Deallocate(None) => "DEALLOCATE ALL",
+            SessionCommand::Deallocate(_) => "DEALLOCATE",
+            _ => "RESET",
+        })
+    }
+
+    fn end(&mut self, commits: bool, chains: bool) -> Result<&'static str> {
+        if chains {
+            self.transaction().needed_for("AND CHAIN")?;
+        }
+        let level = SettingChange {
+            name: "transaction_isolation".to_owned(),
+            value: Some(self.settings.get("transaction_isolation").to_owned()),
+            is_local: true,
+        };
+        let commits = commits && self.transaction().status != TransactionStatus::Error;
+        self.end_transaction(commits);
+        if chains {
+            self.change(&SessionCommand::Begin(vec![level], String::new()))?;
+        }
+        Ok(if commits { "COMMIT" } else { "ROLLBACK" })
+    }
+}

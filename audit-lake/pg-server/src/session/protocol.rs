@@ -1,0 +1,338 @@
+//! A session's message loop, for the simple and extended query protocols.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::error::Result;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use pgwire::api::Type;
+use pgwire::messages::data::{NoData, ParameterDescription};
+use pgwire::messages::extendedquery::{
+    Bind, BindComplete, CloseComplete, Describe, MESSAGE_TYPE_BYTE_PARSE, Parse, ParseComplete,
+    TARGET_TYPE_BYTE_STATEMENT,
+};
+use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
+use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
+use pgwire::messages::startup::ParameterStatus;
+use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
+use writ_model::sqlstate::{
+    FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
+};
+
+use super::client::ClientInput;
+use super::commands::SessionCommand;
+use super::message_stream::LONG_BYTES;
+use super::portals::{PreparedStatement, no_portal};
+use super::rows::FormatCodes;
+use super::cancellation::{end_of_statement, survive};
+use super::transaction::Transaction;
+use super::{Session, limits};
+use writ_lake_pg_dialect::error::{PgError, fault, quoted, unsupported};
+use writ_lake_pg_dialect::now;
+use writ_lake_pg_dialect::values::PgType;
+
+/// How long the error for a cancelled statement is delayed while its work stops.
+const ENDING_MAX: Duration = Duration::from_millis(800);
+
+impl Session {
+    pub(super) async fn serve(mut self) -> io::Result<()> {
+        self.ready();
+        // After an error in the extended protocol, messages are discarded until `Sync`.
+        let mut is_skipping = false;
+        while let Some(next) = self.next(is_skipping).await? {
+            match next {
+                ClientInput::Message(Heard::Terminate(_)) => break,
+                ClientInput::Message(Heard::Sync(_)) => {
+                    is_skipping = false;
+                    self.ready();
+                }
+                ClientInput::Message(Heard::Flush(_)) => self.client.flush().await?,
+                ClientInput::Skipped => {}
+                ClientInput::Message(Heard::Query(query)) => {
+                    let done = self.text(query.query).await;
+                    self.settle(done);
+                    self.ready();
+                }
+                ClientInput::Message(other) => {
+                    let done = self.bounded(|session| session.extended(other).boxed()).await;
+                    is_skipping = !self.settle(done);
+                }
+                ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
+                    self.statements.remove("");
+                    self.settle(Err(why));
+                    self.ready();
+                }
+                ClientInput::Ended { kind, is_unnamed, why } => {
+                    if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
+                        self.statements.remove("");
+                    }
+                    is_skipping = !self.settle(Err(why));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the next message. Returns `None` if the client has disconnected.
+    async fn next(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
+        let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
+        let end = end_of_statement(cancel, given, gone.clone()).flatten();
+        let next = self.client.next(&self.asker.turns, is_skipping, end);
+        gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
+    }
+
+    /// Returns the current transaction, starting an implicit one if there is none.
+    pub(super) fn transaction(&mut self) -> &mut Transaction {
+        self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now()))
+    }
+
+    /// Ends the transaction and closes all portals except held cursors.
+    pub(super) fn end_transaction(&mut self, commits: bool) {
+        match self.transaction.take() {
+            Some(ended) if !commits => self.settings = ended.before,
+            _ => self.settings.commit(),
+        }
+        self.portals.retain(|_, portal| portal.outlives(commits));
+    }
+
+    /// Sends the error in `done`, if any, and fails the transaction. Returns true if there was no
+    /// error.
+    fn settle(&mut self, done: Result<()>) -> bool {
+        let Err(error) = done else { return true };
+        self.client.refuse("ERROR", PgError::of(&error));
+        match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
+            Some(block) => block.status = TransactionStatus::Error,
+            None => self.end_transaction(false),
+        }
+        false
+    }
+
+    fn ready(&mut self) {
+        let status = self
+            .transaction
+            .as_ref()
+            .map_or(TransactionStatus::Idle, |transaction| transaction.status);
+        if status == TransactionStatus::Idle {
+            self.end_transaction(true);
+        }
+        for (name, value) in self.settings.reported() {
+            if self.reported.insert(name, value.to_owned()).as_deref() != Some(value) {
+                self.client.say(&Said::ParameterStatus(ParameterStatus::new(
+                    name.to_owned(),
+                    value.replace('\0', ""),
+                )));
+            }
+        }
+        self.client.say(&Said::ReadyForQuery(ReadyForQuery::new(status)));
+    }
+
+    /// Refuses a command that is not allowed because the transaction has failed.
+    pub(super) fn admit(&mut self, command: &SessionCommand) -> Result<()> {
+        if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
+            return Err(fault(
+                FAILED_TRANSACTION,
+                "current transaction is aborted, commands ignored until end of transaction block",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Runs `work` until it completes, is cancelled or times out.
+    async fn bounded<T>(
+        &mut self,
+        work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
+    ) -> Result<T> {
+        let (given, gone) = (self.settings.timeout(), self.asker.gone.clone());
+        let end = end_of_statement(&self.cancel, given, gone).await;
+        let run = async {
+            let done = work(self).await?;
+            self.client.link().drain().await?;
+            Ok(done)
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = end => ended,
+            done = survive(run) => return done,
+        };
+        // Stop the remaining work of all cursors, because nobody will read it.
+        self.portals.clear();
+        // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
+        // would be lost if the runner has to be killed.
+        self.asker.ending.close();
+        let _slow_machine = tokio::time::timeout(ENDING_MAX, self.asker.ending.wait()).await;
+        self.asker.ending.reopen();
+        Err(ended)
+    }
+
+    /// Handles a simple `Query` message. All its statements are parsed before the first one runs.
+    async fn text(&mut self, text: String) -> Result<()> {
+        self.statements.remove("");
+        self.portals.remove("");
+        let read = self.bounded(|session| async move { session.asker.read(&text).await }.boxed());
+        let statements: Vec<_> = read.await?.into_iter().map(PreparedStatement::new).collect();
+        // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
+        let bytes = statements.iter().map(PreparedStatement::bytes).sum::<usize>();
+        let _kept = self.asker.turns.keep(bytes.saturating_sub(LONG_BYTES))?;
+        if statements.len() > 1 {
+            self.transaction().is_of_several = true;
+        }
+        for statement in statements {
+            self.bounded(|session| session.at_once(statement).boxed()).await?;
+        }
+        Ok(())
+    }
+
+    async fn at_once(&mut self, statement: PreparedStatement) -> Result<()> {
+        let mut portal = self
+            .portal(Arc::new(statement), Vec::new(), &FormatCodes::default(), FormatCodes::default())
+            .await?;
+        if let Some(formats) = self.cursor_formats(&portal) {
+            portal.formats = formats;
+        }
+        if let Some(columns) = self.columns(&portal)? {
+            self.client.describe(&columns, &portal.formats);
+        }
+        self.execute(&mut portal, None).await
+    }
+
+    async fn extended(&mut self, message: Heard) -> Result<()> {
+        match message {
+            Heard::Parse(parse) => self.parse(parse).await?,
+            Heard::Bind(bind) => self.bind(bind).await?,
+            Heard::Describe(describe) => self.describe(describe)?,
+            Heard::Execute(execute) => {
+                let name = execute.name.unwrap_or_default();
+                // A portal that fails or is cancelled is not put back.
+                let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
+                self.execute(
+                    &mut portal,
+                    u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0),
+                )
+                .await?;
+                self.portals.entry(name).or_insert(portal);
+            }
+            Heard::Close(close) => {
+                let name = close.name.unwrap_or_default();
+                match close.target_type {
+                    TARGET_TYPE_BYTE_STATEMENT => drop(self.statements.remove(&name)),
+                    _ => drop(self.portals.remove(&name)),
+                }
+                self.client.say(&Said::CloseComplete(CloseComplete::new()));
+            }
+            _ => {
+                return Err(fault(
+                    PROTOCOL_VIOLATION,
+                    "this message type is not allowed in a read-only session",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn parse(&mut self, parse: Parse) -> Result<()> {
+        let name = parse.name.unwrap_or_default();
+        // Even if this Parse fails, the previous unnamed statement must not run in its place.
+        if name.is_empty() {
+            self.statements.remove("");
+        }
+        let mut all = self.asker.read(&parse.query).await?;
+        let mut statement =
+            all.pop().filter(|_| all.is_empty()).map(PreparedStatement::new).ok_or_else(|| {
+                fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
+            })?;
+        if self.statements.contains_key(&name) {
+            return Err(fault(
+                SqlState("42P05"),
+                format!("prepared statement {} already exists", quoted(&name)),
+            ));
+        }
+        self.admit(&statement.command)?;
+        limits::check_kept(
+            "prepared statements",
+            self.statements
+                .iter()
+                .map(|(name, it)| name.len() + it.text.len() + size_of_val(&it.oids[..]))
+                .chain([name.len()]),
+        )?;
+        let kind = |oid: &u32| match Type::from_oid(*oid) {
+            _ if *oid == 0 => Ok(PgType::Unknown),
+            wire => wire
+                .as_ref()
+                .and_then(PgType::of_wire)
+                .ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}"))),
+        };
+        statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
+        statement.oids = parse.type_oids;
+        self.prepare(&mut statement).await?;
+        statement.kept = Some(self.count(&name, statement.bytes())?);
+        self.statements.insert(name, Arc::new(statement));
+        self.client.say(&Said::ParseComplete(ParseComplete::new()));
+        Ok(())
+    }
+
+    fn prepared(&self, name: &str) -> Result<Arc<PreparedStatement>> {
+        self.statements.get(name).cloned().ok_or_else(|| {
+            fault(UNKNOWN_STATEMENT, format!("prepared statement {} does not exist", quoted(name)))
+        })
+    }
+
+    async fn bind(&mut self, bind: Bind) -> Result<()> {
+        let (statement, formats) = (
+            self.prepared(bind.statement_name.as_deref().unwrap_or_default())?,
+            FormatCodes(bind.parameter_format_codes),
+        );
+        let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
+        if bind.parameters.len() != count || !formats.fit(count) {
+            return Err(fault(
+                PROTOCOL_VIOLATION,
+                format!(
+                    "bind message supplies {} parameters, but the statement requires {count}",
+                    bind.parameters.len()
+                ),
+            ));
+        }
+        limits::check_values(&bind.parameters)?;
+        if name.is_empty() {
+            self.portals.remove("");
+        }
+        let portal = self
+            .portal(statement, bind.parameters, &formats, FormatCodes(bind.result_column_format_codes))
+            .await?;
+        if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
+            return Err(fault(
+                PROTOCOL_VIOLATION,
+                "the number of result formats in the bind message does not match the number of result columns",
+            ));
+        }
+        self.keep(name, portal)?;
+        self.client.say(&Said::BindComplete(BindComplete::new()));
+        Ok(())
+    }
+
+    fn describe(&mut self, describe: Describe) -> Result<()> {
+        let name = describe.name.unwrap_or_default();
+        let (columns, formats) = if describe.target_type == TARGET_TYPE_BYTE_STATEMENT {
+            let statement = self.prepared(&name)?;
+            self.client.say(&Said::ParameterDescription(ParameterDescription::new(
+                statement.oids.clone(),
+            )));
+            (
+                self.fetched_columns(&statement.command)
+                    .ok()
+                    .flatten()
+                    .or_else(|| statement.columns.clone()),
+                FormatCodes::default(),
+            )
+        } else {
+            let portal = self.portals.get(&name).ok_or_else(|| no_portal(&name))?;
+            (self.columns(portal)?, portal.formats.clone())
+        };
+        match columns {
+            Some(columns) => self.client.describe(&columns, &formats),
+            None => self.client.say(&Said::NoData(NoData::new())),
+        }
+        Ok(())
+    }
+}

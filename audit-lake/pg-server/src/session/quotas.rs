@@ -1,0 +1,194 @@
+//! Concurrency and memory quotas. Each person has one quota across all their sessions, and all
+//! people share a global one.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use datafusion::error::Result;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use writ_model::sqlstate::TOO_LARGE;
+
+use writ_lake_pg_dialect::error::fault;
+
+/// The maximum number of concurrent statements per person. Further statements wait.
+const STATEMENTS_PER_PERSON_MAX: usize = 8;
+/// The total memory for all sessions' prepared statements, cursors and savepoints, in bytes. One
+/// person may use half of what the others leave free.
+const KEPT_BYTES_MAX: usize = 128 * MIB;
+/// The memory that a person may use regardless of others, in bytes. It is enough to run a query.
+const KEPT_BYTES_MIN: usize = MIB / 2;
+/// The memory for long client messages that are being processed, in bytes, as (per person, total).
+/// Further messages wait.
+const HEARD_BYTES_MAX: (usize, usize) = (32 * MIB, 128 * MIB);
+/// The memory for long rows that are waiting for a client, in bytes, as (per person, total).
+const SENT_BYTES_MAX: (usize, usize) = (64 * MIB, 256 * MIB);
+const MIB: usize = 1024 * 1024;
+
+/// A reservation against a person's memory quota, released on drop.
+#[derive(Debug)]
+pub(super) struct RetainedMemory(Arc<PersonQuota>, usize);
+
+impl Drop for RetainedMemory {
+    fn drop(&mut self) {
+        let mut all = self.0.all.kept_bytes.lock();
+        *all -= self.1;
+        self.0.kept_bytes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// A memory reservation for a long message, released on drop.
+pub(super) type TransitPermit = [OwnedSemaphorePermit; 2];
+
+/// A person's share of a global memory budget for messages in transit.
+#[derive(Debug)]
+pub(super) struct TransitBudget {
+    own: Arc<Semaphore>,
+    all: Arc<Semaphore>,
+    bytes_max: usize,
+}
+
+impl TransitBudget {
+    fn of(all: &Arc<Semaphore>, bytes_max: usize) -> Self {
+        Self { own: Arc::new(Semaphore::new(bytes_max)), all: Arc::clone(all), bytes_max }
+    }
+
+    /// Waits until `bytes` can be reserved.
+    pub(super) async fn room(&self, bytes: usize) -> Option<TransitPermit> {
+        let of = |room| {
+            Arc::<Semaphore>::clone(room).acquire_many_owned(bytes.min(self.bytes_max) as u32)
+        };
+        Some([of(&self.own).await.ok()?, of(&self.all).await.ok()?])
+    }
+}
+
+/// The global quotas, and the quota of each person who has a session.
+#[derive(Debug)]
+pub(super) struct QuotaRegistry {
+    each: Mutex<HashMap<String, Weak<PersonQuota>>>,
+    /// The total retained bytes. This lock is also held while a person's own count changes.
+    kept_bytes: Mutex<usize>,
+    heard: Arc<Semaphore>,
+    sent: Arc<Semaphore>,
+}
+
+/// The quotas of one person.
+#[derive(Debug)]
+pub(super) struct PersonQuota {
+    all: Arc<QuotaRegistry>,
+    person: String,
+    statements: Semaphore,
+    kept_bytes: AtomicUsize,
+    /// The budget for received messages. `sent` is separate, because a holder of this one may wait
+    /// for that one.
+    pub(super) heard: TransitBudget,
+    pub(super) sent: TransitBudget,
+}
+
+impl Default for QuotaRegistry {
+    fn default() -> Self {
+        let (each, kept_bytes) = Default::default();
+        let [heard, sent] = [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
+        Self { each, kept_bytes, heard, sent }
+    }
+}
+
+impl QuotaRegistry {
+    pub(super) fn of(self: &Arc<Self>, person: &str) -> Arc<PersonQuota> {
+        let mut each = self.each.lock();
+        each.retain(|_, turns| turns.strong_count() > 0);
+        each.get(person).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let turns = Arc::new(PersonQuota {
+                all: Arc::clone(self),
+                person: person.to_owned(),
+                statements: Semaphore::new(STATEMENTS_PER_PERSON_MAX),
+                kept_bytes: AtomicUsize::default(),
+                heard: TransitBudget::of(&self.heard, HEARD_BYTES_MAX.0),
+                sent: TransitBudget::of(&self.sent, SENT_BYTES_MAX.0),
+            });
+            each.insert(person.to_owned(), Arc::downgrade(&turns));
+            turns
+        })
+    }
+}
+
+impl PersonQuota {
+    pub(super) fn person(&self) -> &str {
+        &self.person
+    }
+
+    /// Waits until the person may run another statement.
+    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        self.statements.acquire().await.ok()
+    }
+
+    /// Reserves memory for state that a session keeps between messages, because all users share the
+    /// process. Fails if the quota is exceeded.
+    pub(super) fn keep(self: &Arc<Self>, bytes: usize) -> Result<RetainedMemory> {
+        let mut all = self.all.kept_bytes.lock();
+        let theirs = self.kept_bytes.load(Ordering::Relaxed);
+        let most = (KEPT_BYTES_MAX.saturating_sub(*all - theirs) / 2).max(KEPT_BYTES_MIN);
+        if bytes > most.saturating_sub(theirs) {
+            let text = format!(
+                "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints in total (half of the memory that other users leave free); close some",
+                most as f64 / MIB as f64
+            );
+            return Err(fault(TOO_LARGE, text));
+        }
+        *all += bytes;
+        self.kept_bytes.store(theirs + bytes, Ordering::Relaxed);
+        Ok(RetainedMemory(Arc::clone(self), bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn statements_of_one_person_wait_for_each_other() {
+        let people = Arc::new(QuotaRegistry::default());
+        let (one, two) = (people.of("user:erin"), people.of("user:erin"));
+        let mut running = Vec::new();
+        for _ in 0..STATEMENTS_PER_PERSON_MAX {
+            running.push(one.turn().await.expect("a turn"));
+        }
+        let mut next = std::pin::pin!(two.turn());
+        assert!(futures::poll!(&mut next).is_pending());
+        assert!(people.of("user:lee").turn().await.is_some(), "others do not wait");
+        running.pop();
+        assert!(next.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn bytes_are_counted_for_all_sessions_of_a_person() {
+        let people = Arc::new(QuotaRegistry::default());
+        let (one, two, other) =
+            (people.of("user:erin"), people.of("user:erin"), people.of("user:lee"));
+        let all =
+            (one.keep(KEPT_BYTES_MAX / 2).expect("her part"), one.sent.room(usize::MAX).await);
+        let mut row = std::pin::pin!(two.sent.room(1));
+        assert!(two.keep(1).is_err() && futures::poll!(&mut row).is_pending());
+        assert!(other.keep(1).is_ok() && other.sent.room(1).await.is_some());
+        drop(all);
+        assert!(two.keep(1).is_ok() && row.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn many_people_together_fill_nothing_and_keep_nobody_from_asking() {
+        let people = Arc::new(QuotaRegistry::default());
+        let (mut kept, mut sent) = (Vec::new(), Vec::new());
+        for person in 0..100 {
+            let turns = people.of(&person.to_string());
+            kept.extend(std::iter::from_fn(|| turns.keep(MIB).ok()));
+            sent.extend(futures::FutureExt::now_or_never(turns.sent.room(32 * MIB)));
+        }
+        assert_eq!((kept.len(), sent.len()), (127, 8));
+        let erin = people.of("user:erin");
+        assert!(erin.keep(KEPT_BYTES_MIN).is_ok() && erin.keep(MIB).is_err());
+        drop(kept);
+        assert!(erin.keep(64 * MIB).is_ok());
+    }
+}

@@ -1,0 +1,324 @@
+//! The session's side of a query.
+//!
+//! DataFusion runs in a runner, so nothing that it does can keep the session from reporting that a
+//! statement has ended. Dropping a query here stops it there, by killing the runner if necessary.
+
+use std::io;
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use tokio::net::UnixStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use writ_model::sqlstate::SqlState;
+
+use super::client::ClientConnection;
+use super::message_stream::{LONG_BYTES, MessageStream};
+use super::parsing;
+use super::parsing::ParsedCommand;
+use super::rows::ResultColumn;
+use super::runner::QueryExecutor;
+use super::runner_protocol;
+use super::runner_protocol::{FetchRequest, OURS, PlanSummary, PlanRequest, RunnerReply, RunnerRequest, SnapshotChoice};
+use super::quotas::{RetainedMemory, PersonQuota};
+use writ_lake_query::plan::read_detection::LakeReadFlag;
+use writ_lake_pg_dialect::error::{DISK_FULL, OUT_OF_MEMORY, fault};
+use writ_lake_pg_dialect::error::NEARLY_FULL;
+use writ_lake_query::memory::resident_memory::{RESIDENT_BYTES_MAX, ResidentSizes, outgrown};
+use crate::runners::{KillReason, RunnerLease, RunnerPool};
+
+/// The number of times a query is retried if its runner dies before the first row.
+const LOSSES_MAX: usize = 2;
+/// The memory charged for an open query in addition to its request, in bytes. This limits a person
+/// to a few thousand runner connections.
+const OPEN_BYTES: usize = 24 * 1024;
+/// PostgreSQL's SQLSTATE `system_error`, for failures that are not caused by the statement.
+const SYSTEM_ERROR: SqlState = SqlState("58000");
+
+/// Where queries run.
+#[derive(Debug, Clone)]
+pub(crate) enum RunnerLocation {
+    /// In this process, where a query cannot be killed. For tests.
+    Here(QueryExecutor),
+    Apart(Arc<RunnerPool>),
+}
+
+/// The state shared by all queries of one session.
+#[derive(Clone)]
+pub(super) struct QueryDispatcher {
+    pub(super) venue: RunnerLocation,
+    pub(super) turns: Arc<PersonQuota>,
+    /// Set when a query reads the lake.
+    pub(super) asking: Arc<LakeReadFlag>,
+    /// Tracks queries that have ended but whose work is still running. It is closed while the
+    /// session waits for them.
+    pub(super) ending: TaskTracker,
+    /// Cancelled when the client disconnects.
+    pub(super) gone: CancellationToken,
+}
+
+/// A planned query whose rows can be fetched from a runner.
+pub(super) struct RemoteQuery {
+    pub(super) columns: Vec<ResultColumn>,
+    question: PlanRequest,
+    asker: QueryDispatcher,
+    /// The connection to the runner, or `None` once all rows were returned.
+    call: Option<RunnerConnection>,
+    /// True once the client has received any part of the result.
+    has_begun: bool,
+    _kept: RetainedMemory,
+}
+
+/// A connection to the runner that executes a query.
+struct RunnerConnection {
+    /// Always `Some` until dropped.
+    held: Option<(MessageStream, Option<RunnerLease>)>,
+    asker: QueryDispatcher,
+    /// True while a reply from the runner is outstanding.
+    is_busy: bool,
+}
+
+/// The reason why a runner did not reply.
+enum RunnerFailure {
+    /// The runner was killed because of another statement.
+    Bystander,
+    /// The runner exited for another reason, possibly because of this statement.
+    Lost,
+    Failed(DataFusionError),
+}
+
+impl From<DataFusionError> for RunnerFailure {
+    fn from(error: DataFusionError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<RunnerFailure> for DataFusionError {
+    fn from(why: RunnerFailure) -> Self {
+        match why {
+            RunnerFailure::Failed(error) => error,
+            RunnerFailure::Bystander => fault(
+                SYSTEM_ERROR,
+                "the result is incomplete: the process that ran this statement was killed because another statement in it did not stop; try again",
+            ),
+            RunnerFailure::Lost => fault(
+                SYSTEM_ERROR,
+                "the process that ran this statement has exited; try again, and check the lake's log if the problem persists",
+            ),
+        }
+    }
+}
+
+fn too_large() -> RunnerFailure {
+    RunnerFailure::Failed(fault(
+        OUT_OF_MEMORY,
+        format!(
+            "canceling statement: the lake's SQL process exceeded its limit of {} MiB of memory; query a shorter period, fewer columns or smaller windows, or try again when other statements have finished",
+            RESIDENT_BYTES_MAX / (1024 * 1024)
+        ),
+    ))
+}
+
+fn unreachable(error: io::Error) -> RunnerFailure {
+    let text = format!("no process is available to run this statement: {error}; try again later");
+    RunnerFailure::Failed(fault(SYSTEM_ERROR, text))
+}
+
+async fn lost(lease: Option<&RunnerLease>) -> RunnerFailure {
+    let Some(lease) = lease else { return RunnerFailure::Lost };
+    match lease.lost().await {
+        Some(KillReason::DiskFull) => RunnerFailure::Failed(fault(DISK_FULL, NEARLY_FULL)),
+        Some(KillReason::Stubborn) => RunnerFailure::Bystander,
+        Some(KillReason::TooLarge) => too_large(),
+        None => RunnerFailure::Lost,
+    }
+}
+
+impl RunnerFailure {
+    /// Returns true if the query should be retried. `losses` is the remaining number of retries
+    /// after a lost runner.
+    fn is_tried_again(&self, losses: &mut usize) -> bool {
+        match self {
+            Self::Bystander => true,
+            Self::Lost => losses.checked_sub(1).map(|left| *losses = left).is_some(),
+            Self::Failed(_) => false,
+        }
+    }
+}
+
+impl RunnerConnection {
+    async fn new(asker: &QueryDispatcher) -> Result<Self, RunnerFailure> {
+        let (stream, lease) = match &asker.venue {
+            RunnerLocation::Here(runner) => {
+                let (ours, theirs) = UnixStream::pair().map_err(unreachable)?;
+                tokio::spawn(runner.clone().serve(theirs));
+                (ours, None)
+            }
+            RunnerLocation::Apart(runners) => {
+                let lease = runners.lease(asker.turns.person()).map_err(unreachable)?;
+                match lease.connect().await {
+                    Ok(stream) => (stream, Some(lease)),
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                        return Err(lost(Some(&lease)).await);
+                    }
+                    Err(error) => return Err(unreachable(error)),
+                }
+            }
+        };
+        let held = Some((MessageStream::new(stream), lease));
+        Ok(Self { held, asker: asker.clone(), is_busy: false })
+    }
+
+    /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
+    /// precede the reply go to the client in `to`, whose flag is then set.
+    async fn ask(
+        &mut self,
+        request: &(impl serde::Serialize + Sync),
+        mut to: Option<(&mut ClientConnection, &mut bool)>,
+    ) -> Result<RunnerReply, RunnerFailure> {
+        let (link, lease) = self.held.as_mut().ok_or(RunnerFailure::Lost)?;
+        let lease = lease.as_ref();
+        let _turn = self.asker.turns.turn().await;
+        self.is_busy = true;
+        runner_protocol::say(link, request);
+        let reply = async {
+            loop {
+                let long = match link.head().await {
+                    Ok((_, bytes)) if bytes > LONG_BYTES && to.is_some() => {
+                        self.asker.turns.sent.room(bytes).await
+                    }
+                    _ => None,
+                };
+                let Ok((kind, body)) = link.next().await else { return Err(lost(lease).await) };
+                let said = (kind == OURS).then(|| serde_json::from_slice(&body)).transpose();
+                let sent = match (said.map_err(|error| unreachable(error.into()))?, &mut to) {
+                    (Some(RunnerReply::Reads), Some((client, _))) => client.announce().await,
+                    (Some(RunnerReply::Reads) | None, None) => Ok(()),
+                    (Some(reply), _) => return Ok(reply),
+                    (None, Some((client, has_begun))) => {
+                        **has_begun = true;
+                        client.link().say_bytes(kind, &body);
+                        drop(body);
+                        client.link().long = long;
+                        client.link().drain().await
+                    }
+                };
+                sent.map_err(DataFusionError::from)?;
+            }
+        };
+        let reply = tokio::select! {
+            reply = reply => reply?,
+            () = outgrown(|| lease.map_or_else(ResidentSizes::default, RunnerLease::sizes)) => return Err(too_large()),
+        };
+        link.rest();
+        self.is_busy = false;
+        Ok(reply)
+    }
+
+    /// Opens a connection and sends its first request, retrying if the runner is lost. Returns the
+    /// connection and the reply.
+    async fn begin(
+        asker: &QueryDispatcher,
+        request: RunnerRequest<&str, &PlanRequest>,
+    ) -> Result<(Self, RunnerReply), RunnerFailure> {
+        let begin = async || {
+            let mut call = Self::new(asker).await?;
+            call.ask(&request, None).await.map(|reply| (call, reply))
+        };
+        let mut losses = LOSSES_MAX;
+        loop {
+            match begin().await {
+                Err(why) if why.is_tried_again(&mut losses) => {}
+                begun => return begun,
+            }
+        }
+    }
+
+    async fn planned(asker: &QueryDispatcher, question: &PlanRequest) -> Result<(Self, PlanSummary), RunnerFailure> {
+        match Self::begin(asker, RunnerRequest::Plan(question)).await? {
+            (call, RunnerReply::Planned(outline)) => Ok((call, outline)),
+            (_, other) => Err(refusal(other)),
+        }
+    }
+}
+
+impl QueryDispatcher {
+    /// Parses a query string into statements. Returns one empty statement if it has none.
+    pub(super) async fn read(&self, text: &str) -> Result<Vec<ParsedCommand>> {
+        if let Some(plain) = parsing::plain(text)? {
+            return Ok(plain);
+        }
+        match RunnerConnection::begin(self, RunnerRequest::Read(text)).await?.1 {
+            RunnerReply::Statements(all) => Ok(all),
+            other => Err(refusal(other).into()),
+        }
+    }
+}
+
+fn refusal(reply: RunnerReply) -> RunnerFailure {
+    match reply {
+        RunnerReply::Failed(state, text) => RunnerFailure::Failed(runner_protocol::failure(state, text)),
+        _ => unreachable(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+impl Drop for RunnerConnection {
+    fn drop(&mut self) {
+        let (Some((link, lease)), was_interrupted) = (self.held.take(), self.is_busy) else {
+            return;
+        };
+        let QueryDispatcher { ending, gone, .. } = self.asker.clone();
+        let is_urgent = move || was_interrupted || ending.is_closed() || gone.is_cancelled();
+        self.asker.ending.spawn(async move {
+            let closed = link.close();
+            let Some(lease) = lease else { return drop(closed.await) };
+            tokio::select! {
+                biased;
+                _either = closed => {}
+                () = lease.kill_when_overdue(is_urgent) => {}
+            }
+        });
+    }
+}
+
+/// A guard that marks the lake as read on drop, unless the runner has replied. The duration of
+/// planning also reveals information.
+struct LakeReadGuard<'a>(Option<&'a LakeReadFlag>);
+
+impl Drop for LakeReadGuard<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|asking| asking.set());
+    }
+}
+
+impl RemoteQuery {
+    pub(super) async fn plan(asker: &QueryDispatcher, mut question: PlanRequest) -> Result<(Self, PlanSummary)> {
+        let (call, outline) = RunnerConnection::planned(asker, &question).await?;
+        if let Some(moment) = &outline.moment {
+            question.sees = SnapshotChoice::Pinned(Some(moment.clone()));
+        }
+        let _kept = asker.turns.keep(OPEN_BYTES + question.bytes() + outline.bytes())?;
+        let (columns, asker) = (outline.columns.clone(), asker.clone());
+        Ok((Self { columns, question, asker, call: Some(call), has_begun: false, _kept }, outline))
+    }
+
+    /// Forwards rows to the client and returns their number. After an error, the query has no more
+    /// rows.
+    pub(super) async fn fetch(&mut self, fetch: FetchRequest, client: &mut ClientConnection) -> Result<u64> {
+        let Some(mut call) = self.call.take() else { return Ok(0) };
+        let (mut unsaid, mut losses) = (LakeReadGuard(Some(&self.asker.asking)), LOSSES_MAX);
+        let reply = loop {
+            match call.ask(&fetch, Some((client, &mut self.has_begun))).await {
+                Err(why) if !self.has_begun && why.is_tried_again(&mut losses) => {
+                    call = RunnerConnection::planned(&self.asker, &self.question).await?.0;
+                }
+                reply => break reply?,
+            }
+        };
+        unsaid.0 = None;
+        let RunnerReply::Sent(count) = reply else { return Err(refusal(reply).into()) };
+        self.has_begun |= count > 0;
+        self.call = (fetch.most == Some(count)).then_some(call);
+        Ok(count)
+    }
+}

@@ -1,0 +1,240 @@
+//! A query's result, read row by row. Execution starts when the first row is requested, so a cursor
+//! that is never fetched costs nothing.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, BytesMut};
+use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
+use datafusion::common::utils::memory::get_record_batch_memory_size;
+use datafusion::error::Result;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::runner::SessionConnection;
+use super::cancellation::survive;
+use writ_lake_pg_dialect::error::{PgError, OUT_OF_MEMORY, fault};
+use writ_lake_pg_dialect::unmarked;
+use writ_lake_pg_dialect::values::{PgType, ValueReader, PgValue, PgTimeZone, binary, text};
+use writ_lake_query::plan::join_sides;
+use writ_lake_query::plan::join_sides::JoinMeasurement;
+
+/// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
+/// hash join, which could be replaced by a sort-merge join.
+const JOIN: &str = "Join";
+const JOIN_ON_KEYS: &str = "HashJoinInput";
+/// The approximate batch size for a sort-merge join, in bytes. That much of each sorted run is in
+/// memory.
+const SORTED_BYTES_AT_ONCE: usize = 256 * 1024;
+/// The batch size for a sort-merge join if rows are long, in rows.
+const SORTED_ROWS_AT_ONCE: usize = 64;
+
+/// The maximum size of a row, in bytes. DataFusion stores a value once even if it appears in many
+/// columns, but a message repeats it for each.
+const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The maximum size of a [`ResultColumn`], in bytes.
+pub(super) const COLUMN_BYTES: usize = 128;
+
+/// The name and type of a result column.
+pub(super) type ResultColumn = (String, PgType);
+
+/// A client's format codes: none for all text, one for all values, or one per value.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct FormatCodes(pub(super) Vec<i16>);
+
+impl FormatCodes {
+    pub(super) fn is_binary(&self, at: usize) -> bool {
+        self.0.get(if self.0.len() == 1 { 0 } else { at }) == Some(&1)
+    }
+
+    pub(super) fn fit(&self, count: usize) -> bool {
+        self.0.len() <= 1 || self.0.len() == count
+    }
+}
+
+enum ResultSource {
+    Waiting(Box<(LogicalPlan, SessionState)>),
+    Running(SendableRecordBatchStream),
+    Ended,
+}
+
+pub(super) struct ResultRows {
+    pub(super) columns: Vec<ResultColumn>,
+    source: ResultSource,
+    /// The current batch, and the range of its rows that have not been read.
+    batch: (Vec<ValueReader>, std::ops::Range<usize>),
+    /// The reservation that holds the batch's memory between fetches, and the batch's size in
+    /// bytes.
+    parked: (MemoryReservation, usize),
+    /// The session's time zone at the latest fetch.
+    zone: PgTimeZone,
+}
+
+/// Removes internal name suffixes from `EXPLAIN` output.
+fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
+    let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
+        Some(texts) => Arc::new(texts.iter().map(|it| it.map(unmarked)).collect::<StringArray>()),
+        None => Arc::clone(column),
+    };
+    Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
+}
+
+/// The first batch of a result, and the stream of the remaining ones.
+type StartedResult = (Option<RecordBatch>, SendableRecordBatchStream);
+
+/// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
+fn begun<'p>(
+    plan: &'p LogicalPlan,
+    planned: Option<Arc<dyn ExecutionPlan>>,
+    state: &'p SessionState,
+    caller: &'p mut SessionConnection,
+) -> BoxFuture<'p, Result<StartedResult>> {
+    let run = async move {
+        let planned = match planned {
+            Some(planned) => planned,
+            None => state.create_physical_plan(plan).await?,
+        };
+        // If the query reads the lake, send that notice now.
+        caller.link().flush().await?;
+        let mut rest = execute_stream(planned, state.task_ctx())?;
+        if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
+            rest = Box::pin(RecordBatchStreamAdapter::new(
+                rest.schema(),
+                rest.map(|it| readable(&it?)),
+            ));
+        }
+        Ok((rest.try_next().await?, rest))
+    };
+    survive(run).boxed()
+}
+
+impl ResultRows {
+    pub(super) fn new(columns: Vec<ResultColumn>, plan: LogicalPlan, state: SessionState) -> Self {
+        Self {
+            columns,
+            parked: (MemoryConsumer::new("cursor").register(&state.runtime_env().memory_pool), 0),
+            source: ResultSource::Waiting(Box::new((plan, state))),
+            batch: (Vec::new(), 0..0),
+            zone: PgTimeZone::UTC,
+        }
+    }
+
+    /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
+    /// after an error.
+    pub(super) async fn next(&mut self, zone: PgTimeZone, caller: &mut SessionConnection) -> Result<Option<usize>> {
+        self.zone = zone;
+        loop {
+            if let Some(row) = self.batch.1.next() {
+                return Ok(Some(row));
+            }
+            self.batch.0.clear();
+            self.parked.0.free();
+            self.parked.1 = 0;
+            let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
+                ResultSource::Waiting(query) => first(query.0, query.1, caller).await?,
+                ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
+                ResultSource::Ended => return Ok(None),
+            };
+            let Some(batch) = batch else { return Ok(None) };
+            self.batch = (
+                batch
+                    .columns()
+                    .iter()
+                    .map(|column| ValueReader::of(column, zone))
+                    .collect::<Result<_>>()?,
+                0..batch.num_rows(),
+            );
+            (self.source, self.parked.1) =
+                (ResultSource::Running(rest), get_record_batch_memory_size(&batch));
+            // Yield, or a result that is always ready could never be cancelled.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Charges the current batch to the user's memory share between fetches, because a session may
+    /// keep many cursors open.
+    pub(super) fn park(&mut self) -> Result<()> {
+        self.parked.0.try_resize(self.parked.1)
+    }
+
+    /// Returns the values and types of the row that [`Self::next`] has just returned.
+    fn values(&self, row: usize) -> impl Iterator<Item = Result<(PgValue<'_>, &PgType)>> {
+        let mut bytes = 0;
+        self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
+            let value = column.get(row)?;
+            bytes += value.items().iter().chain([&value]).map(|part| 1 + part.bytes().len()).sum::<usize>();
+            if bytes > ROW_BYTES_MAX {
+                return Err(fault(TOO_LARGE, format!("a row may have at most {ROW_BYTES_MAX} bytes; select fewer or shorter columns")));
+            }
+            Ok((value, kind))
+        })
+    }
+
+    /// Writes a row in the layout of `DataRow`, which binary `COPY` also uses.
+    pub(super) fn write(&self, row: usize, formats: &FormatCodes, out: &mut BytesMut) -> Result<()> {
+        out.put_u16(self.columns.len() as u16);
+        self.values(row).enumerate().try_for_each(|(at, value)| {
+            let (value, kind) = value?;
+            binary::framed(&value, out, |out| match formats.is_binary(at) {
+                true => binary::write(&value, kind, out),
+                false => {
+                    text::write(&value, kind, self.zone).map(|text| out.put_slice(text.as_bytes()))
+                }
+            })
+        })
+    }
+
+    /// Returns a row's values in text format. `None` is NULL.
+    pub(super) fn texts(&self, row: usize) -> Result<Vec<Option<String>>> {
+        let written = |(value, kind): (PgValue<'_>, _)| {
+            (!value.is_null())
+                .then(|| Ok(text::write(&value, kind, self.zone)?.into_owned()))
+                .transpose()
+        };
+        self.values(row).map(|value| written(value?)).collect()
+    }
+}
+
+fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
+    answer.as_ref().is_err_and(|error| {
+        PgError::of(error).state == OUT_OF_MEMORY && error.to_string().contains(wanted_by)
+    })
+}
+
+/// Runs a plan up to its first batch, retrying if a join runs out of memory.
+///
+/// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
+/// large. The first retry builds on the sides that are actually smaller. Later retries use
+/// sort-merge joins, which can spill to disk.
+async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut SessionConnection) -> Result<StartedResult> {
+    let mut answer = begun(&plan, None, &state, caller).await;
+    if !lacks_memory(&answer, JOIN) {
+        return answer;
+    }
+    let can_sort = lacks_memory(&answer, JOIN_ON_KEYS);
+    let JoinMeasurement { plan: weighed, row_bytes } =
+        survive(join_sides::weigh(&plan, &state)).boxed().await?;
+    if weighed.is_some() {
+        answer = begun(&plan, weighed, &state, caller).await;
+    }
+    let can_sort = can_sort || lacks_memory(&answer, JOIN_ON_KEYS);
+    // Fall back to small batches, because rows that were not measured may be longer.
+    let many = Some(SORTED_BYTES_AT_ONCE / row_bytes).filter(|rows| *rows > SORTED_ROWS_AT_ONCE);
+    for rows in many.into_iter().chain([SORTED_ROWS_AT_ONCE]) {
+        if can_sort && lacks_memory(&answer, "") {
+            let config = state.config_mut();
+            *config = config.clone().with_batch_size(config.batch_size().min(rows));
+            config.options_mut().optimizer.prefer_hash_join = false;
+            answer = begun(&plan, None, &state, caller).await;
+        }
+    }
+    answer
+}

@@ -1,0 +1,220 @@
+//! The runner's side of a query: plans it and sends its rows on request.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use datafusion::error::Result;
+use datafusion::execution::session_state::SessionState;
+use parking_lot::Mutex;
+use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::commands::{SessionCommand, QueryPurpose};
+use super::message_stream::MessageStream;
+use super::rows::ResultRows;
+use super::cancellation::survive;
+use super::runner_protocol;
+use super::runner_protocol::{FetchRequest, RawParameter, SerializedSnapshot, PlanSummary, PlanRequest, RunnerReply, RunnerRequest, SnapshotChoice, RowEncoding};
+use super::{copy_out, parsing};
+use writ_lake_query::plan::read_detection::LakeReadFlag;
+use writ_lake_pg_dialect::error::{INTERNAL, external, fault};
+use writ_lake_pg_dialect::values::{PgValue, binary, text};
+use writ_lake_pg_dialect::{QueryParameter, PlannedQuery, StatementContext, CancelFlag};
+use crate::listen::DisconnectDetector;
+use writ_lake_query::plan::pin_snapshot::at_one_moment;
+use crate::query_report;
+use crate::auditor::AuditorHeader;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_store::lake_view::LakeSnapshot;
+use writ_lake_query::task_tracker::QueryTasks;
+
+/// The maximum number of result columns, as in PostgreSQL.
+const COLUMNS_MAX: usize = 1_664;
+/// The type byte of `DataRow`.
+const ROW: u8 = b'D';
+/// How long DataFusion works ahead for an idle cursor before it is paused. No timeout applies to
+/// that work, and it holds no statement slot.
+const AHEAD_MAX: Duration = Duration::from_millis(500);
+/// The number of auditors whose catalog is cached. Building one takes longer than most statements,
+/// and several megabytes.
+const KNOWN_MAX: usize = 8;
+
+/// Executes queries for sessions.
+#[derive(Debug, Clone)]
+pub(crate) struct QueryExecutor {
+    engine: SqlEngine,
+    /// The runtime on which DataFusion runs.
+    threads: Handle,
+    /// The cached initial session state of recent auditors, most recent first.
+    known: Arc<Mutex<VecDeque<(AuditorHeader, SessionState)>>>,
+}
+
+/// The connection back to the session. All output passes through here, so the notice that the lake
+/// is read always comes first.
+pub(super) struct SessionConnection {
+    link: MessageStream,
+    asking: Arc<LakeReadFlag>,
+}
+
+impl SessionConnection {
+    pub(super) fn link(&mut self) -> &mut MessageStream {
+        if self.asking.take() {
+            runner_protocol::say(&mut self.link, &RunnerReply::Reads);
+        }
+        &mut self.link
+    }
+}
+
+impl QueryExecutor {
+    /// Creates a runner whose queries run on the current runtime.
+    pub(crate) fn new(engine: SqlEngine) -> Self {
+        Self { engine, threads: Handle::current(), known: Arc::default() }
+    }
+
+    /// Serves one query until the session closes the connection, and closes this side once all the
+    /// query's work has stopped.
+    ///
+    /// Call this on a runtime that queries cannot keep busy.
+    pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
+        let (same, stop, work) = (DisconnectDetector::of(&stream)?, CancelFlag::default(), QueryTasks::new());
+        let (threads, caller) =
+            (self.threads.clone(), SessionConnection { link: MessageStream::new(stream), asking: Arc::default() });
+        let answer = work.clone().of(self.answer(caller, stop.clone(), work.clone()));
+        let answer = AbortOnDropHandle::new(threads.spawn(answer));
+        tokio::select! {
+            () = same.closed() => {}
+            // The task ends only when the connection does.
+            _closed = answer => {}
+        }
+        stop.set();
+        work.end().await;
+        same.close().await
+    }
+
+    async fn answer(self, mut caller: SessionConnection, stop: CancelFlag, work: QueryTasks) -> io::Result<()> {
+        let request: RunnerRequest<String, PlanRequest> = runner_protocol::hear(&mut caller.link).await?;
+        let mut rows = None;
+        let first = async {
+            match request {
+                RunnerRequest::Read(text) => parsing::statements(&text).map(RunnerReply::Statements),
+                RunnerRequest::Plan(question) => {
+                    let (outline, planned) = self.plan(question, &mut caller, &stop).await?;
+                    rows = Some(planned);
+                    Ok(RunnerReply::Planned(outline))
+                }
+            }
+        };
+        let mut reply = survive(first).await.unwrap_or_else(|error| RunnerReply::of(&error));
+        loop {
+            reply.say(caller.link());
+            if tokio::time::timeout(AHEAD_MAX, caller.link.head()).await.is_err() {
+                work.pause();
+            }
+            let fetch = runner_protocol::hear(&mut caller.link).await?;
+            work.resume();
+            let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
+            let sent = survive(send(rows, fetch, &mut caller)).await;
+            reply = sent.map_or_else(|error| RunnerReply::of(&error), RunnerReply::Sent);
+        }
+    }
+
+    async fn state(&self, auditor: AuditorHeader) -> Result<SessionState> {
+        let is_theirs = |(of, _): &(AuditorHeader, SessionState)| *of == auditor;
+        let known = self.known.lock().iter().find(|it| is_theirs(it)).map(|it| it.1.clone());
+        let state = match known {
+            Some(state) => state,
+            None => {
+                let share = self.engine.share(&auditor.responsible);
+                self.engine.session_of(share, &auditor.scope).await?.state()
+            }
+        };
+        let mut known = self.known.lock();
+        known.retain(|it| !is_theirs(it));
+        known.push_front((auditor, state.clone()));
+        known.truncate(KNOWN_MAX);
+        Ok(state)
+    }
+
+    async fn plan(
+        &self,
+        question: PlanRequest,
+        caller: &mut SessionConnection,
+        stop: &CancelFlag,
+    ) -> Result<(PlanSummary, ResultRows)> {
+        let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
+        let Some((SessionCommand::Query(purpose), query)) = parsing::query(&text)? else {
+            return Err(fault(INTERNAL, "a runner received a statement that is not a query"));
+        };
+        let following =
+            matches!(purpose, QueryPurpose::Answer).then(|| query_report::following(&query)).flatten();
+        let mut state = self.state(auditor).await?;
+        let config = state.config_mut();
+        *config = std::mem::take(config).with_batch_size(rows_at_once);
+        caller.asking = LakeReadFlag::of(config);
+        stop.of(&mut state);
+        let parameters = parameters.into_iter().map(|given| read(given, &scene));
+        let parameters = parameters.collect::<Result<_>>()?;
+        let mut planned = writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
+        if planned.plan.schema().fields().len() > COLUMNS_MAX {
+            return Err(fault(TOO_LARGE, format!("a result may have at most {COLUMNS_MAX} columns")));
+        }
+        if let QueryPurpose::Explain { verbose, analyze } = purpose {
+            planned = planned.explained(verbose, analyze)?;
+        }
+        let (columns, PlannedQuery { mut plan, parameters, changes, settings }) =
+            (planned.columns(), planned);
+        let mut moment = None;
+        if let SnapshotChoice::Pinned(before) = sees {
+            let mut snapshot = before.as_ref().map(snapshot_of).transpose()?;
+            plan = at_one_moment(plan, &mut snapshot)?.data;
+            moment = snapshot.filter(|_| before.is_none()).map(|it| moment_of(&it)).transpose()?;
+        }
+        let rows = ResultRows::new(columns.clone(), plan, state);
+        Ok((PlanSummary { columns, parameters, changes, settings, moment, following }, rows))
+    }
+}
+
+fn moment_of(snapshot: &LakeSnapshot) -> Result<SerializedSnapshot> {
+    serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived)).map_err(external)
+}
+
+fn snapshot_of(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
+    let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
+    Ok(Arc::new(LakeSnapshot { files: Arc::new(files), derived }))
+}
+
+fn read(RawParameter { kind, bytes, is_binary }: RawParameter, scene: &StatementContext) -> Result<QueryParameter> {
+    let bytes = bytes.map(hex::decode).transpose().map_err(external)?;
+    let value = match &bytes {
+        None => PgValue::Null,
+        Some(bytes) if is_binary => binary::read(bytes, &kind)?,
+        Some(bytes) => text::read(binary::utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?,
+    };
+    Ok(QueryParameter { value: value.owned(), kind })
+}
+
+/// Sends the requested rows and returns their number.
+async fn send(rows: &mut ResultRows, fetch: FetchRequest, caller: &mut SessionConnection) -> Result<u64> {
+    let FetchRequest { most, shape, zone } = fetch;
+    if let RowEncoding::Copy(style) = &shape {
+        return copy_out::send(rows, style, zone, caller).await;
+    }
+    let (mut count, mut body) = (0, BytesMut::new());
+    while most != Some(count)
+        && let Some(row) = rows.next(zone, caller).await?
+    {
+        count += 1;
+        if let RowEncoding::Rows(formats) = &shape {
+            body.clear();
+            rows.write(row, formats, &mut body)?;
+            caller.link().say_bytes(ROW, &body);
+            caller.link().drain().await?;
+        }
+    }
+    rows.park().map(|()| count)
+}

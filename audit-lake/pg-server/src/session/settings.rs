@@ -1,0 +1,316 @@
+//! A session's settings. Only a short list is supported. DataFusion's own settings are excluded,
+//! because its limits apply to all sessions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use datafusion::error::Result;
+use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
+
+use writ_lake_pg_dialect::SettingChange;
+use writ_lake_pg_dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use writ_lake_pg_dialect::values::PgTimeZone;
+use writ_lake_pg_dialect::values::text::truth;
+use writ_lake_pg_dialect::values::time::HOUR;
+
+/// The isolation levels. With the last two, all statements of a transaction see the snapshot of its
+/// first.
+pub(super) const LEVELS: [&str; 4] =
+    ["read uncommitted", "read committed", "repeatable read", "serializable"];
+/// The maximum length of a name or value, in bytes.
+const VALUE_BYTES_MAX: usize = 1_024;
+/// The maximum number of custom settings (names with a dot) in a session.
+const OWN_MAX: usize = 64;
+/// The overhead of a map entry in addition to its name and value, in bytes.
+const ENTRY_BYTES: usize = 128;
+/// PostgreSQL's units of time, in milliseconds.
+const UNITS: [(&str, f64); 7] =
+    [("d", 864e5), ("h", 36e5), ("min", 6e4), ("s", 1e3), ("ms", 1.0), ("", 1.0), ("us", 1e-3)];
+
+/// The values that a setting accepts.
+#[derive(Clone, Copy)]
+enum SettingRule {
+    Fixed,
+    /// Only the default, or one of these spellings that are treated as the default. Results would
+    /// not honor any other value.
+    Only(&'static [&'static str]),
+    OneOf(&'static [&'static str]),
+    /// Any value. The setting has no effect in the lake.
+    Any,
+    Zone,
+    Time,
+}
+
+/// The supported settings, as (name, default, rule, is reported to clients).
+const ALL: [(&str, &str, SettingRule, bool); 34] = [
+    ("application_name", "", SettingRule::Any, true),
+    ("bytea_output", "hex", SettingRule::Only(&[]), false),
+    ("client_encoding", "UTF8", SettingRule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]), true),
+    ("client_min_messages", "notice", SettingRule::Any, false),
+    ("DateStyle", "ISO, MDY", SettingRule::Only(&["iso", "mdy", "iso,mdy"]), true),
+    ("default_table_access_method", "heap", SettingRule::Fixed, false),
+    ("default_transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    ("default_transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), true),
+    ("extra_float_digits", "1", SettingRule::OneOf(&["1", "2", "3"]), false),
+    ("idle_in_transaction_session_timeout", "0", SettingRule::Time, false),
+    ("in_hot_standby", "off", SettingRule::Fixed, true),
+    ("integer_datetimes", "on", SettingRule::Fixed, true),
+    ("IntervalStyle", "postgres", SettingRule::Only(&[]), true),
+    ("is_superuser", "off", SettingRule::Fixed, true),
+    ("jit", "off", SettingRule::Any, false),
+    ("lc_collate", "C", SettingRule::Fixed, false),
+    ("lc_ctype", "C.UTF-8", SettingRule::Fixed, false),
+    ("lc_monetary", "C", SettingRule::Only(&[]), false),
+    ("lc_numeric", "C", SettingRule::Only(&[]), false),
+    ("lc_time", "C", SettingRule::Only(&[]), false),
+    ("lock_timeout", "0", SettingRule::Time, false),
+    ("max_identifier_length", "63", SettingRule::Fixed, false),
+    ("max_index_keys", "32", SettingRule::Fixed, false),
+    ("role", "none", SettingRule::Only(&[]), false),
+    ("row_security", "on", SettingRule::Any, false),
+    ("search_path", "\"$user\", public", SettingRule::Any, false),
+    ("server_encoding", "UTF8", SettingRule::Fixed, true),
+    ("server_version", "17.0", SettingRule::Fixed, true),
+    ("server_version_num", "170000", SettingRule::Fixed, false),
+    ("standard_conforming_strings", "on", SettingRule::Only(&["true"]), true),
+    ("statement_timeout", "0", SettingRule::Time, false),
+    ("TimeZone", "UTC", SettingRule::Zone, true),
+    ("transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    ("transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), false),
+];
+
+fn known(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
+    ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
+}
+
+/// Returns a setting's name in PostgreSQL's canonical spelling.
+pub(super) fn spelled(name: &str) -> &str {
+    known(name).map_or(name, |(name, ..)| name)
+}
+
+/// The settings that were set, keyed by their [`spelled`] names.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SessionSettings {
+    /// The values from the startup message, which `RESET` restores.
+    first: BTreeMap<String, String>,
+    session: BTreeMap<String, String>,
+    /// The values that last until the transaction ends.
+    local: BTreeMap<String, String>,
+}
+
+impl SessionSettings {
+    /// Applies the client's startup parameters. Unsupported ones are ignored, because the client is
+    /// told the effective values. An invalid time zone or timeout is an error.
+    pub(super) fn new(said: &BTreeMap<String, String>) -> Result<Self> {
+        let options =
+            said.get("options").map(|options| options.replace("-c ", "-c")).unwrap_or_default();
+        let options = options.split_whitespace().filter_map(|option| {
+            option.strip_prefix("-c").or(option.strip_prefix("--"))?.split_once('=')
+        });
+        let mut settings = Self::default();
+        for (name, value) in
+            options.chain(said.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        {
+            match (
+                known(name),
+                settings.set(&SettingChange {
+                    name: name.to_owned(),
+                    value: Some(value.to_owned()),
+                    is_local: false,
+                }),
+            ) {
+                (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => return Err(error),
+                _ => settings.first = settings.session.clone(),
+            }
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn get(&self, name: &str) -> &str {
+        match self.local.get(name).or(self.session.get(name)) {
+            Some(value) => value,
+            None if name == "transaction_isolation" => self.get("default_transaction_isolation"),
+            None => known(name).map_or("", |(_, default, ..)| default),
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<(String, String)> {
+        let own = self
+            .session
+            .keys()
+            .chain(self.local.keys().filter(|name| !self.session.contains_key(*name)))
+            .filter(|name| name.contains('.'));
+        ALL.iter()
+            .map(|(name, ..)| *name)
+            .chain(own.map(String::as_str))
+            .map(|name| (name.to_owned(), self.get(name).to_owned()))
+            .collect()
+    }
+
+    /// Returns the approximate size of a copy in bytes, including shadowed values.
+    pub(super) fn bytes(&self) -> usize {
+        let Self { first, session, local } = self;
+        let all = [first, session, local].into_iter().flatten();
+        size_of::<Self>()
+            + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
+    }
+
+    /// Returns the settings that are reported to clients with `ParameterStatus`.
+    pub(super) fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        ALL.into_iter()
+            .filter(|(.., is_reported)| *is_reported)
+            .map(|(name, ..)| (name, self.get(name)))
+    }
+
+    pub(super) fn zone(&self) -> PgTimeZone {
+        PgTimeZone::named(self.get("TimeZone")).unwrap_or(PgTimeZone::UTC)
+    }
+
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        milliseconds(self.get("statement_timeout")).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
+    /// Returns true if all statements of a transaction see the same snapshot.
+    pub(super) fn is_repeatable(&self) -> bool {
+        LEVELS[2..].contains(&self.get("transaction_isolation"))
+    }
+
+    pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
+        let name = spelled(&change.name.to_lowercase()).to_owned();
+        let (default, rule) = match known(&name) {
+            Some((_, default, rule, _)) => (default, rule),
+            None if name.starts_with("datafusion.") => {
+                return Err(fault(REFUSED, "DataFusion settings apply to all sessions and cannot be changed"));
+            }
+            None if name.contains('.') => ("", SettingRule::Any),
+            None => {
+                return Err(fault(
+                    UNDEFINED_OBJECT,
+                    format!(
+                        "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
+                        quoted(&name)
+                    ),
+                ));
+            }
+        };
+        let value = change
+            .value
+            .as_deref()
+            .or(self.first.get(&name).map(String::as_str))
+            .unwrap_or(default);
+        let is_one_more = known(&name).is_none()
+            && self.session.len().max(self.local.len()) > ALL.len() + OWN_MAX;
+        if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
+            return Err(fault(
+                TOO_LARGE,
+                format!(
+                    "a session may have at most {OWN_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
+                ),
+            ));
+        }
+        let value = checked(&name, value, default, rule)?;
+        if change.is_local || name == "transaction_isolation" {
+            self.local.insert(name, value);
+        } else {
+            self.local.remove(&name);
+            self.session.insert(name, value);
+        }
+        Ok(())
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.session = self.first.clone();
+        self.local.retain(|name, _| name == "transaction_isolation");
+    }
+
+    /// Discards the transaction-local values after a commit.
+    pub(super) fn commit(&mut self) {
+        self.local.clear();
+    }
+}
+
+/// Validates a value and returns it as `SHOW` prints it.
+fn checked(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
+    let invalid = |hint: &str| {
+        fault(
+            INVALID_VALUE,
+            format!(
+                "invalid value for parameter \"{name}\": {}; write it as {hint}",
+                quoted(value)
+            ),
+        )
+    };
+    let is = |known: &&str| known.eq_ignore_ascii_case(value);
+    match rule {
+        SettingRule::Fixed => {
+            Err(fault(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
+        }
+        SettingRule::Only(others)
+            if is(&default)
+                || others.iter().any(is)
+                || truth(value).is_some_and(|it| Some(it) == truth(default)) =>
+        {
+            Ok(default.to_owned())
+        }
+        SettingRule::Only(_) => Err(unsupported(format!("{name} values other than {default}"))),
+        SettingRule::OneOf(all) => all
+            .iter()
+            .copied()
+            .find(is)
+            .map(str::to_owned)
+            .ok_or_else(|| invalid(&format!("one of: {}", all.join(", ")))),
+        SettingRule::Any => Ok(value.to_owned()),
+        SettingRule::Zone => zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'")),
+        SettingRule::Time => {
+            let ms = milliseconds(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
+            let whole =
+                UNITS.iter().find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
+            Ok(whole.map_or_else(
+                || "0".to_owned(),
+                |(unit, length)| format!("{}{unit}", ms / *length as u64),
+            ))
+        }
+    }
+}
+
+/// Normalizes a `TimeZone` value. A number is an offset in hours ahead of UTC.
+fn zone(said: &str) -> Option<String> {
+    if let Ok(hours) = said.parse::<f64>() {
+        let ahead = Some(hours)
+            .filter(|hours| hours.abs() < 16.0)
+            .map(|hours| (hours * HOUR as f64) as i64)?;
+        let short = |ahead| {
+            if ahead == 0 {
+                "+00".to_owned()
+            } else {
+                PgTimeZone::Fixed(ahead).name().trim_end_matches(":00").to_owned()
+            }
+        };
+        return Some(format!("<{}>{}", short(ahead), short(-ahead)));
+    }
+    PgTimeZone::named(said).map(|zone| {
+        if let PgTimeZone::Named(known) = zone { known.name().to_owned() } else { said.to_uppercase() }
+    })
+}
+
+/// Parses a duration into whole milliseconds. A non-zero duration gives at least 1.
+fn milliseconds(said: &str) -> Option<u64> {
+    let number = said.trim().trim_end_matches(char::is_alphabetic);
+    let (_, length) =
+        UNITS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
+    let ms = Some(number.trim().parse::<f64>().ok()? * length)
+        .filter(|ms| (0.0..=f64::from(i32::MAX)).contains(ms))?;
+    Some((ms.round() as u64).max(u64::from(ms > 0.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_postgresql_reads_them() {
+        let said = ["300", "1.5s", "2 min", "1h", "10us", "0", "soon", "-1", "1 S"];
+        let read = [300, 1_500, 120_000, 3_600_000, 1, 0].map(Some).into_iter().chain([None; 3]);
+        assert_eq!(said.map(milliseconds).to_vec(), read.collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,91 @@
+//! Transactions. The lake is read-only, so a transaction affects only settings, the current time
+//! and the snapshot.
+//!
+//! As in PostgreSQL, every statement runs in a transaction. Without `BEGIN`, it ends with the
+//! `Query` message or with `Sync`.
+
+use datafusion::error::Result;
+use pgwire::messages::response::TransactionStatus;
+use writ_model::sqlstate::{SqlState, TOO_LARGE};
+
+use super::settings::SessionSettings;
+use super::runner_protocol::SerializedSnapshot;
+use super::quotas::RetainedMemory;
+use writ_lake_pg_dialect::error::{fault, quoted};
+
+/// The maximum number of savepoints in a transaction.
+const SAVEPOINTS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Transaction {
+    /// `Idle` means an implicit transaction, not started by `BEGIN`.
+    pub(super) status: TransactionStatus,
+    /// True if the transaction covers a query string with several statements.
+    pub(super) is_of_several: bool,
+    /// The start time, in microseconds since the Unix epoch.
+    pub(super) began: i64,
+    /// The first statement's snapshot, if the isolation level makes all statements share it.
+    pub(super) snapshot: Option<SerializedSnapshot>,
+    /// The settings that a rollback restores.
+    pub(super) before: SessionSettings,
+    savepoints: Vec<(String, (SessionSettings, RetainedMemory))>,
+}
+
+impl Transaction {
+    pub(super) fn new(settings: &SessionSettings, now: i64) -> Self {
+        Self {
+            status: TransactionStatus::Idle,
+            is_of_several: false,
+            began: now,
+            snapshot: None,
+            before: settings.clone(),
+            savepoints: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_block(&self) -> bool {
+        self.status != TransactionStatus::Idle
+    }
+
+    /// Refuses `what` outside a transaction block.
+    pub(super) fn needed_for(&self, what: &str) -> Result<()> {
+        if self.is_block() {
+            Ok(())
+        } else {
+            Err(fault(SqlState("25P01"), format!("{what} can only be used in transaction blocks")))
+        }
+    }
+
+    pub(super) fn save(&mut self, name: &str, settings: (SessionSettings, RetainedMemory)) -> Result<()> {
+        self.needed_for("SAVEPOINT")?;
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
+            return Err(fault(
+                TOO_LARGE,
+                format!("a transaction may have at most {SAVEPOINTS_MAX} savepoints; release some"),
+            ));
+        }
+        self.savepoints.push((name.to_owned(), settings));
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Result<usize> {
+        self.needed_for("a savepoint")?;
+        let found = self.savepoints.iter().rposition(|(its, _)| its == name);
+        found.ok_or_else(|| {
+            fault(SqlState("3B001"), format!("savepoint {} does not exist", quoted(name)))
+        })
+    }
+
+    pub(super) fn release(&mut self, name: &str) -> Result<()> {
+        self.find(name).map(|at| self.savepoints.truncate(at))
+    }
+
+    /// Rolls back to a savepoint, which also clears a failed state. Returns the settings saved with
+    /// it.
+    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<SessionSettings> {
+        let at = self.find(name)?;
+        self.savepoints.truncate(at + 1);
+        self.status = TransactionStatus::Transaction;
+        Ok(self.savepoints[at].1.0.clone())
+    }
+}

@@ -1,0 +1,200 @@
+//! Hosts SQL sessions in separate processes, so that no statement can take down ingest.
+//!
+//! A session process and its [runners](crate::runners) open only the lake's files and the
+//! connections to its workers. It is restarted whenever it exits, and connections wait for it.
+//! Non-auditors get a second process, started at their first login, so that they cannot disrupt
+//! auditors.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use writ_node::directory::private_directory;
+
+use writ_lake_query::lake_error::LakeError;
+use crate::launch::{ProcessLauncher, UnlinkedSocket, SqlProgram};
+use writ_lake_query::memory::resource_ledger::{ResourceLedger, OF_AUDITORS, SESSIONS_VARIABLE};
+use crate::session::{QueryExecutor, SqlSessions, RunnerLocation};
+use writ_lake_query::scope::ReadScope;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_query::workers::WorkerRoster;
+
+/// The minimum time between two starts, so that a crashing process does not spin.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// The number of attempts to remove the spill directory at shutdown. The next start removes any
+/// remainder.
+const REMOVALS_MAX: usize = 8;
+/// The spill directories under the data directory: one for auditors, and one for other readers.
+const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
+
+/// The place where SQL sessions run.
+#[derive(Debug, Clone)]
+pub enum SqlHost {
+    /// In the lake's own process, which a statement could crash. For tests.
+    InProcess,
+    /// In a process of its own.
+    Process(SqlProgram),
+}
+
+/// Connects readers with their sessions.
+#[derive(Debug)]
+pub(crate) struct SessionConnector {
+    auditors: SessionEndpoint,
+    others: SessionEndpoint,
+    /// Cancelled once a non-auditor has connected.
+    others_came: CancellationToken,
+}
+
+impl SessionConnector {
+    /// Opens a connection for a new session with this scope.
+    pub(crate) async fn connect(&self, scope: &ReadScope) -> io::Result<UnixStream> {
+        if scope.is_of_an_auditor() {
+            return self.auditors.connect().await;
+        }
+        self.others_came.cancel();
+        self.others.connect().await
+    }
+
+    /// Returns the endpoints that may have sessions.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = &SessionEndpoint> {
+        std::iter::once(&self.auditors)
+            .chain(self.others_came.is_cancelled().then_some(&self.others))
+    }
+}
+
+/// An endpoint that serves SQL sessions.
+#[derive(Debug)]
+pub(crate) enum SessionEndpoint {
+    /// Tasks in this process.
+    Here(SqlSessions),
+    /// The process that listens on this socket.
+    There(UnlinkedSocket),
+}
+
+impl SessionEndpoint {
+    /// Opens a connection for a new session.
+    pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
+        match self {
+            Self::There(socket) => socket.connect().await,
+            Self::Here(sessions) => {
+                let (ours, theirs) = UnixStream::pair()?;
+                let sessions = sessions.clone();
+                // Ends when our side of the connection is dropped.
+                tokio::spawn(async move {
+                    if let Err(error) = sessions.serve(theirs).await {
+                        tracing::info!(%error, "a SQL session ended");
+                    }
+                });
+                Ok(ours)
+            }
+        }
+    }
+}
+
+/// Keeps one session process running.
+#[derive(Debug)]
+struct ProcessSupervisor {
+    launch: ProcessLauncher,
+    spill: PathBuf,
+    /// The ledger, and the process's slot in it.
+    ledger: (Arc<ResourceLedger>, usize),
+    /// Owned by the supervisor, so that connections queue while the process is down.
+    listener: OwnedFd,
+}
+
+impl SqlHost {
+    /// Returns the connector, and the supervisors that the caller must run for auditors and other
+    /// readers. In-process sessions use `engine` and need no supervisors.
+    pub(crate) fn open(
+        self,
+        engine: &SqlEngine,
+        data_dir: &Path,
+        tables: &Path,
+    ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
+        let others_came = CancellationToken::new();
+        let Self::Process(program) = self else {
+            let here = || SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(engine.clone()))));
+            return Ok((SessionConnector { auditors: here(), others: here(), others_came }, None));
+        };
+        let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
+        let [auditors, others] = [OF_AUDITORS, OF_AUDITORS + 1].map(|place| {
+            let (socket, listener) = UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
+            let (program, tables) = (program.clone(), tables.to_owned());
+            let launch = ProcessLauncher { program, tables, key: engine.key() };
+            let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
+            let supervisor = ProcessSupervisor { launch, spill, ledger, listener };
+            Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
+        });
+        let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
+        let supervisors = SessionSupervisors { of_auditors, of_others, others_came: others_came.clone() };
+        Ok((SessionConnector { auditors, others, others_came }, Some(supervisors)))
+    }
+}
+
+/// Keeps both session processes running.
+#[derive(Debug)]
+pub(crate) struct SessionSupervisors {
+    of_auditors: ProcessSupervisor,
+    of_others: ProcessSupervisor,
+    others_came: CancellationToken,
+}
+
+impl SessionSupervisors {
+    /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
+    pub(crate) async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
+        let Self { of_auditors, of_others, others_came } = self;
+        let others = async {
+            // Remove the spill files of a killed process now, because the next one may not start
+            // soon.
+            let _none = std::fs::remove_dir_all(&of_others.spill);
+            stop.run_until_cancelled(others_came.cancelled()).await;
+            of_others.run(watch::channel(WorkerRoster::default()).1, stop.clone()).await;
+        };
+        tokio::join!(of_auditors.run(roster, stop.clone()), others);
+    }
+}
+
+impl ProcessSupervisor {
+    /// Starts the process and restarts it whenever it exits. Kills it when `stop` is cancelled.
+    async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
+        while !stop.is_cancelled() {
+            let next = Instant::now() + RESTART_AFTER;
+            match self.run_once(roster.clone(), &stop).await {
+                Ok(()) => break,
+                Err(error) => {
+                    tracing::error!(%error, "the SQL session process stopped; restarting it");
+                }
+            }
+            stop.run_until_cancelled(tokio::time::sleep_until(next)).await;
+        }
+        // Spill files hold record contents in cleartext. Runners outlive their sessions briefly,
+        // and may still create one.
+        for _ in 0..REMOVALS_MAX {
+            match std::fs::remove_dir_all(&self.spill) {
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                _ => break,
+            }
+        }
+    }
+
+    /// Runs the process once. Returns `Ok` only when the lake stops.
+    async fn run_once(
+        &self,
+        roster: watch::Receiver<WorkerRoster>,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
+        // A killed process leaves its spill files behind.
+        match std::fs::remove_dir_all(&self.spill) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => private_directory(&self.spill)?,
+        }
+        let account = (SESSIONS_VARIABLE, self.ledger.0.name(self.ledger.1));
+        self.launch.start(self.listener.try_clone()?, &self.spill, account)?.run(roster, stop).await
+    }
+}

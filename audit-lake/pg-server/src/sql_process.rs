@@ -1,0 +1,267 @@
+//! The entry point of the SQL processes: session processes and their runners.
+//!
+//! Each gets a listening socket as its standard input. It exits with its parent, which it detects
+//! when the socket on its standard output closes.
+
+use std::io::{self, BufRead, BufReader};
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use tokio::sync::watch;
+use writ_audit::keys::PublicKey;
+
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_store::delta::log_follower::LogFollower;
+use crate::launch::{KEY_VARIABLE, ProcessLauncher, SqlProgram};
+use writ_lake_query::memory::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, SESSIONS_VARIABLE, SharedResource};
+use crate::listen::ACCEPT_PAUSE;
+use crate::session::{QueryExecutor, SqlSessions, RunnerLocation};
+use writ_lake_query::memory::resident_memory;
+use crate::runners::RunnerPool;
+use writ_lake_query::memory::memory_pool::QueryMemoryPool;
+use writ_lake_query::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
+use writ_lake_query::workers::{WorkerRoster, WorkerPool};
+
+/// The stack size of each thread, in bytes. Planning is recursive. Only the used part takes memory.
+const STACK_BYTES: usize = 256 * 1024 * 1024;
+/// The nice value of SQL processes. Under CPU contention, queries get a third of the time that
+/// ingest gets.
+const NICENESS: i32 = 5;
+/// The maximum number of threads for blocking file I/O.
+const BLOCKING_THREADS_MAX: usize = 16;
+/// The address space limit excluding stacks, in bytes. The process dies if it needs more.
+const MEMORY_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
+/// The file and value that make this process the first victim of the Linux OOM killer.
+const FIRST_TO_GO: (&str, &str) = ("/proc/self/oom_score_adj", "1000");
+/// The interval of the runtime's heartbeat, and between polls of the lake's log. Polling leaves the
+/// next statement few commits to catch up on.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The interval between checks by the watchdog thread.
+const WATCH_EVERY: Duration = Duration::from_millis(100);
+
+/// The time that all threads may be busy parsing statements before the process exits, so that a
+/// restart can serve others.
+const STUCK_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the worker thread count. It exceeds the core count, because a sort can hold a thread per
+/// core for seconds and must not delay the next query.
+fn threads() -> usize {
+    2 * std::thread::available_parallelism().map_or(1, usize::from) + 2
+}
+
+/// Configures a runtime's threads for a SQL process.
+pub fn prepare(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
+    // Threads and runners inherit the session process's priority. If this fails, they run at normal
+    // priority.
+    if std::env::var_os(SESSIONS_VARIABLE).is_some() {
+        let _refused = rustix::process::nice(NICENESS);
+    }
+    runtime
+        .worker_threads(threads())
+        .thread_stack_size(STACK_BYTES)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+}
+
+/// Serves sessions over the lake's tables in `tables`, or serves queries if a session process
+/// started this one as a runner. The process exits with its parent. Its runtime should be
+/// configured by [`prepare`].
+pub async fn serve(tables: &Path) -> Result<(), LakeError> {
+    limit_memory().map_err(LakeError::SqlProcess)?;
+    let (listener, key) = (inherited(), key());
+    let (listener, key) =
+        (listener.map_err(LakeError::SqlProcess)?, key.map_err(LakeError::SqlProcess)?);
+    match std::env::var(LEDGER_VARIABLE) {
+        Ok(account) => {
+            call_this_process("writ-runner");
+            let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
+            run_queries(listener, LogFollower::open(tables, key)?, Arc::new(account)).await
+        }
+        Err(_) => serve_sessions(listener, tables, key).await.map_err(LakeError::SqlProcess),
+    }
+}
+
+async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
+    call_this_process("writ-sessions");
+    let (pulse, (tell, roster)) = (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
+    let looked_at = pulse.clone();
+    watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;
+    // Run this same executable, even if it was upgraded on disk. The last argument is the tables
+    // directory.
+    let mut arguments: Vec<_> =
+        std::env::args_os().skip(1).map(|it| it.to_string_lossy().into()).collect();
+    arguments.pop();
+    let program = SqlProgram { program: "/proc/self/exe".into(), arguments };
+    let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
+    let account = LedgerSlot::open(&std::env::var(SESSIONS_VARIABLE).map_err(io::Error::other)?)?;
+    let runners = RunnerPool::start(launch, std::env::temp_dir(), roster)?;
+    let sessions = SqlSessions::new(RunnerLocation::Apart(Arc::clone(&runners)));
+    let serve = |stream| {
+        let sessions = sessions.clone();
+        async move { sessions.serve(stream).await }
+    };
+    tokio::select! {
+        () = pulse.beat() => Ok(()),
+        () = runners.look_after(&account) => Ok(()),
+        failed = accept(listener, serve) => failed,
+    }
+}
+
+async fn run_queries(
+    listener: UnixListener,
+    follower: LogFollower,
+    account: Arc<LedgerSlot>,
+) -> Result<(), LakeError> {
+    let (follower, workers) = (Arc::new(follower), Arc::new(WorkerPool::default()));
+    let shares = QueryMemoryPool::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
+    let engine = SqlEngine::sharing(Arc::<LogFollower>::clone(&follower), shares)?;
+    let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
+    let share_the_disk =
+        move || account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)));
+    watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
+    // Warm up: the first session is slow to create.
+    drop(engine.session().await?);
+    let runner = QueryExecutor::new(engine);
+    // Use a dedicated thread, so that cancellation is received while all other threads compute.
+    let calls = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(accept(listener, |stream| runner.clone().serve(stream)))
+    });
+    tokio::select! {
+        () = catch_up(follower) => Ok(()),
+        failed = calls => failed.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess),
+    }
+}
+
+/// Sets the process name that `ps` and `top` show. A process started as `/proc/self/exe` would
+/// otherwise be called `exe`.
+pub fn call_this_process(name: &str) {
+    let _nameless = std::fs::write("/proc/self/comm", name);
+}
+
+fn key() -> io::Result<PublicKey> {
+    let key = std::env::var(KEY_VARIABLE).map_err(io::Error::other)?;
+    key.parse().map_err(io::Error::other)
+}
+
+/// Limits this process's address space, disables core dumps, and makes it the OOM killer's first
+/// victim.
+pub fn limit_memory() -> io::Result<()> {
+    let most = MEMORY_BYTES_MAX + ((threads() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
+    let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
+    setrlimit(Resource::As, limit(most))?;
+    // A core dump would contain audit records, and would delay the restart.
+    setrlimit(Resource::Core, limit(0))?;
+    let (file, score) = FIRST_TO_GO;
+    if let Err(error) = std::fs::write(file, score) {
+        tracing::debug!(%error, "could not set oom_score_adj");
+    }
+    Ok(())
+}
+
+/// The last time that the runtime had a free thread, or `None` before it starts serving.
+#[derive(Debug, Clone, Default)]
+struct RuntimeHeartbeat(Arc<Mutex<Option<Instant>>>);
+
+impl RuntimeHeartbeat {
+    async fn beat(&self) {
+        loop {
+            *self.0.lock() = Some(Instant::now());
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Exits if this process is too large, or has no thread left for other sessions.
+    fn end_if_unwell(&self) {
+        if resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
+        {
+            tracing::error!("SQL sessions exceeded the memory limit; exiting");
+            std::process::exit(1)
+        }
+        if self.0.lock().is_some_and(|last| last.elapsed() > STUCK_MAX) {
+            tracing::error!("SQL sessions are blocking all threads; exiting");
+            std::process::exit(1)
+        }
+    }
+}
+
+/// Starts the watchdog, on its own thread because the runtime's may all be busy.
+///
+/// It exits the process when the parent ends, passes each roster to `tell`, and calls `look`
+/// periodically. The first roster is delivered before this returns.
+fn watch(
+    tell: impl Fn(WorkerRoster) + Send + 'static,
+    look: impl Fn() + Send + 'static,
+) -> io::Result<()> {
+    let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+    parent.set_read_timeout(Some(WATCH_EVERY))?;
+    let (mut parent, mut line) = (BufReader::new(parent), Vec::new());
+    // The parent sends only worker rosters.
+    let mut hear = move || match parent.read_until(b'\n', &mut line) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
+        Ok(0) | Err(_) => std::process::exit(0),
+        Ok(_) => {
+            tell(serde_json::from_slice(&std::mem::take(&mut line)).unwrap_or_default());
+            true
+        }
+    };
+    while !hear() {}
+    let runtime = tokio::runtime::Handle::current();
+    let watch = move || {
+        loop {
+            hear();
+            // Wake an idle thread: if the one that drove timers and I/O is now computing, no other
+            // takes over until woken.
+            drop(runtime.spawn(async {}));
+            look();
+        }
+    };
+    std::thread::Builder::new().name("lake-watch".to_owned()).spawn(watch).map(drop)
+}
+
+/// Returns the inherited listening socket for sessions or queries.
+fn inherited() -> io::Result<UnixListener> {
+    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    listener.set_nonblocking(true).map(|()| listener)
+}
+
+async fn catch_up(follower: Arc<LogFollower>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let follower = Arc::clone(&follower);
+        let caught_up = tokio::task::spawn_blocking(move || follower.catch_up()).await;
+        // The next query reports the error.
+        if let Ok(Err(error)) = caught_up {
+            tracing::debug!(%error, "the lake's log cannot be read");
+        }
+    }
+}
+
+/// Accepts connections forever, and serves each in its own task.
+async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
+    listener: UnixListener,
+    serve: impl Fn(tokio::net::UnixStream) -> F,
+) -> io::Result<()> {
+    let listener = tokio::net::UnixListener::from_std(listener)?;
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let served = serve(stream);
+                tokio::spawn(async move {
+                    if let Err(error) = served.await {
+                        tracing::info!(%error, "a connection for SQL ended");
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

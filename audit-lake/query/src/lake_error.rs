@@ -1,0 +1,58 @@
+//! Errors that prevent a lake process from starting or serving.
+
+use std::path::PathBuf;
+
+use datafusion::error::DataFusionError;
+
+use writ_lake_store::error::StoreError;
+
+/// Wraps a storage error so that a query can return it.
+pub(crate) fn from_store(error: StoreError) -> DataFusionError {
+    DataFusionError::External(error.into())
+}
+
+/// An error that prevents the lake from starting or serving.
+#[derive(Debug, thiserror::Error)]
+pub enum LakeError {
+    /// A storage error.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A port cannot be listened on.
+    #[error(
+        "cannot listen on {address}: {source}; stop what uses the port, or set another `{option}`"
+    )]
+    Listen {
+        /// The address.
+        address: String,
+        /// The option that sets it.
+        option: &'static str,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+    /// The certificate cannot be used: the lake does not serve without one.
+    #[error(
+        "TLS: {0}; the lake does not serve without TLS: remove identity.pb from its data directory and enrol again"
+    )]
+    Tls(String),
+    /// Enrolment or the configuration watch failed.
+    #[error(transparent)]
+    Node(#[from] writ_node::NodeError),
+    /// An entry in `workers` is not a valid address.
+    #[error(
+        "`{0}` in `workers` is not a valid address; write HOST:PORT, with a host from the worker's `host_names`"
+    )]
+    Worker(String),
+    /// A worker cannot find the lake's files.
+    #[error(
+        "{0} has no records/ and derived/; mount the lake's `tables` directory there, read-only"
+    )]
+    NoTables(PathBuf),
+    /// The SQL engine could not be set up.
+    #[error("SQL: {0}")]
+    Sql(#[from] DataFusionError),
+    /// The process that runs auditors' SQL could not be set up.
+    #[error(
+        "the process for auditors' SQL: {0}; check that this user may start processes and write the data directory"
+    )]
+    SqlProcess(std::io::Error),
+}

@@ -1,0 +1,241 @@
+//! The query memory pool, divided fairly between people across this process and the other runners.
+//! Nobody can take all of it, however many sessions they open.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::memory_pool::{
+    MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
+};
+use parking_lot::Mutex;
+
+use crate::memory::resource_ledger::{LedgerSlot, SharedResource};
+
+/// The multiple of the remaining free memory that one person may use. A lone user gets three
+/// quarters of the pool.
+const TIMES_FREE: usize = 3;
+const MIB: usize = 1024 * 1024;
+/// The prefixes of DataFusion's consumer names for the buffering and the merging phase of a sort.
+const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
+
+/// The query memory budget, and each person's use of it.
+#[derive(Debug)]
+pub(crate) struct QueryMemoryPool {
+    bytes_max: usize,
+    /// The memory in use in this process.
+    used_bytes: Mutex<usize>,
+    /// This runner's ledger slot, if other processes share the budget.
+    account: Option<Arc<LedgerSlot>>,
+    people: Mutex<HashMap<String, Arc<PersonMemory>>>,
+}
+
+#[derive(Debug, Default)]
+struct PersonMemory {
+    used_bytes: AtomicUsize,
+    /// The number of their sorts and aggregations that can spill to disk.
+    spilling: AtomicUsize,
+}
+
+/// One session's handle to its person's share of the pool.
+#[derive(Debug)]
+pub(crate) struct MemoryShare {
+    all: Arc<QueryMemoryPool>,
+    name: String,
+    person: Arc<PersonMemory>,
+}
+
+impl QueryMemoryPool {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+        Self::beside_others(bytes_max, None)
+    }
+
+    pub(crate) fn beside_others(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
+        let (used_bytes, people) = Default::default();
+        Arc::new(Self { bytes_max, used_bytes, account, people })
+    }
+
+    fn set_used(&self, used: &mut usize, bytes: usize) {
+        *used = bytes;
+        self.account.as_ref().inspect(|account| account.set(SharedResource::Memory, bytes as u64));
+    }
+
+    /// Returns a handle to this person's share, which all of their sessions use together.
+    pub(crate) fn of(self: &Arc<Self>, name: &str) -> Arc<MemoryShare> {
+        let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_default());
+        Arc::new(MemoryShare { all: Arc::clone(self), name: name.to_owned(), person })
+    }
+}
+
+/// Returns true if a consumer takes all the memory that it gets, but can work with less. A merge
+/// opens as many files as its memory allows.
+fn is_greedy(consumer: &MemoryConsumer) -> bool {
+    consumer.can_spill() || consumer.name().starts_with(SORT.1)
+}
+
+/// Returns the number of fair shares that a consumer counts for. A sort's buffering and merging
+/// phases count as one.
+fn parts(consumer: &MemoryConsumer) -> usize {
+    usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT.0))
+}
+
+impl Drop for MemoryShare {
+    fn drop(&mut self) {
+        let mut people = self.all.people.lock();
+        // Only this handle and the map still refer to the person.
+        if Arc::strong_count(&self.person) <= 2 {
+            people.remove(&self.name);
+        }
+    }
+}
+
+impl fmt::Display for MemoryShare {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}(of {} bytes)", self.name(), self.all.bytes_max)
+    }
+}
+
+impl MemoryPool for MemoryShare {
+    fn name(&self) -> &'static str {
+        "share"
+    }
+
+    fn register(&self, consumer: &MemoryConsumer) {
+        self.person.spilling.fetch_add(parts(consumer), Ordering::Relaxed);
+    }
+
+    fn unregister(&self, consumer: &MemoryConsumer) {
+        self.person.spilling.fetch_sub(parts(consumer), Ordering::Relaxed);
+    }
+
+    fn grow(&self, _: &MemoryReservation, additional: usize) {
+        let mut all = self.all.used_bytes.lock();
+        let bytes = *all + additional;
+        self.all.set_used(&mut all, bytes);
+        self.person.used_bytes.fetch_add(additional, Ordering::Relaxed);
+    }
+
+    fn shrink(&self, _: &MemoryReservation, shrink: usize) {
+        let mut all = self.all.used_bytes.lock();
+        let bytes = all.saturating_sub(shrink);
+        self.all.set_used(&mut all, bytes);
+        self.person.used_bytes.fetch_sub(shrink, Ordering::Relaxed);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
+        let mut all = self.all.used_bytes.lock();
+        let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
+        let here = *all + additional;
+        let elsewhere = self.all.account.as_ref().map(|account| account.of_others(SharedResource::Memory));
+        let wanted = here + elsewhere.unwrap_or_default() as usize;
+        let free = self.all.bytes_max.checked_sub(wanted);
+        // Spillable consumers evenly split half of what other people leave, so that none fails
+        // because of another.
+        let others = wanted.saturating_sub(theirs);
+        let each = self.all.bytes_max.saturating_sub(others)
+            / 2
+            / self.person.spilling.load(Ordering::Relaxed).max(1);
+        // A consumer that holds nothing yet has nothing to spill.
+        let is_unfair = is_greedy(reservation.consumer())
+            && reservation.size() > 0
+            && reservation.size() + additional > each;
+        if is_unfair || free.is_none_or(|free| theirs > free.saturating_mul(TIMES_FREE)) {
+            let text = format!(
+                "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
+                theirs.div_ceil(MIB),
+                reservation.consumer().name(),
+                self.all.bytes_max / MIB,
+                others / MIB,
+            );
+            return Err(DataFusionError::ResourcesExhausted(text));
+        }
+        self.all.set_used(&mut all, here);
+        self.person.used_bytes.store(theirs, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn reserved(&self) -> usize {
+        *self.all.used_bytes.lock()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit::Finite(self.all.bytes_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use datafusion::arrow::array::RecordBatch;
+    use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+    use datafusion::prelude::{SessionConfig, SessionContext};
+
+    fn take(share: &Arc<MemoryShare>) -> MemoryReservation {
+        let pool: Arc<dyn MemoryPool> = Arc::<MemoryShare>::clone(share);
+        let reservation = MemoryConsumer::new("a join").register(&pool);
+        while reservation.try_grow(MIB).is_ok() {}
+        reservation
+    }
+
+    #[test]
+    fn nobody_takes_all_of_the_memory() {
+        let shares = QueryMemoryPool::new(64 * MIB);
+        let erin = shares.of("user:erin");
+        let first = take(&erin);
+        assert_eq!(first.size(), 48 * MIB);
+        // Another session of hers gets no more, another person does.
+        assert_eq!(take(&shares.of("user:erin")).size(), 0);
+        let lee = shares.of("user:lee");
+        let others = take(&lee);
+        assert_eq!(others.size(), 12 * MIB);
+        let refused = first.try_grow(MIB).expect_err("she has her part").to_string();
+        assert!(refused.contains("for a join"), "{refused}");
+        drop((first, others));
+        assert_eq!((erin.reserved(), take(&lee).size()), (0, 48 * MIB));
+        drop((erin, lee));
+        assert!(shares.people.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn several_sorts_go_on_with_the_disk_side_by_side() {
+        let pool = QueryMemoryPool::new(256 * MIB).of("user:erin");
+        let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
+        let mut config = SessionConfig::new().with_target_partitions(2).with_batch_size(64);
+        config.options_mut().optimizer.prefer_hash_join = false;
+        let context = SessionContext::new_with_config_rt(config, runtime.expect("a runtime"));
+        let side = "SELECT value AS k, repeat('x', 10000) AS t FROM generate_series(1, 15000)";
+        let sql = format!(
+            "SELECT count(*) AS n FROM ({side}) a JOIN ({side}) b ON a.k = b.k WHERE a.t >= b.t HAVING count(*) = 15000"
+        );
+        let joined = context.sql(&sql).await.expect("planned").collect().await.expect("joined");
+        assert_eq!(joined.iter().map(RecordBatch::num_rows).sum::<usize>(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_merge_of_one_sort_leaves_memory_for_the_others() {
+        let pool = QueryMemoryPool::new(128 * MIB).of("user:erin");
+        let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
+        let config = SessionConfig::new().with_target_partitions(2).with_batch_size(2);
+        let context = SessionContext::new_with_config_rt(config, runtime.expect("a runtime"));
+        let texts =
+            "SELECT md5(value::text) || repeat('x', 1000000) AS t FROM generate_series(1, 900)";
+        let sql = format!("SELECT max(length(t)) FROM ({texts} ORDER BY 1 OFFSET 1)");
+        context.sql(&sql).await.expect("planned").collect().await.expect("sorted");
+    }
+
+    #[test]
+    fn runners_share_the_memory_and_one_that_is_killed_gives_back_its_part() {
+        let ledger = crate::memory::resource_ledger::ResourceLedger::new().expect("a ledger");
+        let [erin, lee] = [0, 1].map(|place| {
+            let account = LedgerSlot::open(&ledger.name(place)).expect("an account");
+            QueryMemoryPool::beside_others(64 * MIB, Some(Arc::new(account))).of("somebody")
+        });
+        let hers = take(&erin);
+        assert_eq!((hers.size(), take(&lee).size()), (48 * MIB, 12 * MIB));
+        ledger.clear(0);
+        assert_eq!(take(&lee).size(), 48 * MIB);
+    }
+}

@@ -1,0 +1,326 @@
+//! Spill files for queries that exceed their memory.
+//!
+//! They share a disk with commits. The kernel would buffer gigabytes and flush them at once,
+//! stalling a commit behind them. Spill writers therefore sync as they write.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use datafusion::error::Result;
+use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
+use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
+use futures::stream::{BoxStream, Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
+
+use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
+use writ_lake_pg_dialect::error::NEARLY_FULL;
+use writ_lake_store::disk_space::{RESERVE_BYTES, has_free};
+use writ_lake_store::ingest::blocking;
+use crate::memory::file_remover::FileRemover;
+
+/// The limit on the spill files of all queries together, in bytes. Ingest may need the same disk.
+pub(crate) const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
+/// The longest that a thread waits for the lock before it hands its other tasks to another thread.
+const QUICK: Duration = Duration::from_millis(1);
+
+/// The spill file factory of one process.
+#[derive(Debug, Clone)]
+pub(crate) struct SpillManager {
+    /// Creates the files, and accounts for them until they are deleted.
+    disk: Arc<DiskManager>,
+    /// Locked during disk I/O, so that a process has only one write in flight, however many threads
+    /// spill.
+    dirty: Arc<Mutex<UnsyncedFiles>>,
+    remover: Arc<FileRemover>,
+}
+
+/// The number of unsynced bytes in each file, oldest first.
+#[derive(Debug, Default)]
+struct UnsyncedFiles {
+    files: VecDeque<(Arc<Path>, usize)>,
+    bytes: usize,
+}
+
+impl UnsyncedFiles {
+    fn place(&self, path: &Arc<Path>) -> Option<usize> {
+        self.files.iter().rposition(|(it, _)| Arc::ptr_eq(it, path))
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        self.bytes + bytes <= DIRTY_BYTES_MAX
+    }
+
+    /// Syncs the oldest files until `bytes` more may be written, and charges them to `path`.
+    fn make_room(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
+        while !self.has_room(bytes)
+            && let Some((oldest, its)) = self.files.pop_front()
+        {
+            self.bytes -= its;
+            File::open(oldest)?.sync_data()?;
+        }
+        match self.place(path) {
+            Some(at) => self.files[at].1 += bytes,
+            None => self.files.push_back((Arc::clone(path), bytes)),
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn forget(&mut self, path: &Arc<Path>) {
+        let gone = self.place(path).and_then(|at| self.files.remove(at));
+        self.bytes -= gone.map_or(0, |(_, its)| its);
+    }
+}
+
+impl SpillManager {
+    /// Spills under `directory`, or under the temporary directory if it is `None`.
+    pub(crate) fn new(directory: Option<PathBuf>) -> Result<Self> {
+        let mode = directory.map(|it| DiskManagerMode::Directories(vec![it])).unwrap_or_default();
+        let disk = DiskManager::builder().with_mode(mode);
+        let disk = disk.with_max_temp_directory_size(SPILL_BYTES_MAX).build()?;
+        Ok(Self {
+            disk: Arc::new(disk),
+            dirty: Arc::default(),
+            remover: Arc::new(FileRemover::start()?),
+        })
+    }
+
+    /// Limits this process to three quarters of the space that `of_others` leaves, and returns the
+    /// bytes that it uses.
+    pub(crate) fn beside(&self, of_others: u64) -> u64 {
+        let room = SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3;
+        let _has_a_disk = self.disk.set_max_temp_directory_size(room);
+        self.disk.used_disk_space()
+    }
+
+    /// Runs a write of `bytes` under the lock, after any pending deletions that it needs for space.
+    /// If that may be slow, this thread's other tasks move to another thread.
+    fn in_turn<T>(
+        &self,
+        path: &Path,
+        bytes: usize,
+        write: impl FnOnce(&mut UnsyncedFiles) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let is_reserved = || !has_free(path, RESERVE_BYTES + bytes as u64);
+        let is_full = || {
+            self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
+                || is_reserved()
+        };
+        if let Some(mut dirty) =
+            self.dirty.try_lock_for(QUICK).filter(|it| it.has_room(bytes) && !is_full())
+        {
+            return write(&mut dirty);
+        }
+        blocking(|| {
+            let mut dirty = self.dirty.lock();
+            while self.remover.is_busy() && is_full() {
+                MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));
+            }
+            if is_reserved() { Err(io::Error::other(NEARLY_FULL)) } else { write(&mut dirty) }
+        })
+    }
+}
+
+impl TempFileFactory for SpillManager {
+    fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
+        let file = self.disk.create_tmp_file(description)?;
+        let path = file.path().ok_or_else(|| io::Error::other("a spill file without a path"))?;
+        let kept = SpillFileGuard { path: path.into(), last: Some(Arc::clone(&file)), spill: self.clone() };
+        Ok(Arc::new(GuardedSpillFile { file, kept: Arc::new(kept) }))
+    }
+}
+
+/// Hands the last reference to a spill file to the remover. The final close of a deleted file
+/// blocks on the disk, so a query must never perform it.
+struct SpillFileGuard {
+    path: Arc<Path>,
+    /// `None` once the remover owns it.
+    last: Option<Arc<dyn SpillFile>>,
+    spill: SpillManager,
+}
+
+impl Drop for SpillFileGuard {
+    fn drop(&mut self) {
+        let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
+        let last = self.last.take();
+        self.spill.remover.later(move || {
+            // Small, short-lived files are never synced.
+            dirty.lock().forget(&path);
+            drop(last);
+        });
+    }
+}
+
+/// A spill file, or a writer or reader of one. `file` must be dropped before `kept`.
+struct GuardedSpillFile<T> {
+    file: T,
+    kept: Arc<SpillFileGuard>,
+}
+
+impl SpillFile for GuardedSpillFile<Arc<dyn SpillFile>> {
+    fn size(&self) -> Option<u64> {
+        self.file.size()
+    }
+
+    fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
+        Ok(Box::pin(GuardedSpillFile { file: self.file.read_stream()?, kept: Arc::clone(&self.kept) }))
+    }
+
+    fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
+        Ok(Box::new(GuardedSpillFile { file: self.file.open_writer()?, kept: Arc::clone(&self.kept) }))
+    }
+}
+
+impl<T: Stream + Unpin> Stream for GuardedSpillFile<T> {
+    type Item = T::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T::Item>> {
+        self.file.poll_next_unpin(cx)
+    }
+}
+
+impl Write for GuardedSpillFile<Box<dyn SpillWriter>> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let SpillFileGuard { path, spill, .. } = &*self.kept;
+        let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
+        spill.in_turn(path, bytes.len(), |dirty| {
+            dirty.make_room(path, bytes.len())?;
+            self.file.write(bytes)
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl SpillWriter for GuardedSpillFile<Box<dyn SpillWriter>> {
+    fn finish(&mut self) -> Result<()> {
+        self.file.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::TryStreamExt;
+
+    use super::*;
+    use writ_lake_store::records::write_throttle::tests::{MUCH_BYTES, is_bounded, piles_up};
+    use crate::memory::memory_pool::QueryMemoryPool;
+
+    fn written(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
+        let file = disk.create_tmp_file("a test").expect("a file");
+        file.open_writer().expect("a writer").write_all(bytes).expect("written");
+        file
+    }
+
+    fn of_queries(directory: &Path, spill: &SpillManager) -> Arc<DiskManager> {
+        let runtime = crate::sql::runtime(directory, &QueryMemoryPool::new(1), spill.clone());
+        Arc::clone(&runtime.expect("a runtime").disk_manager)
+    }
+
+    fn files_below(directory: &Path) -> Vec<PathBuf> {
+        let list = |at: &Path| {
+            std::fs::read_dir(at).expect("listed").map(|it| it.expect("an entry").path())
+        };
+        list(directory).flat_map(|at| list(&at)).collect()
+    }
+
+    /// Closes the files on this thread. The kernel charges cancelled writes to the thread that
+    /// closes a file last.
+    fn close_last(directory: &Path, files: Vec<Arc<dyn SpillFile>>) {
+        let open: Vec<_> = files_below(directory).iter().flat_map(File::open).collect();
+        assert_eq!(open.len(), files.len());
+        drop(files);
+        assert!(files_below(directory).is_empty());
+    }
+
+    #[test]
+    fn a_query_ends_while_the_disk_is_busy_and_its_files_count_until_they_are_gone() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let spill = SpillManager::new(Some(directory.path().into())).expect("a directory");
+        let file = written(&of_queries(Path::new(""), &spill), b"rows");
+        let left = || (spill.beside(0), files_below(directory.path()).len());
+        let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
+        std::thread::spawn(move || {
+            drop(file);
+            ended.send(())
+        });
+        has_ended.recv_timeout(Duration::from_secs(60)).expect("it has not waited");
+        assert_eq!(left(), (4, 1));
+        drop(at_the_disk);
+        spill.remover.wait_while(|| true);
+        assert_eq!(left(), (0, 0));
+    }
+
+    #[test]
+    fn the_next_query_has_the_room_of_one_that_has_ended() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
+        let (runtime, spill) =
+            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
+        spill.beside(SPILL_BYTES_MAX - 8);
+        let disk = of_queries(Path::new(""), &spill);
+        let (first, next) = (written(&disk, b"rows"), written(&disk, b""));
+        let mut next = next.open_writer().expect("a writer");
+        assert!(next.write(b"rows").is_err(), "the control: the first still runs");
+        let (go_on, slow) = std::sync::mpsc::channel();
+        spill.remover.later(move || slow.recv().expect("told"));
+        drop(first);
+        let done = runtime.spawn(async move {
+            // It runs when this one waits, or has failed.
+            tokio::spawn(async move { go_on.send(()) });
+            next.write_all(b"rows")
+        });
+        runtime.block_on(done).expect("no panic").expect("room");
+    }
+
+    #[test]
+    fn little_waits_for_the_disk_however_it_is_spread_over_files() {
+        for files in [1, 7, 100] {
+            let bytes = vec![7; MUCH_BYTES / files];
+            let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
+            let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
+            let ours = |at: &Path| of_queries(at, &spill(at));
+            assert!(is_bounded(|at| close_last(at, all(ours(at)))), "{files} files");
+            assert!(
+                piles_up(|at| close_last(at, all(spill(at).disk))),
+                "the control: the engine's own"
+            );
+        }
+    }
+
+    #[test]
+    fn other_tasks_go_on_while_one_waits_for_the_disk() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
+        let (runtime, spill) =
+            (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
+        let (disk, (ran, has_run)) =
+            (of_queries(Path::new(""), &spill), std::sync::mpsc::channel());
+        let _at_the_disk = spill.dirty.lock();
+        runtime.spawn(async move {
+            tokio::spawn(async move { ran.send(()) });
+            written(&disk, b"rows")
+        });
+        has_run.recv_timeout(Duration::from_secs(60)).expect("the other task has run");
+    }
+
+    #[tokio::test]
+    async fn what_was_spilled_is_read_back_and_leaves_nothing() {
+        let spill = SpillManager::new(None).expect("a directory");
+        let bytes: Vec<u8> = (0..251).cycle().take(DIRTY_BYTES_MAX + 5).collect();
+        let file = written(&of_queries(Path::new(""), &spill), &bytes);
+        let read: Vec<_> = file.read_stream().expect("a stream").try_collect().await.expect("read");
+        assert!(read.concat() == bytes);
+        assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (bytes.len() as u64, 5));
+        drop(file);
+        spill.remover.wait_while(|| true);
+        assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (0, 0));
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads one partition of a scan, file by file. In each row group it decodes the filter's columns
+//! first, and then the other columns for the matching rows.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::sync::Arc;
+
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::filter_record_batch;
+use datafusion::common::exec_err;
+use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
+use datafusion::error::Result;
+use datafusion::execution::TaskContext;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use object_store::{GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt};
+use parquet::file::metadata::PageIndexPolicy;
+
+use super::predicate::ScanPredicate;
+use super::row_group::{ScanRowGroup, DecodedBatch};
+use super::row_selection::WantedRows;
+use super::{ReadExec, TimeSlice};
+use writ_lake_store::records::empty_strings::with_addresses;
+use crate::scan::ScanFile;
+
+type DecodedBatches = Box<dyn Iterator<Item = Result<DecodedBatch>> + Send>;
+
+/// Returns true if the statistics prove that no row of the group matches.
+fn is_ruled_out(by: Option<&PruningPredicate>, group: &ScanRowGroup) -> bool {
+    by.is_some_and(|by| by.prune(group).is_ok_and(|may| may == [false]))
+}
+
+pub(super) struct PartitionReader {
+    scan: ReadExec,
+    context: Arc<TaskContext>,
+    store: Arc<dyn ObjectStore>,
+    turn: TimeSlice,
+    files: std::vec::IntoIter<ScanFile>,
+    /// The remaining row groups of the current file.
+    groups: VecDeque<(ObjectMeta, ScanRowGroup)>,
+    /// The remaining batches of the current row group.
+    rows: DecodedBatches,
+}
+
+impl PartitionReader {
+    pub(super) fn new(
+        scan: ReadExec,
+        files: Vec<ScanFile>,
+        context: Arc<TaskContext>,
+    ) -> Result<Self> {
+        let store = context.runtime_env().object_store(ObjectStoreUrl::parse(scan.read.url)?)?;
+        let turn = TimeSlice::new(context.session_config().batch_size());
+        let (files, rows) = (files.into_iter(), Box::new(std::iter::empty()));
+        Ok(Self { scan, context, store, turn, files, groups: VecDeque::new(), rows })
+    }
+
+    /// Returns the next batch of matching rows.
+    pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            self.turn.share().await;
+            if let Some(rows) = self.rows.next() {
+                let (rows, schema) =
+                    (rows?, Arc::clone(self.scan.properties.eq_properties.schema()));
+                let columns = schema.fields().iter().map(|field| rows.column(field)).collect();
+                let count = RecordBatchOptions::new().with_row_count(Some(rows.wanted.len()));
+                let all = RecordBatch::try_new_with_options(schema, columns, &count)?;
+                let wanted = filter_record_batch(&all, &BooleanArray::from(rows.wanted))?;
+                return Ok(Some(with_addresses(&wanted)?));
+            } else if let Some((object, group)) = self.groups.pop_front() {
+                self.begin(&object, &group).await?;
+            } else if let Some(file) = self.files.next() {
+                self.groups = self.groups_of(file).await?;
+            } else {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn groups_of(&mut self, file: ScanFile) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
+        let ScanFile { path, size_bytes: size, columns, .. } = file;
+        let (location, last_modified) = (path.into(), Default::default());
+        let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
+        // Files are immutable, so their footers are cached across queries.
+        let known = self.context.runtime_env().cache_manager.get_file_metadata_cache();
+        let footer = DFParquetMetadata::new(&*self.store, &object)
+            .with_file_metadata_cache(Some(known))
+            .with_page_index_policy(Some(PageIndexPolicy::Skip));
+        let (footer, read) = (footer.fetch_metadata().await?, &self.scan.read);
+        let mut numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
+        if read.is_newest_first {
+            numbers.reverse();
+        }
+        let group = |number| {
+            let (table, footer) = (Arc::clone(&read.table), Arc::clone(&footer));
+            (object.clone(), ScanRowGroup { table, columns, footer, number })
+        };
+        Ok(numbers.into_iter().map(group).collect())
+    }
+
+    fn pruning(&self, by: &Arc<dyn PhysicalExpr>) -> Option<PruningPredicate> {
+        let builder =
+            PruningPredicateBuilder::new().with_file_schema(Arc::clone(&self.scan.read.table));
+        builder.try_build(Arc::clone(by)).ok()
+    }
+
+    /// Finds the matching rows of a row group, and starts reading them.
+    async fn begin(&mut self, object: &ObjectMeta, group: &ScanRowGroup) -> Result<()> {
+        let read = Arc::clone(&self.scan.read);
+        let by_filter = read.pruning.get_or_init(|| self.pruning(read.filter.as_ref()?));
+        if is_ruled_out(by_filter.as_ref(), group) {
+            return Ok(());
+        }
+        let hints = self.scan.hints_now()?;
+        if hints.iter().any(|hint| is_ruled_out(self.pruning(hint).as_ref(), group)) {
+            return Ok(());
+        }
+        let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload
+        else {
+            return exec_err!("{} is not a local file", object.location);
+        };
+        let hints = hints.iter().map(|hint| ScanPredicate::new(hint, &read.table));
+        let wanted = self.sift((group, &file), &hints.collect::<Result<Vec<_>>>()?).await?;
+        if wanted.count() > 0 {
+            self.rows =
+                Box::new(group.unpack(&file, (&read.columns, &[]), &wanted, self.turn.rows)?);
+        }
+        Ok(())
+    }
+
+    /// Applies the predicates, cheapest first. One that fails is retried after all others, so that
+    /// only a row that passes those can fail the statement.
+    async fn sift(
+        &mut self,
+        (group, file): (&ScanRowGroup, &File),
+        hints: &[ScanPredicate],
+    ) -> Result<WantedRows> {
+        let conditions = &self.scan.read.conditions;
+        let mut all: Vec<(usize, &ScanPredicate)> =
+            conditions.iter().chain(hints).enumerate().collect();
+        all.sort_by_cached_key(|(_, condition)| condition.price(group));
+        let (mut wanted, mut failed) = (WantedRows::all(group.rows()), Vec::new());
+        for (at, condition) in all {
+            match condition.sift((group, file), &wanted, &mut self.turn).await {
+                Ok(left) if left.count() == 0 => return Ok(left),
+                Ok(left) => wanted = left,
+                Err(_) => failed.push(at),
+            }
+        }
+        for (_, condition) in conditions.iter().enumerate().filter(|(at, _)| failed.contains(at)) {
+            wanted = condition.sift_strictly((group, file), &wanted, &mut self.turn).await?;
+        }
+        Ok(wanted)
+    }
+}

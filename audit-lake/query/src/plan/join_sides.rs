@@ -1,0 +1,118 @@
+//! Chooses the build side of each join by measuring its inputs.
+//!
+//! DataFusion has no size estimates for `access`, for filtered inputs, or for a reader's share of a
+//! table. When its choice does not fit in memory, both sides are read alternately until one ends,
+//! and that one is the smaller. Only rows that the reader may see are counted.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::{Join, LogicalPlan, Projection, build_join_schema};
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use futures::TryStreamExt;
+
+use crate::sql::QUERY_MEMORY_BYTES_MAX;
+use writ_lake_pg_dialect::semi_join_dedup::SemiJoinDedup;
+use crate::workers::DistributingPlanner;
+
+/// The per-row overhead of a join's hash table, in bytes.
+const INDEX_BYTES: usize = 32;
+
+/// The result of measuring a statement's joins.
+#[derive(Debug)]
+pub(crate) struct JoinMeasurement {
+    /// A plan that builds on the smaller side of each join, or `None` if neither side of some join
+    /// fits in memory.
+    pub(crate) plan: Option<Arc<dyn ExecutionPlan>>,
+    /// The largest average row size of any batch, in bytes.
+    pub(crate) row_bytes: usize,
+}
+
+/// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
+/// in a recursive query, is left as written.
+pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
+    let mut plan = state.optimize(plan)?;
+    let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
+    scales.state.config_mut().options_mut().optimizer.join_reordering = false;
+    for place in 0.. {
+        let mut found = None;
+        plan = with_join(plan, place, |join| Ok(LogicalPlan::Join(found.insert(join).clone())))?;
+        let Some(join) = found else { break };
+        match scales.smaller(&join).await {
+            Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
+            Ok(Some(BuildSide::Right)) if !join.null_aware => plan = with_join(plan, place, swapped)?,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+    Ok(JoinMeasurement { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
+}
+
+/// Replaces the join at position `place` in a post-order traversal.
+fn with_join(
+    plan: LogicalPlan,
+    place: usize,
+    mut replace: impl FnMut(Join) -> Result<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    let mut places = 0..;
+    let replaced = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Join(join) if places.next() == Some(place) => {
+            Ok(Transformed::new(replace(join)?, true, TreeNodeRecursion::Stop))
+        }
+        other => Ok(Transformed::no(other)),
+    });
+    Ok(replaced?.data)
+}
+
+/// Returns an equivalent plan with the join's sides swapped.
+fn swapped(join: Join) -> Result<LogicalPlan> {
+    let (left, right, join_type) = (join.right, join.left, join.join_type.swap());
+    let schema = build_join_schema(left.schema(), right.schema(), &join_type)?.into();
+    let on = join.on.into_iter().map(|(left, right)| (right, left)).collect();
+    let swapped = LogicalPlan::Join(Join { left, right, join_type, schema, on, ..join });
+    Ok(LogicalPlan::Projection(Projection::new_from_schema(swapped.into(), join.schema)))
+}
+
+/// A side of a join. DataFusion builds on the left one.
+#[derive(Clone, Copy)]
+enum BuildSide {
+    Left,
+    Right,
+}
+
+struct JoinMeasurer {
+    /// A session with join reordering disabled.
+    state: SessionState,
+    row_bytes: usize,
+}
+
+impl JoinMeasurer {
+    /// Plans for local execution, because a plan for workers would be optimized again.
+    async fn plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        DistributingPlanner(Arc::default()).create_physical_plan(plan, &self.state).await
+    }
+
+    /// Returns the smaller side, or `None` if neither fits in memory.
+    async fn smaller(&mut self, join: &Join) -> Result<Option<BuildSide>> {
+        let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
+        let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
+        let [left, right] = SemiJoinDedup::sides(join.join_type, sides, whole)
+            .map(|side| execute_stream(side, self.state.task_ctx()));
+        let (mut left, mut right) = ((0, BuildSide::Left, left?), (0, BuildSide::Right, right?));
+        while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {
+            let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
+            let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };
+            let values = batch.columns().iter().map(|it| it.to_data().get_slice_memory_size());
+            let bytes = values.sum::<Result<usize, _>>()? + INDEX_BYTES * batch.num_rows();
+            self.row_bytes = self.row_bytes.max(bytes.checked_div(batch.num_rows()).unwrap_or(0));
+            // A join without keys is charged for the whole buffers behind a sliced batch.
+            *all +=
+                if join.on.is_empty() { bytes.max(batch.get_array_memory_size()) } else { bytes };
+            // Yield, because an always-ready input would otherwise block cancellation.
+            tokio::task::yield_now().await;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,64 @@
+//! Pins all tables of a statement to one snapshot. Otherwise each scan would see the lake at a
+//! different time, and a row could appear in two tables or in none.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::error::Result;
+use datafusion::logical_expr::{LogicalPlan, TableScan};
+use datafusion::optimizer::AnalyzerRule;
+
+use crate::plan::security_barrier::SecurityBarrier;
+use crate::provider::LakeTableProvider;
+use writ_lake_store::lake_view::LakeSnapshot;
+
+/// An analyzer rule that pins every scan of a statement to the lake's current snapshot.
+#[derive(Debug)]
+pub(crate) struct PinSnapshot;
+
+impl AnalyzerRule for PinSnapshot {
+    fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
+        Ok(at_one_moment(plan, &mut None)?.data)
+    }
+
+    fn name(&self) -> &str {
+        "one_snapshot"
+    }
+}
+
+/// Pins the plan's scans to the snapshot `now`. If `now` is `None`, sets it to the current
+/// snapshot.
+pub(crate) fn at_one_moment(
+    plan: LogicalPlan,
+    now: &mut Option<Arc<LakeSnapshot>>,
+) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::TableScan(scan) => shown(scan, now),
+        node => Ok(Transformed::no(node)),
+    })
+}
+
+fn shown(mut scan: TableScan, now: &mut Option<Arc<LakeSnapshot>>) -> Result<Transformed<LogicalPlan>> {
+    let provider = source_as_provider(&scan.source).ok();
+    if let Some(barrier) = provider.as_ref().and_then(|it| it.downcast_ref::<SecurityBarrier>()) {
+        let behind = at_one_moment(barrier.plan().clone(), now)?;
+        if behind.transformed {
+            scan.source = provider_as_source(Arc::new(SecurityBarrier::new(behind.data)));
+        }
+        return Ok(Transformed::new_transformed(LogicalPlan::TableScan(scan), behind.transformed));
+    }
+    let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<LakeTableProvider>());
+    // A scan that already has a snapshot was pinned earlier, together with the rest of the
+    // statement.
+    let Some((files, lake)) = files.and_then(|files| Some((files, files.lake()?))) else {
+        return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
+    };
+    let snapshot = match now {
+        Some(now) => Arc::clone(now),
+        None => Arc::clone(now.insert(Arc::new(lake.snapshot()?))),
+    };
+    scan.source = provider_as_source(Arc::new(files.at(snapshot)));
+    Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
+}

@@ -1,0 +1,288 @@
+//! Security barriers for tables that a reader may see only in part.
+//!
+//! DataFusion may evaluate a reader's expressions on any row, and an error, a row count or a plan
+//! could then leak that row. Hidden rows are therefore filtered out in a separate plan that the
+//! optimizer cannot see into. Only leakproof predicates are pushed into that plan.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::{DataType, SchemaRef, TimeUnit};
+use datafusion::catalog::view::ViewTable;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{TreeNodeIterator, TreeNodeRecursion};
+use datafusion::datasource::TableType;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::session_state::SessionState;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::expr::{Cast, InList, Like};
+use datafusion::logical_expr::{
+    Between, BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown, lit,
+};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
+use datafusion::physical_plan::execution_plan::reset_plan_states;
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation,
+};
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+};
+
+use writ_lake_pg_dialect::optimizer::physical::hinted;
+
+/// The columns that hold lists of names, and may be searched behind the barrier.
+const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
+/// The maximum length of a search pattern for those columns, in bytes.
+const PATTERN_BYTES_MAX: usize = 128;
+/// The cost budget for a reader's predicates behind the barrier, in comparisons. A search costs
+/// `SEARCH_WORK`. With a larger budget, timing could reveal that a hidden row matches a guess.
+const WORK_MAX: usize = 64;
+const SEARCH_WORK: usize = 16;
+
+/// A table that exposes the rows of a plan and nothing else about it.
+#[derive(Debug)]
+pub(crate) struct SecurityBarrier(ViewTable);
+
+impl SecurityBarrier {
+    pub(crate) fn new(plan: LogicalPlan) -> Self {
+        Self(ViewTable::new(plan, None))
+    }
+
+    /// Returns the plan behind the barrier.
+    pub(crate) fn plan(&self) -> &LogicalPlan {
+        self.0.logical_plan()
+    }
+}
+
+#[async_trait]
+impl TableProvider for SecurityBarrier {
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        let schema = self.schema();
+        let supported = |filter: &&Expr| match work(filter, &schema).is_some() {
+            true => TableProviderFilterPushDown::Inexact,
+            false => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(supported).collect())
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let filters = let_in(filters, &self.schema());
+        let state = state.as_any().downcast_ref::<SessionState>();
+        let mut state = state.cloned().ok_or_else(|| {
+            DataFusionError::Internal("unexpected session type in a scan of the lake".to_owned())
+        })?;
+        // Timestamps are converted to the session's time zone outside the barrier.
+        state.config_mut().options_mut().execution.time_zone = None;
+        // The outer optimizer has not chosen build sides for these joins.
+        state.config_mut().options_mut().optimizer.join_reordering = true;
+        let behind = self.0.scan(&state, projection, &filters, limit).await?;
+        Ok(Arc::new(BarrierExec { behind, hints: Vec::new() }))
+    }
+}
+
+/// Returns the predicates to push behind the barrier, cheapest first.
+fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
+    let mut all: Vec<_> = filters.iter().filter_map(|it| Some((work(it, schema)?, it))).collect();
+    all.sort_by_key(|(work, _)| *work);
+    let within = all.into_iter().scan(WORK_MAX, |left, (work, filter)| {
+        *left = left.checked_sub(work)?;
+        Some(filter.clone())
+    });
+    within.collect()
+}
+
+/// Returns the cost of a leakproof expression: a comparison of columns and constants, or a search
+/// for a name in a list. These cannot fail on any row. Returns `None` for any other expression,
+/// which could leak a row.
+fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
+    use Operator::{RegexMatch, RegexNotMatch};
+    let all =
+        |parts: &[&Expr]| parts.iter().try_fold(1, |sum, part| Some(sum + work(part, schema)?));
+    match filter {
+        Expr::Column(_) | Expr::Literal(..) => Some(0),
+        // The pattern was already validated during parsing.
+        Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
+            search(left, right, "_,|()^$")
+        }
+        Expr::Like(Like { expr, pattern, escape_char: None, case_insensitive: false, .. }) => {
+            let name = pattern.as_literal()?.try_as_str()??.strip_prefix('%')?.strip_suffix('%')?;
+            search(expr, &lit(name), ",.:@-")
+        }
+        Expr::ScalarFunction(call) if call.name() == "strpos" => {
+            search(call.args.first()?, call.args.last()?, "_,.:@- ")
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(*op) => all(&[left, right]),
+        Expr::Not(part) | Expr::IsNull(part) | Expr::IsNotNull(part) => all(&[part]),
+        Expr::InList(InList { expr, list, .. })
+            if list.iter().all(|item| item.as_literal().is_some()) =>
+        {
+            all(&[expr])
+        }
+        Expr::Between(Between { expr, low, high, .. }) => all(&[expr, low, high]),
+        // A time in the session's zone.
+        Expr::Cast(Cast { expr, field }) => {
+            let of = schema.field_with_name(expr.try_as_col()?.name()).ok()?;
+            (is_time(of.data_type()) && is_time(field.data_type())).then_some(0)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the cost of searching a list column for a short pattern of letters, digits and `signs`.
+/// Such a search can neither fail nor be slow.
+fn search(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
+    let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
+    let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
+    (is_plain && LISTS.contains(&list.try_as_col()?.name())).then_some(SEARCH_WORK)
+}
+
+/// Returns true for a dynamic filter of a sort or join whose keys are plain columns. It only
+/// compares them with values, so it is leakproof.
+fn is_hint_of_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
+    filter.is::<DynamicFilterPhysicalExpr>()
+        && filter.children().iter().all(|key| key.is::<Column>())
+}
+
+fn is_time(kind: &DataType) -> bool {
+    matches!(kind, DataType::Timestamp(TimeUnit::Microsecond, Some(_)))
+}
+
+fn compares(op: Operator) -> bool {
+    use Operator::{And, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq, Or};
+    matches!(op, And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+/// Executes the plan behind a barrier. DataFusion sees a leaf node with no inputs, statistics or
+/// metrics.
+#[derive(Debug)]
+struct BarrierExec {
+    behind: Arc<dyn ExecutionPlan>,
+    /// The dynamic filters that were pushed into the plan. A join computes its filter only if some
+    /// node holds it.
+    hints: Vec<Arc<dyn PhysicalExpr>>,
+}
+
+impl DisplayAs for BarrierExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BarrierExec")
+    }
+}
+
+impl ExecutionPlan for BarrierExec {
+    fn name(&self) -> &'static str {
+        "BarrierExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.behind.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.hints.iter().apply_until_stop(visit)
+    }
+
+    fn handle_child_pushdown_result(
+        &self,
+        _: FilterPushdownPhase,
+        offered: ChildPushdownResult,
+        config: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let filters = offered.parent_filters.iter().map(|it| Arc::clone(&it.filter));
+        let hints: Vec<_> = filters.filter(is_hint_of_columns).collect();
+        let mut taken = FilterPushdownPropagation::all_unsupported(offered);
+        if !hints.is_empty() {
+            let behind = hinted(Arc::clone(&self.behind), hints.clone(), config)?;
+            taken.updated_node = Some(Arc::new(Self { behind, hints }) as _);
+        }
+        Ok(taken)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+        _: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self {
+            behind: reset_plan_states(Arc::clone(&self.behind))?,
+            hints: Vec::new(),
+        }))
+    }
+
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        self.behind.execute(partition, context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::datatypes::Schema;
+    use datafusion::logical_expr::{binary_expr, col};
+
+    use super::*;
+
+    #[test]
+    fn little_work_is_done_on_the_rows_of_others() {
+        let passed = |filters: &[Expr]| let_in(filters, &Arc::new(Schema::empty())).len();
+        let matches = |name, pattern| binary_expr(col(name), Operator::RegexMatch, lit(pattern));
+        let (list, kinds) =
+            (col("on_behalf_of"), matches("statement_kinds", "(^|,)(drop|copy_in)(,|$)"));
+        assert_eq!(
+            passed(&[kinds.clone(), list.clone().like(lit("%user:lee%")), col("seq").gt(lit(1))]),
+            3
+        );
+        assert_eq!(passed(&vec![kinds.clone(); 200]), WORK_MAX / SEARCH_WORK);
+        let many = |one: Expr| vec![one; 50].into_iter().reduce(Expr::or).expect("some");
+        for slow in [
+            many(kinds),
+            many(col("seq").gt(lit(1))),
+            list.clone().ilike(lit("%lee%")),
+            list.like(lit("%l_e%")),
+            matches("on_behalf_of", "l.*e"),
+            matches("statement_text", "secret"),
+        ] {
+            assert_eq!(passed(std::slice::from_ref(&slow)), 0, "{slow}");
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! The lake's files as tables for DataFusion: plain Parquet scans, each over the files of one snapshot.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::ScalarValue;
+use datafusion::datasource::TableType;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::prelude::{ident, lit};
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+
+use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
+use crate::plan::read_detection::LakeReadFlag;
+use crate::plan::batch_size::BatchSizeOverride;
+use writ_lake_store::records::columns;
+use writ_lake_store::derived;
+use writ_lake_store::derived::{DerivedManifest, DerivedFile, DerivedTable};
+use writ_lake_store::records::value_sizes::LongValueSizes;
+use writ_lake_store::records::row::bigint;
+use crate::scan::{ScanRequest, ScanFile, may_be_long};
+use writ_lake_store::delta::table;
+use writ_lake_store::delta::table::DataFile;
+use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
+
+/// The object store URLs of the records directory and the derived tables directory.
+pub(crate) const RECORDS_URL: &str = "writ-lake://records";
+const DERIVED_URL: &str = "writ-lake://derived";
+/// The column that holds a record's position in the lake.
+const INDEX_COLUMN: &str = "lake_index";
+
+/// Registers the directories of the lake in `lake` as object stores.
+pub(crate) fn register_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
+    for (url, directory) in [(RECORDS_URL, table::DIRECTORY), (DERIVED_URL, derived::DIRECTORY)] {
+        // If the directory is missing, nothing refers to its files.
+        if let Ok(store) = LocalFileSystem::new_with_prefix(lake.join(directory)) {
+            register(runtime, url, Arc::new(store))?;
+        }
+    }
+    Ok(())
+}
+
+fn register(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Result<()> {
+    let url = url::Url::parse(url).map_err(|error| DataFusionError::External(error.into()))?;
+    runtime.register_object_store(&url, store);
+    Ok(())
+}
+
+/// The subset of the lake's rows that a table contains.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RowSubset {
+    /// All records.
+    Records,
+    /// The records that are newer than the derived tables.
+    Recent,
+    /// The records at these lake indexes.
+    Range(Range<u64>),
+    /// A derived table.
+    Derived(DerivedTable),
+}
+
+/// The files of a scan.
+struct SelectedFiles {
+    url: &'static str,
+    files: Vec<ScanFile>,
+    /// The wanted lake indexes, if the files also contain other records.
+    within: Option<Range<u64>>,
+}
+
+impl RowSubset {
+    /// Returns the files to scan, skipping those whose rows are all before lake index `least`.
+    fn of(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
+        let records = |range| SelectedFiles::records(&snapshot.files, range, least);
+        match self {
+            Self::Records => records(0..u64::MAX),
+            Self::Recent => records(snapshot.derived.end()..u64::MAX),
+            Self::Range(range) => records(range.clone()),
+            Self::Derived(table) => SelectedFiles::derived(&snapshot.derived, *table, least),
+        }
+    }
+}
+
+/// Returns the lowest lake index that can satisfy `filters`.
+fn least_index(filters: &[Expr]) -> u64 {
+    let least = |filter: &Expr| {
+        let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
+        let (Expr::Column(column), Expr::Literal(ScalarValue::Int64(Some(value)), _)) =
+            (left.as_ref(), right.as_ref())
+        else {
+            return None;
+        };
+        let value = match op {
+            Operator::Gt => value.saturating_add(1),
+            Operator::GtEq | Operator::Eq => *value,
+            _ => return None,
+        };
+        (column.name == INDEX_COLUMN).then(|| u64::try_from(value).unwrap_or(0))
+    };
+    filters.iter().filter_map(least).max().unwrap_or(0)
+}
+
+impl SelectedFiles {
+    fn records(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
+        let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
+        let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
+        let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
+        let scanned = |file: &DataFile| ScanFile {
+            path: file.path.clone(),
+            size_bytes: file.size_bytes,
+            rows: file.count,
+            long: file.long,
+            columns: columns::count_of(file.schema),
+        };
+        let files = files.into_iter().map(scanned).collect();
+        Self { url: RECORDS_URL, files, within: (!is_whole).then_some(range) }
+    }
+
+    fn derived(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
+        let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
+        let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
+            path: path.clone(),
+            size_bytes,
+            rows,
+            long,
+            columns: usize::MAX,
+        };
+        Self { url: DERIVED_URL, files: files.map(scanned).collect(), within: None }
+    }
+}
+
+/// The point in time at which a table shows the lake.
+#[derive(Debug, Clone)]
+enum ReadPoint {
+    /// The lake's state at the time of the scan.
+    Now(Arc<dyn LakeView>),
+    /// A fixed snapshot.
+    At(Arc<LakeSnapshot>),
+}
+
+/// A table provider over a subset of the lake's rows.
+#[derive(Debug, Clone)]
+pub(crate) struct LakeTableProvider {
+    seen: ReadPoint,
+    selection: RowSubset,
+    schema: SchemaRef,
+}
+
+impl LakeTableProvider {
+    pub(crate) fn new(lake: Arc<dyn LakeView>, selection: RowSubset, schema: SchemaRef) -> Self {
+        Self { seen: ReadPoint::Now(lake), selection, schema }
+    }
+
+    /// Creates a table over a fixed snapshot.
+    pub(crate) fn of(snapshot: Arc<LakeSnapshot>, selection: RowSubset, schema: SchemaRef) -> Self {
+        Self { seen: ReadPoint::At(snapshot), selection, schema }
+    }
+
+    /// Returns the same table, pinned to `snapshot`.
+    pub(crate) fn at(&self, snapshot: Arc<LakeSnapshot>) -> Self {
+        Self { seen: ReadPoint::At(snapshot), ..self.clone() }
+    }
+
+    fn selected(&self, filters: &[Expr]) -> Result<SelectedFiles> {
+        let least = least_index(filters);
+        Ok(match &self.seen {
+            ReadPoint::Now(lake) => self.selection.of(&lake.snapshot()?, least),
+            ReadPoint::At(snapshot) => self.selection.of(snapshot, least),
+        })
+    }
+
+    /// Returns the sizes of the long values that a scan with this projection and these filters may
+    /// read.
+    pub(crate) fn long_values(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+    ) -> Result<LongValueSizes> {
+        let is_read = |at: usize, name: &String| {
+            let is_asked = |filter: &Expr| filter.column_refs().iter().any(|it| it.name == *name);
+            projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(is_asked)
+        };
+        let mut columns = self.schema.fields().iter().enumerate();
+        if !columns.any(|(at, column)| may_be_long(column) && is_read(at, column.name())) {
+            return Ok(LongValueSizes::default());
+        }
+        Ok(self
+            .selected(filters)?
+            .files
+            .iter()
+            .map(|file| file.long)
+            .fold(LongValueSizes::default(), LongValueSizes::and))
+    }
+
+    /// Returns the lake, unless the table is pinned to a snapshot.
+    pub(crate) fn lake(&self) -> Option<&Arc<dyn LakeView>> {
+        match &self.seen {
+            ReadPoint::Now(lake) => Some(lake),
+            ReadPoint::At(_) => None,
+        }
+    }
+}
+
+#[async_trait]
+impl TableProvider for LakeTableProvider {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Exact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        LakeReadFlag::note(state.config());
+        let SelectedFiles { url, files, within } = self.selected(filters)?;
+        let wanted =
+            projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        if files.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
+        }
+        let inside = within.map(|Range { start, end }| {
+            let index = || ident(INDEX_COLUMN);
+            index().gt_eq(lit(bigint(start))).and(index().lt(lit(bigint(end))))
+        });
+        let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
+        let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
+        let scan =
+            ScanRequest { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
+        // If some files force a small batch size, the others can still be read in large batches.
+        let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
+            return scan.of(state, &files);
+        };
+        let is_narrow = self.long_values(projection, filters)?.is_none();
+        let (short, long): (Vec<_>, Vec<_>) = files
+            .into_iter()
+            .partition(|file| is_narrow || file.long.rows_at_once() >= more.rows());
+        let mut scans = Vec::new();
+        if !short.is_empty() {
+            scans.push(BatchSizeOverride::clone(&more).around(scan.of(state, &short)?));
+        }
+        if !long.is_empty() {
+            scans.push(scan.of(state, &long)?);
+        }
+        UnionExec::try_new(scans)
+    }
+}
+
+/// A view that clients see as a table. Auditors start with psql's `\dt`, which does not list views.
+#[derive(Debug)]
+pub(crate) struct ViewAsTable(pub(crate) Arc<dyn TableProvider>);
+
+#[async_trait]
+impl TableProvider for ViewAsTable {
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn get_logical_plan(&self) -> Option<Cow<'_, LogicalPlan>> {
+        self.0.get_logical_plan()
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> Result<Vec<TableProviderFilterPushDown>> {
+        self.0.supports_filters_pushdown(filters)
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        LakeReadFlag::note(state.config());
+        self.0.scan(state, projection, filters, limit).await
+    }
+}

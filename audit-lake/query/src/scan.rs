@@ -1,0 +1,239 @@
+//! Builds the physical plan for a scan of the lake's files. Workers get DataFusion's standard
+//! nodes; the lake itself uses its own reader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Statistics};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::parquet::CachedParquetFileReaderFactory;
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, ParquetSource};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::error::Result;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator, cast};
+use datafusion::physical_expr::create_physical_expr;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExecBuilder;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::prelude::ident;
+
+use writ_lake_store::records::value_sizes::LongValueSizes;
+use crate::parquet_reader::ReadExec;
+
+/// Low-cardinality columns with short values. They are dictionary-encoded, so a filter is evaluated
+/// once per distinct value.
+const OF_FEW_VALUES: [&str; 17] = [
+    "actor_kind",
+    "actor_user",
+    "column_name",
+    "database",
+    "database_name",
+    "decision",
+    "effect",
+    "environment",
+    "event_kind",
+    "kind",
+    "operation",
+    "principal",
+    "relation_name",
+    "schema_name",
+    "sqlstate",
+    "statement_kinds",
+    "tag",
+];
+/// Other string columns that are never long.
+const SHORT: [&str; 9] = [
+    "application_name",
+    "approval_id",
+    "chain",
+    "client_address",
+    "on_behalf_of",
+    "principal_kind",
+    "session_id",
+    "source",
+    "statement_id",
+];
+/// The maximum number of rows that a filter buffers. Emitting them early lets a top-N sort prune
+/// later files.
+const GATHERED_ROWS_MAX: usize = 64;
+/// The assumed size of a value when DataFusion chooses a join's build side, in bytes.
+const VALUE_BYTES: usize = 16;
+
+/// Returns true if a column can have long values.
+pub(crate) fn may_be_long(column: &Field) -> bool {
+    let name = column.name().as_str();
+    let is_text = matches!(column.data_type(), DataType::Utf8 | DataType::Binary);
+    is_text && !OF_FEW_VALUES.contains(&name) && !SHORT.contains(&name)
+}
+
+/// A file to scan.
+#[derive(Debug, Clone)]
+pub(crate) struct ScanFile {
+    pub(crate) path: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) rows: u64,
+    pub(crate) long: LongValueSizes,
+    /// The number of the table's columns that the file has. Later versions added more.
+    pub(crate) columns: usize,
+}
+
+/// A request to scan a table.
+#[derive(Debug)]
+pub(crate) struct ScanRequest<'s> {
+    pub(crate) url: &'static str,
+    /// True if the files are listed newest first. Their row groups are then read in reverse too.
+    pub(crate) is_newest_first: bool,
+    pub(crate) schema: &'s SchemaRef,
+    pub(crate) columns: &'s [usize],
+    pub(crate) filter: Option<&'s Expr>,
+    /// The row limit, applied after the filter.
+    pub(crate) limit: Option<usize>,
+}
+
+/// Marks a session whose plans go to workers.
+#[derive(Debug)]
+pub(crate) struct ForWorkers;
+
+/// Estimates the statistics of a scan with the output `schema`, which reads the columns `read` and
+/// keeps one row in `one_of`.
+///
+/// They are never exact, so that DataFusion cannot answer a query from them. The byte size includes
+/// long values, so that a join does not build on the side that has them.
+pub(crate) fn statistics(
+    schema: &Schema,
+    read: &Schema,
+    files: &[ScanFile],
+    one_of: usize,
+) -> Statistics {
+    let sum = |of: fn(&ScanFile) -> u64| {
+        usize::try_from(files.iter().map(of).sum::<u64>()).unwrap_or(usize::MAX).div_ceil(one_of)
+    };
+    let (rows, columns) = (sum(|file| file.rows), read.fields());
+    let has_texts = columns.iter().any(|column| may_be_long(column));
+    let long = if has_texts { sum(|file| file.long.bytes()) } else { 0 };
+    let bytes = rows.saturating_mul(VALUE_BYTES * columns.len()).saturating_add(long);
+    Statistics::new_unknown(schema)
+        .with_num_rows(Precision::Inexact(rows))
+        .with_total_byte_size(Precision::Inexact(bytes))
+}
+
+/// Returns the low-cardinality columns that `filter` only compares with constants.
+fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
+    use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
+    let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
+    columns.retain(|name| OF_FEW_VALUES.contains(name));
+    filter.apply(|expr| {
+        let compared = match expr {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Eq | NotEq | RegexMatch | RegexNotMatch,
+                right,
+            }) => right
+                .as_literal()
+                .is_some_and(|it| it.data_type() == DataType::Utf8)
+                .then_some(left),
+            Expr::IsNull(column) | Expr::IsNotNull(column) => Some(column),
+            Expr::Column(column) => {
+                columns.remove(column.name.as_str());
+                None
+            }
+            _ => None,
+        };
+        Ok(match compared.and_then(|it| it.try_as_col()) {
+            Some(_) => TreeNodeRecursion::Jump,
+            None => TreeNodeRecursion::Continue,
+        })
+    })?;
+    Ok(columns)
+}
+
+impl ScanRequest<'_> {
+    /// Returns the columns to read: the projected ones, followed by those that only the filter
+    /// needs.
+    fn read_columns(&self) -> Vec<usize> {
+        let used = self.filter.iter().flat_map(|filter| filter.column_refs());
+        let used: BTreeSet<usize> =
+            used.filter_map(|it| self.schema.index_of(&it.name).ok()).collect();
+        let others = used.into_iter().filter(|column| !self.columns.contains(column));
+        self.columns.iter().copied().chain(others).collect()
+    }
+
+    /// Returns the plan that runs this scan over `files`.
+    pub(crate) fn of(
+        &self,
+        state: &dyn Session,
+        files: &[ScanFile],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if state.config().get_extension::<ForWorkers>().is_none() {
+            return Ok(Arc::new(ReadExec::new(self, state, files)?));
+        }
+        let Some(filter) = self.filter else { return self.read(state, self.schema, files) };
+        let packed = only_compared(filter)?;
+        let fields =
+            self.schema.fields().iter().map(|field| match packed.contains(field.name().as_str()) {
+                true => Arc::new(Field::new_dictionary(
+                    field.name(),
+                    DataType::Int32,
+                    DataType::Utf8,
+                    true,
+                )),
+                false => Arc::clone(field),
+            });
+        let all = self.read(state, &Arc::new(Schema::new(fields.collect::<Vec<_>>())), files)?;
+        // Bypass the session, which would decode the dictionaries first.
+        let schema = DFSchema::try_from(all.schema())?;
+        let planning = PhysicalPlanningContext::default();
+        let physical =
+            |expr: &Expr| create_physical_expr(expr, &schema, state.execution_props(), &planning);
+        let gathered = state.config().batch_size().min(GATHERED_ROWS_MAX);
+        let kept = FilterExecBuilder::new(physical(filter)?, all).with_batch_size(gathered);
+        let kept = kept.apply_projection(Some((0..self.columns.len()).collect()))?.build()?;
+        let wanted =
+            self.columns.iter().map(|column| self.schema.field(*column).name()).map(|name| {
+                let column = match packed.contains(name.as_str()) {
+                    true => cast(ident(name), DataType::Utf8),
+                    false => ident(name),
+                };
+                Ok((physical(&column)?, name.clone()))
+            });
+        Ok(Arc::new(ProjectionExec::try_new(wanted.collect::<Result<Vec<_>>>()?, Arc::new(kept))?))
+    }
+
+    fn read(
+        &self,
+        state: &dyn Session,
+        schema: &SchemaRef,
+        files: &[ScanFile],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (runtime, url) = (state.runtime_env(), ObjectStoreUrl::parse(self.url)?);
+        // Files are immutable, so their footers are cached across queries.
+        let known = runtime.cache_manager.get_file_metadata_cache();
+        let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
+        let source = ParquetSource::new(Arc::clone(schema))
+            .with_parquet_file_reader_factory(Arc::new(reader));
+        let file = |file: &ScanFile| {
+            let its = match file.columns < schema.fields().len() {
+                true => Arc::new(schema.project(&(0..file.columns).collect::<Vec<_>>())?),
+                false => Arc::clone(schema),
+            };
+            Ok(PartitionedFile::new(file.path.clone(), file.size_bytes).with_arrow_schema(its))
+        };
+        // As many groups as there are cores to read them, each in the order of the files.
+        let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
+        let groups = files.chunks(each).map(|chunk| chunk.iter().map(file).collect());
+        let columns = self.read_columns();
+        let config = FileScanConfigBuilder::new(url, Arc::new(source))
+            .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
+            .with_statistics(statistics(schema, &schema.project(&columns)?, files, 1))
+            .with_projection_indices(Some(columns))?
+            .with_limit(self.limit.filter(|_| self.filter.is_none()))
+            .build();
+        Ok(DataSourceExec::from_data_source(config))
+    }
+}

@@ -1,0 +1,177 @@
+//! Row-level access control: which records a reader may see.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::DFSchema;
+use datafusion::error::Result;
+use datafusion::functions::expr_fn::{concat, contains};
+use datafusion::prelude::{DataFrame, Expr, ident, lit, when};
+use serde::{Deserialize, Serialize};
+use writ_model::config::EdgeConfig;
+use writ_model::ids::{GroupName, PrincipalKind};
+use writ_model::principal::Principal;
+
+use crate::plan::security_barrier::SecurityBarrier;
+use crate::provider::ViewAsTable;
+
+/// Members of any of these may read the whole lake.
+pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
+/// The prefix of groups whose members may read one environment, such as `auditors-prod`.
+pub(crate) const OF_ENVIRONMENT: &str = "auditors-";
+/// The column with the database planner's row estimate. The statement's author was never shown it,
+/// so only auditors may see it (E3).
+const OF_AUDITORS: &str = "rows_expected";
+/// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
+/// an approval request keeps all of them. Database owners therefore see only their own (E3).
+const QUOTES: [&str; 3] = ["statement_text", "bind_values", "opaque"];
+/// The column that holds the requester's reason in an approval request.
+const REASON: &str = "reason";
+/// A column that only the table of approval requests has.
+const APPROVERS: &str = "approved_by";
+
+/// The records that a reader may see: the intersection of several principals' reaches. An agent has
+/// one for itself, and one for each principal in its chain. A principal that may read everything
+/// adds none.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReadScope(Vec<PrincipalReach>);
+
+/// The records that a restricted principal may read: the union of these sets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct PrincipalReach {
+    /// The environments that it audits.
+    environments: BTreeSet<String>,
+    /// The databases that one of its groups owns.
+    databases: BTreeSet<String>,
+    /// The user whose own records it may read, including those of agents that acted for the user.
+    person: Option<String>,
+}
+
+impl PrincipalReach {
+    /// Returns a principal's reach, or `None` if it may read everything.
+    pub(crate) fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
+        let groups = || principal.groups.iter().map(GroupName::as_str);
+        if groups().any(|group| READER_GROUPS.contains(&group)) {
+            return None;
+        }
+        let audits = groups().filter_map(|group| group.strip_prefix(OF_ENVIRONMENT));
+        let owns = principal.groups.iter().filter_map(|group| config.owners.get(group)).flatten();
+        let is_person = principal.id.kind() == PrincipalKind::User;
+        Some(Self {
+            environments: audits.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+            databases: owns.map(ToString::to_string).collect(),
+            person: is_person.then(|| principal.id.to_string()),
+        })
+    }
+
+    /// Returns true if the principal may read nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        self.environments.is_superset(&other.environments)
+            && self.databases.is_superset(&other.databases)
+            && (other.person.is_none() || self.person == other.person)
+    }
+
+    fn audits(&self, table: &DFSchema) -> Expr {
+        is_among("environment", &self.environments, table)
+    }
+
+    /// Returns a predicate for rows that the principal audits or that are its own.
+    ///
+    /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
+    /// were shown, and a refused connection can name any database.
+    fn knows(&self, table: &DFSchema) -> Expr {
+        let Some(person) = self.person.as_ref().filter(|_| says_who(table)) else {
+            return self.audits(table);
+        };
+        // The list is comma-separated, and names contain no commas.
+        let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
+        let for_them = contains(list, lit(format!(",{person},")));
+        self.audits(table).or(ident("actor_user").eq(lit(person))).or(for_them)
+    }
+
+    /// Returns a predicate for the rows that the principal may read.
+    fn has(&self, table: &DFSchema) -> Expr {
+        let owns = is_among("database", &self.databases, table);
+        self.knows(table).or(if says_who(table) { owns } else { lit(false) })
+    }
+
+    fn words(&self) -> String {
+        let environments = self.environments.iter().map(|name| format!("environment {name}"));
+        let databases = self.databases.iter().map(|name| format!("database {name}"));
+        let all: Vec<String> = environments.chain(databases).chain(self.person.clone()).collect();
+        format!("of {}", all.join(" or "))
+    }
+}
+
+fn says_who(table: &DFSchema) -> bool {
+    table.has_column_with_unqualified_name("actor_user")
+}
+
+/// Returns `column IN (names)`, or false if the table has no such column.
+fn is_among(column: &str, names: &BTreeSet<String>, table: &DFSchema) -> Expr {
+    if names.is_empty() || !table.has_column_with_unqualified_name(column) {
+        return lit(false);
+    }
+    ident(column).in_list(names.iter().map(lit).collect(), false)
+}
+
+impl FromIterator<PrincipalReach> for ReadScope {
+    fn from_iter<I: IntoIterator<Item = PrincipalReach>>(all: I) -> Self {
+        Self(all.into_iter().collect())
+    }
+}
+
+impl ReadScope {
+    /// All records.
+    pub const ALL: Self = Self(Vec::new());
+
+    /// No record.
+    pub(crate) fn none() -> Self {
+        Self(vec![PrincipalReach::default()])
+    }
+
+    /// Returns true if this scope includes everything in `other`.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.0.iter().all(|reach| other.0.iter().any(|its| reach.covers(its)))
+    }
+
+    /// Returns true if the reader audits everything, or at least one environment.
+    pub(crate) fn is_of_an_auditor(&self) -> bool {
+        self.0.iter().all(|reach| !reach.environments.is_empty())
+    }
+
+    /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
+    /// unrestricted.
+    pub(crate) fn words(&self) -> Option<String> {
+        self.0.iter().map(PrincipalReach::words).reduce(|one, other| format!("{one}, and also {other}"))
+    }
+
+    /// Restricts a table to the rows and values in this scope.
+    pub(crate) fn table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
+        if *self == Self::ALL {
+            return Ok(Arc::new(ViewAsTable(table.into_view())));
+        }
+        let schema = table.schema().clone();
+        let of_all = |is: fn(&PrincipalReach, &DFSchema) -> Expr| {
+            self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
+        };
+        let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
+        let shown = |name: &str| {
+            let is_shown = match name {
+                OF_AUDITORS => of_all(PrincipalReach::audits),
+                REASON if is_of_requests => of_all(PrincipalReach::knows),
+                _ if QUOTES.contains(&name) => of_all(PrincipalReach::knows),
+                _ => return Ok(ident(name)),
+            };
+            Ok(when(is_shown, ident(name)).end()?.alias(name))
+        };
+        let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
+        let theirs = table.filter(of_all(PrincipalReach::has))?.select(columns?)?;
+        Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))
+    }
+}

@@ -1,0 +1,525 @@
+//! SQL over the lake: one DataFusion session per connection, over a shared read-only catalog.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use datafusion::catalog::TableProvider;
+use datafusion::catalog::streaming::StreamingTable;
+use datafusion::common::ScalarValue;
+use datafusion::common::cast::{as_string_array, as_timestamp_microsecond_array};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::TaskContext;
+use datafusion::execution::disk_manager::DiskManager;
+use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::physical_plan::SendableRecordBatchStream;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::PartitionStream;
+use datafusion::prelude::{DataFrame, Expr, SessionContext, col, ident, lit, when};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
+use writ_audit::keys::PublicKey;
+use writ_model::time::Timestamp;
+use writ_proto::redaction::DATABASE_SET;
+
+use crate::plan::result_limits::{LimitResultSizes, ROWS_AT_ONCE};
+use writ_lake_store::derived;
+use writ_lake_store::derived::DerivedTable;
+use writ_lake_pg_dialect::values::PgTimeZone;
+use writ_lake_pg_dialect::{StatementContext, SessionIdentity, catalog, tokens};
+use crate::internal_udfs;
+use writ_lake_store::delta::log::SourceEnvironments;
+use crate::plan::pin_snapshot::PinSnapshot;
+use crate::plan::cooperative_join::CooperativeJoins;
+use crate::provider::{LakeTableProvider, ViewAsTable, RowSubset, register_stores};
+use writ_lake_pg_dialect::DATABASE;
+use writ_lake_store::records::row::bigint;
+use crate::scope::ReadScope;
+use crate::memory::memory_pool::{MemoryShare, QueryMemoryPool};
+use crate::memory::spill::SpillManager;
+use writ_lake_store::views::{EVENTS, VIEWS};
+use writ_lake_store::lake_view::LakeView;
+use crate::plan::window_memory::ReserveWindowMemory;
+use crate::workers::{DistributingPlanner, WorkerPool};
+use writ_lake_store::checkpoints::checkpoint_bundles;
+use writ_lake_store::records::columns;
+use crate::{proof_tables, parquet_reader};
+
+/// The memory that all queries together may reserve, in bytes. Beyond it they spill or fail. Real
+/// use is twice this, because sorts, joins and windows concatenate their buffers without reserving
+/// memory.
+pub const QUERY_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The number of checkpoints per batch.
+const CHECKPOINTS_AT_ONCE: usize = 1_024;
+/// The name of the memory share for the lake's internal queries.
+const OURSELVES: &str = "";
+/// An internal table from which other views are built.
+const EVENTS_TABLE: &str = "events";
+/// The system catalog schema.
+const PG_CATALOG: &str = "pg_catalog";
+
+/// Creates sessions that share one bounded runtime and one catalog.
+#[derive(Debug, Clone)]
+pub struct SqlEngine {
+    lake: Arc<dyn LakeView>,
+    runtime: Arc<RuntimeEnv>,
+    shares: Arc<QueryMemoryPool>,
+    spill: SpillManager,
+    /// The session template of each scope in use. Each person has their own scope, so only the
+    /// unrestricted template is kept permanently.
+    templates: Arc<Mutex<BTreeMap<ReadScope, Arc<OnceCell<SessionTemplate>>>>>,
+    workers: Arc<WorkerPool>,
+}
+
+/// The initial state of every session. A separate catalog would cost each session several
+/// megabytes.
+struct SessionTemplate(SessionState);
+
+impl std::fmt::Debug for SessionTemplate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SessionTemplate").finish_non_exhaustive()
+    }
+}
+
+/// Creates the DataFusion runtime for queries over the lake in `lake`.
+pub(crate) fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillManager) -> Result<Arc<RuntimeEnv>> {
+    let runtime = RuntimeEnvBuilder::new()
+        .with_memory_pool(shares.of(OURSELVES))
+        .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
+        .build_arc()?;
+    register_stores(&runtime, lake)?;
+    Ok(runtime)
+}
+
+impl SqlEngine {
+    /// Creates an engine over `lake` with its own memory pool.
+    pub(crate) fn new(lake: Arc<dyn LakeView>) -> Result<Self> {
+        Self::sharing(lake, QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX))
+    }
+
+    /// Creates an engine whose queries take their memory from `shares`.
+    pub(crate) fn sharing(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
+        let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
+        let runtime = runtime(lake.directory(), &shares, spill.clone())?;
+        Ok(Self { lake, runtime, shares, spill, templates, workers })
+    }
+
+    /// Sets the workers. Must be called before any session is created.
+    pub(crate) fn with_workers(self, workers: Arc<WorkerPool>) -> Self {
+        Self { workers, ..self }
+    }
+
+    /// Returns the workers across which large queries are distributed.
+    pub(crate) fn workers(&self) -> &Arc<WorkerPool> {
+        &self.workers
+    }
+
+    /// Returns the spill file factory.
+    pub(crate) fn spill(&self) -> &SpillManager {
+        &self.spill
+    }
+
+    /// Returns the lake's public checkpoint key.
+    pub(crate) fn key(&self) -> PublicKey {
+        self.lake.key()
+    }
+
+    /// Returns the memory share of this person, which all of their sessions use together.
+    pub(crate) fn share(&self, person: &str) -> Arc<MemoryShare> {
+        self.shares.of(person)
+    }
+
+    /// Creates an isolated session with unrestricted access to all tables.
+    pub async fn session(&self) -> Result<SessionContext> {
+        self.session_of(self.share(OURSELVES), &ReadScope::ALL).await
+    }
+
+    /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
+    pub(crate) async fn session_of(
+        &self,
+        share: Arc<MemoryShare>,
+        scope: &ReadScope,
+    ) -> Result<SessionContext> {
+        let held = {
+            let mut templates = self.templates.lock();
+            templates.retain(|of, held| *of == ReadScope::ALL || Arc::strong_count(held) > 1);
+            Arc::clone(templates.entry(scope.clone()).or_default())
+        };
+        let template = held.get_or_try_init(|| self.template(scope)).await?;
+        let runtime = RuntimeEnv { memory_pool: share, ..RuntimeEnv::clone(&self.runtime) };
+        let state = SessionStateBuilder::new_from_existing(template.0.clone());
+        let mut state = state.with_runtime_env(Arc::new(runtime)).build();
+        state.config_mut().set_extension(held);
+        Ok(SessionContext::new_with_state(state))
+    }
+
+    async fn template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
+        let config = parquet_reader::config()
+            // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
+            // tools rely on it.
+            .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
+            // Keep a single stream, such as a series, in order. Scans of several files still have
+            // one stream per core.
+            .with_round_robin_repartition(false)
+            // DataFusion is inconsistent about the nullability of booleans, and would fail a GROUP
+            // BY on one.
+            .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
+            .with_default_catalog_and_schema(DATABASE, "public")
+            .with_create_default_catalog_and_schema(true)
+            .with_batch_size(ROWS_AT_ONCE);
+        let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
+        let records = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
+        // Include the leaves of redacted records too: a reader with all leaves can verify that none
+        // is missing.
+        let leaf = internal_udfs::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
+        let records = records.with_column("leaf", leaf)?;
+        context.register_table("records", scope.table(shown(records)?)?)?;
+        let checkpoints = context.read_table(checkpoints(Arc::clone(&self.lake))?)?;
+        context.register_table("checkpoints", scope.table(checkpoints)?)?;
+        for (name, proofs) in proof_tables::tables(&self.lake)? {
+            context.register_table(name, scope.table(context.read_table(proofs)?)?)?;
+        }
+        context.register_table(EVENTS_TABLE, self.events().await?)?;
+        for (name, definition) in VIEWS {
+            let view = match *name {
+                "statements" => self.with_derived(DerivedTable::Statements, definition).await?,
+                "access" => self.with_derived(DerivedTable::Access, definition).await?,
+                "sessions" => self.with_derived(DerivedTable::Sessions, definition).await?,
+                "ocsf_datastore_activity" => {
+                    context.sql(definition).await?.with_column("event", internal_udfs::ocsf_event())?
+                }
+                _ => context.sql(definition).await?,
+            };
+            let is_of_others = definition.contains("FROM statements");
+            let table = if is_of_others { ReadScope::ALL.table(view) } else { scope.table(view) };
+            context.register_table(*name, table?)?;
+        }
+        context.deregister_table(EVENTS_TABLE)?;
+        internal_udfs::register(&context);
+        describe(&context).await?;
+        let mut builder = SessionStateBuilder::new_from_existing(context.state());
+        if let Some(analyzer) = builder.analyzer() {
+            analyzer.rules.insert(0, Arc::new(PinSnapshot));
+            analyzer.rules.push(Arc::new(LimitResultSizes));
+        }
+        let builder = builder
+            .with_optimizer_rules(writ_lake_pg_dialect::optimizer::rules())
+            .with_physical_optimizer_rules(writ_lake_pg_dialect::optimizer::physical::rules())
+            .with_physical_optimizer_rule(Arc::new(ReserveWindowMemory))
+            .with_physical_optimizer_rule(Arc::new(CooperativeJoins))
+            .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))));
+        Ok(SessionTemplate(builder.build()))
+    }
+
+    /// Returns the union of a derived table and the same view over the newer records.
+    async fn with_derived(&self, table: DerivedTable, definition: &str) -> Result<DataFrame> {
+        let mut newer = vec![self.files(RowSubset::Recent, columns::schema())];
+        if matches!(table, DerivedTable::Statements | DerivedTable::Sessions) {
+            // Open statements and sessions may have ended since.
+            newer.push(self.files(RowSubset::Derived(DerivedTable::Open), columns::schema()));
+        }
+        // This session is used only for planning.
+        let context = crate::derive::over(&self.runtime, 1, newer)?;
+        let newer = context.sql(definition).await?;
+        let schema = derived::plain(newer.schema().as_arrow());
+        let derived = context.read_table(self.files(RowSubset::Derived(table), schema))?;
+        derived.union(newer)
+    }
+
+    /// Returns the table behind the views of control events, approvals, gaps and refused
+    /// connections.
+    async fn events(&self) -> Result<Arc<dyn TableProvider>> {
+        let events = self.with_derived(DerivedTable::Events, EVENTS).await?;
+        Ok(Arc::new(ViewAsTable(shown(events)?.into_view())))
+    }
+
+    fn files(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
+        Arc::new(LakeTableProvider::new(Arc::clone(&self.lake), selection, schema))
+    }
+
+    /// Scans the records for the environments of each source.
+    pub(crate) async fn served(&self) -> Result<SourceEnvironments> {
+        let config = parquet_reader::config();
+        let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
+        let all = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
+        let names = all.select_columns(&["source", "environment"])?;
+        let found = names.filter(col("environment").is_not_null())?.distinct()?.collect().await?;
+        let mut served = SourceEnvironments::new();
+        for batch in &found {
+            let (sources, environments) = (as_string_array(batch.column(0))?, batch.column(1));
+            let environments = as_string_array(environments)?;
+            for (source, name) in sources.iter().flatten().zip(environments.iter().flatten()) {
+                served.entry(source.to_owned()).or_default().insert(name.to_owned());
+            }
+        }
+        Ok(served)
+    }
+
+    /// Returns the receive time of the last of the first `records` records, or `None` if it has
+    /// none.
+    pub(crate) async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
+        let last = RowSubset::Range(records.saturating_sub(1)..records);
+        let config = parquet_reader::config();
+        let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
+        let last = context.read_table(self.files(last, columns::schema()))?;
+        let found = last.select_columns(&[columns::RECEIVED_COLUMN])?.collect().await?;
+        let times = found.iter().map(|batch| as_timestamp_microsecond_array(batch.column(0)));
+        let times = times.collect::<Result<Vec<_>>>()?;
+        Ok(times.into_iter().flat_map(|times| times.iter()).flatten().next().map(Timestamp))
+    }
+
+    /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
+    pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
+        let (session, now) = (self.session().await?, writ_lake_pg_dialect::now());
+        let scene =
+            StatementContext { zone: PgTimeZone::UTC, began: (now, now), settings: Vec::new(), who: SessionIdentity::default() };
+        let planned =
+            writ_lake_pg_dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new()).await?;
+        let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
+        let named = |batch: RecordBatch| {
+            let columns = planned.columns().into_iter().zip(batch.columns());
+            RecordBatch::try_from_iter_with_nullable(
+                columns.map(|((name, _), column)| (name, Arc::clone(column), true)),
+            )
+        };
+        Ok(rows.into_iter().map(named).collect::<Result<_, _>>()?)
+    }
+}
+
+/// Adds `pg_catalog`, which describes the session's tables.
+async fn describe(context: &SessionContext) -> Result<()> {
+    let database = context
+        .catalog(DATABASE)
+        .ok_or_else(|| DataFusionError::Internal("no catalog".to_owned()))?;
+    let mut tables = BTreeMap::new();
+    for name in database.schema("public").map(|public| public.table_names()).unwrap_or_default() {
+        tables.insert(name.clone(), context.table_provider(name).await?.schema());
+    }
+    database.register_schema(PG_CATALOG, catalog::CatalogSchemaProvider::of(tables)).map(drop)
+}
+
+/// Redacts database addresses and credentials from the records. Only administrators may see them,
+/// in `writ cluster events`. The files keep them, because the proofs depend on them.
+fn shown(records: DataFrame) -> Result<DataFrame> {
+    let names = records.schema().fields().iter().map(|field| field.name().clone());
+    let instead = |name: &str, value: Expr| {
+        let says_where = ident("event_kind").eq(lit(DATABASE_SET));
+        when(says_where, value).otherwise(ident(name)).map(|shown| shown.alias(name))
+    };
+    let shown = names.map(|name| match name.as_str() {
+        "payload" => instead(&name, internal_udfs::without_place().call(vec![ident("payload")])),
+        "record" => instead(&name, lit(ScalarValue::Binary(None))),
+        _ => Ok(ident(name)),
+    });
+    let shown = shown.collect::<Result<Vec<_>>>()?;
+    records.select(shown)
+}
+
+/// The `checkpoints` table. Each scan reads the current checkpoints.
+#[derive(Debug)]
+struct CheckpointsPartition {
+    lake: Arc<dyn LakeView>,
+    schema: SchemaRef,
+}
+
+fn checkpoints(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> {
+    let text = |name| Field::new(name, DataType::Utf8, true);
+    let integer = |name| Field::new(name, DataType::Int64, true);
+    let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    let schema = Arc::new(Schema::new(vec![
+        Field::new("time", time, true),
+        integer("number"),
+        integer("tree_size"),
+        text("root"),
+        text("hash"),
+        text("previous"),
+        text("key"),
+        text("signature"),
+        integer("sources"),
+        text("lake"),
+        text("public_key"),
+    ]));
+    let stream = CheckpointsPartition { lake, schema: Arc::clone(&schema) };
+    let table = StreamingTable::try_new(schema, vec![Arc::new(stream)])?;
+    Ok(Arc::new(ViewAsTable(Arc::new(table))))
+}
+
+impl CheckpointsPartition {
+    fn batch(&self, all: &[CheckpointsTableRow]) -> Result<RecordBatch> {
+        let text = |get: fn(&CheckpointsTableRow) -> Option<&str>| {
+            Arc::new(all.iter().map(get).collect::<StringArray>())
+        };
+        let integer = |get: fn(&CheckpointsTableRow) -> u64| {
+            Arc::new(all.iter().map(|shown| Some(bigint(get(shown)))).collect::<Int64Array>())
+        };
+        let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
+        // The lake knows only its current key, not earlier ones.
+        let (key, id) = (self.lake.key().to_string(), self.lake.key().id());
+        let keys = all.iter().map(|shown| (shown.key == id.0).then_some(key.as_str()));
+        let keys: StringArray = keys.collect();
+        let batch = RecordBatch::try_new(
+            Arc::clone(&self.schema),
+            vec![
+                Arc::new(times.with_timezone("UTC")),
+                integer(|s| s.number),
+                integer(|s| s.tree_size),
+                text(|s| Some(&s.root)),
+                text(|s| Some(&s.hash)),
+                text(|s| s.previous.as_deref()),
+                text(|s| Some(&s.key)),
+                text(|s| Some(&s.signature)),
+                integer(|s| s.sources),
+                text(|s| Some(&s.lake)),
+                Arc::new(keys),
+            ],
+        )?;
+        Ok(batch)
+    }
+}
+
+/// A row of the `checkpoints` table. It omits the source heads, which would take too much memory.
+struct CheckpointsTableRow {
+    at: i64,
+    number: u64,
+    tree_size: u64,
+    root: String,
+    hash: String,
+    previous: Option<String>,
+    key: String,
+    signature: String,
+    sources: u64,
+    lake: String,
+}
+
+impl From<SignedCheckpoint> for CheckpointsTableRow {
+    fn from(signed: SignedCheckpoint) -> Self {
+        let hash = signed.content.hash().to_string();
+        let Checkpoint { lake, number, tree_size, root, heads, at, previous } = signed.content;
+        Self {
+            at: at.0,
+            number,
+            tree_size,
+            root: root.to_string(),
+            hash,
+            previous: previous.map(|hash| hash.to_string()),
+            key: signed.key.to_string(),
+            signature: hex::encode(signed.signature),
+            sources: heads.len() as u64,
+            lake,
+        }
+    }
+}
+
+impl PartitionStream for CheckpointsPartition {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
+        let read = move || -> Result<_> {
+            let mut all = checkpoint_bundles::all(this.lake.directory())?.peekable();
+            Ok(std::iter::from_fn(move || {
+                all.peek()?;
+                let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
+                let shown =
+                    next.map(|signed| signed.map(CheckpointsTableRow::from)).collect::<Result<Vec<_>, _>>();
+                Some(shown.map_err(DataFusionError::from).and_then(|shown| this.batch(&shown)))
+            }))
+        };
+        let batches: Box<dyn Iterator<Item = _> + Send> = match read() {
+            Ok(batches) => Box::new(batches),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        };
+        let batches = futures::stream::iter(batches);
+        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use writ_lake_store::error::StoreError;
+    use crate::memory::spill::SPILL_BYTES_MAX;
+    use writ_lake_store::delta::table::DataFile;
+
+    #[derive(Debug)]
+    struct Empty;
+
+    impl LakeView for Empty {
+        fn files(&self) -> std::result::Result<Arc<Vec<DataFile>>, StoreError> {
+            Ok(Arc::default())
+        }
+        fn directory(&self) -> &Path {
+            Path::new("nowhere")
+        }
+        fn key(&self) -> PublicKey {
+            PublicKey([0; 32])
+        }
+        fn retired(&self) -> std::result::Result<Option<writ_audit::retirement::SignedRetirement>, StoreError> {
+            Ok(None)
+        }
+        fn erased(&self) -> std::result::Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
+            Ok(Vec::new())
+        }
+    }
+
+    /// An engine over a lake without records.
+    pub(crate) fn empty() -> SqlEngine {
+        SqlEngine::new(Arc::new(Empty)).expect("an engine")
+    }
+
+    #[tokio::test]
+    async fn sessions_share_their_catalog_and_leave_nothing() {
+        let engine = empty();
+        let (one, two) =
+            (engine.session().await.expect("one"), engine.session().await.expect("two"));
+        let catalog = |session: &SessionContext| Arc::clone(session.state().catalog_list());
+        assert!(Arc::ptr_eq(&catalog(&one), &catalog(&two)));
+        // What one session sets is not seen by the other.
+        one.sql("SET datafusion.execution.batch_size = 7").await.expect("set");
+        assert_eq!(
+            (one.copied_config().batch_size(), two.copied_config().batch_size() > 7),
+            (7, true)
+        );
+        let tables = "SELECT count(*) FROM pg_catalog.pg_class WHERE relname = 'statements'";
+        let found = two.sql(tables).await.expect("planned").collect().await.expect("run");
+        assert_eq!(found.iter().map(RecordBatch::num_rows).sum::<usize>(), 1);
+        let left = Arc::downgrade(&catalog(&one));
+        drop((one, two));
+        assert!(left.upgrade().is_some(), "the engine has it");
+        drop(engine);
+        assert!(left.upgrade().is_none(), "nobody has it any more");
+    }
+
+    #[tokio::test]
+    async fn what_spills_has_the_room_that_others_leave() {
+        let sorted =
+            "SELECT md5(CAST(value AS TEXT)) AS t FROM generate_series(1, 400000) ORDER BY t";
+        for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
+            let memory = QueryMemoryPool::new(16 * 1024 * 1024);
+            let engine = SqlEngine::sharing(Arc::new(Empty), memory).expect("an engine");
+            engine.spill.beside(SPILL_BYTES_MAX - left);
+            let session = engine.session().await.expect("a session");
+            let answer = session.sql(sorted).await.expect("planned").collect().await;
+            let fault = answer.err().map(|error| writ_lake_pg_dialect::error::PgError::of(&error));
+            assert_eq!(fault.as_ref().map(|it| it.state.0), state, "{fault:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_catalog_of_a_person_goes_with_their_sessions() {
+        let engine = empty();
+        let session = engine.session_of(engine.share("dana"), &ReadScope::none()).await.expect("hers");
+        let left = Arc::downgrade(session.state().catalog_list());
+        drop(engine.session().await.expect("another"));
+        session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");
+        drop(session);
+        drop(engine.session().await.expect("another"));
+        assert!(left.upgrade().is_none());
+    }
+}

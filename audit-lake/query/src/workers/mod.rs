@@ -1,0 +1,246 @@
+//! Distributes large queries across workers with `datafusion-distributed`.
+//!
+//! Workers are processes on other machines that read the lake's files and run parts of a plan. They
+//! are only an optimization: the lake itself runs any query that they cannot.
+
+pub(crate) mod plan_codec;
+mod planner;
+mod streams;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use datafusion::error::{DataFusionError, Result};
+use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
+use datafusion_distributed::{ChannelResolver, GetWorkerInfoRequest, WorkerChannel};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint, Identity};
+use url::Url;
+use writ_model::config::EdgeConfig;
+use writ_node::config_follower::FollowerHandle;
+use writ_node::identity::NodeIdentity;
+use writ_node::peer;
+use writ_node::peer::{ExpectedPeer, PeerIdentity, PeerRole};
+
+use crate::lake_error::LakeError;
+pub(crate) use planner::DistributingPlanner;
+
+/// The default size of the files that one core scans, in bytes.
+pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
+/// The timeout for a worker's health check.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// The time for which a worker is skipped after a failed health check.
+const LOST_FOR: Duration = Duration::from_secs(30);
+/// The HTTP/2 flow-control windows for one stream and for the connection. The latter is the
+/// protocol's maximum.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
+/// The version that workers must have, because plans are not portable between versions.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The configuration of a lake's workers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerPoolConfig {
+    /// The `host:port` of each worker.
+    pub addresses: Vec<String>,
+    /// The size of the files that one core scans, in bytes. A query that reads less than this per
+    /// local core runs on the lake.
+    pub share_bytes: usize,
+}
+
+impl WorkerPoolConfig {
+    /// Returns the workers' URLs. The error names the first invalid address.
+    pub(crate) fn urls(&self) -> Result<Vec<Url>, LakeError> {
+        let url = |address: &String| {
+            let url = Url::parse(&format!("https://{address}")).ok();
+            let has_port = address.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+            let is_plain = |url: &Url| has_port && url.path() == "/" && url.username().is_empty();
+            url.filter(is_plain).ok_or_else(|| LakeError::Worker(address.clone()))
+        };
+        self.addresses.iter().map(url).collect()
+    }
+}
+
+/// The SHA-256 of the key of each enrolled lake and worker, by its name.
+type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
+
+fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
+    let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
+    lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
+}
+
+/// The addresses and credentials needed to reach the workers. The lake sends them to its SQL
+/// process, which has no connection to the control plane.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkerRoster {
+    team: WorkerPoolConfig,
+    certificate_pem: String,
+    key_pem: String,
+    ca_pem: String,
+    keys: EnrolledKeyDigests,
+}
+
+impl std::fmt::Debug for WorkerRoster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WorkerRoster").field("team", &self.team).finish_non_exhaustive()
+    }
+}
+
+impl WorkerRoster {
+    /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
+    /// is renewed or a node is enrolled or removed (C6).
+    pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
+        team: WorkerPoolConfig,
+        followed: &FollowerHandle,
+        tell: F,
+    ) -> impl Future<Output = ()> + Send + use<F> {
+        let (mut identity, mut config) = (followed.identity.clone(), followed.config.clone());
+        let of = move |identity: &watch::Receiver<Arc<NodeIdentity>>, keys| {
+            let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } =
+                (**identity.borrow()).clone();
+            Self { team: team.clone(), certificate_pem, key_pem, ca_pem, keys }
+        };
+        let mut told = of(&identity, keys(&config.borrow()));
+        tell(told.clone());
+        async move {
+            while tokio::select! {
+                changed = identity.changed() => changed.is_ok(),
+                changed = config.changed() => changed.is_ok(),
+            } {
+                let now = of(&identity, keys(&config.borrow()));
+                if now != told {
+                    told = now;
+                    tell(told.clone());
+                }
+            }
+        }
+    }
+
+    /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
+    fn channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
+        let keys = self.keys.clone();
+        let enrolled = move |peer: &PeerIdentity, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
+        let expected = ExpectedPeer::enrolled(PeerRole::Lake, Arc::new(enrolled));
+        let own = Identity::from_pem(&self.certificate_pem, &self.key_pem);
+        let endpoint = Endpoint::from_shared(url.to_string())?
+            .connect_timeout(ANSWERS_WITHIN)
+            .tcp_nodelay(true)
+            // All queries share one connection, so a stalled query must not exhaust its window.
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // A dead machine does not close its connections.
+            .http2_keep_alive_interval(ANSWERS_WITHIN)
+            .keep_alive_timeout(2 * ANSWERS_WITHIN);
+        Ok(peer::tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?.connect_lazy())
+    }
+}
+
+/// The connections to the workers, from a lake or from another worker.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerPool(Mutex<WorkerPoolState>);
+
+#[derive(Debug, Default)]
+struct WorkerPoolState {
+    roster: WorkerRoster,
+    channels: HashMap<Url, Channel>,
+    /// The time at which each unreachable worker failed its health check.
+    lost: HashMap<Url, Instant>,
+}
+
+impl WorkerPool {
+    /// Replaces the roster, and discards all existing connections.
+    pub(crate) fn set(&self, roster: WorkerRoster) {
+        *self.0.lock() = WorkerPoolState { roster, ..Ways::default() };
+    }
+
+    fn share_bytes(&self) -> usize {
+        self.0.lock().roster.team.share_bytes.max(1)
+    }
+
+    /// Returns the workers that are not marked as unreachable.
+    fn present(&self) -> Vec<Url> {
+        let mut ways = self.0.lock();
+        ways.lost.retain(|_, since| since.elapsed() < LOST_FOR);
+        let mut urls = ways.roster.team.urls().unwrap_or_default();
+        urls.retain(|url| !ways.lost.contains_key(url));
+        urls
+    }
+
+    fn client(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        let mut ways = self.0.lock();
+        let channel = match ways.channels.get(url) {
+            Some(channel) => channel.clone(),
+            None => ways.roster.channel(url).map_err(DataFusionError::External)?,
+        };
+        ways.channels.insert(url.clone(), channel.clone());
+        let client = create_worker_client(BoxCloneSyncChannel::new(channel));
+        Ok(Box::new(streams::StreamPerPartition(client)))
+    }
+
+    /// Checks a worker's health. Returns the reason if it cannot take work.
+    async fn fault(&self, url: &Url) -> Option<String> {
+        let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
+        match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
+            Ok(Ok(said)) if said.version == VERSION => None,
+            Ok(Ok(said)) => Some(format!("it runs version {}, not {VERSION}", said.version)),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "worker health check failed");
+                Some("it cannot be reached, or it or this node is not enrolled".to_owned())
+            }
+            Err(_) => Some("it does not answer".to_owned()),
+        }
+    }
+
+    /// Checks each worker, and returns those that fail. They are skipped for a while.
+    async fn find_lost(&self, urls: &[Url]) -> Vec<Url> {
+        let faults = futures::future::join_all(urls.iter().map(|url| self.fault(url))).await;
+        let mut ways = self.0.lock();
+        let lost = urls.iter().zip(faults).filter_map(|(url, why)| Some((url, why?)));
+        let lost = lost.map(|(url, why)| {
+            tracing::warn!(
+                worker = url.authority(),
+                why,
+                "a worker is lost; the others do its work"
+            );
+            ways.channels.remove(url);
+            ways.lost.insert(url.clone(), Instant::now());
+            url.clone()
+        });
+        lost.collect()
+    }
+}
+
+/// Adapts the worker connections to `datafusion-distributed`.
+struct WorkerChannelResolver(Arc<WorkerPool>);
+
+#[async_trait]
+impl ChannelResolver for WorkerChannelResolver {
+    async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        // A channel connects only while a request is waiting. This health check outlasts a query
+        // that ends early, which would otherwise leave a half-finished handshake for the next query
+        // to fail on.
+        let (workers, to) = (Arc::clone(&self.0), url.clone());
+        tokio::spawn(async move { workers.fault(&to).await });
+        self.0.client(url)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_is_a_host_and_a_port() {
+        let urls = |address: &str| WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls();
+        for right in ["worker-1.example.org:7406", "10.0.0.7:443", "[::1]:7406"] {
+            urls(right).expect(right);
+        }
+        for wrong in ["", "worker", "https://worker:7406", "worker:x", "a:b@worker:7406", "w/x:1"] {
+            assert!(urls(wrong).expect_err(wrong).to_string().contains("HOST:PORT"));
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Decides whether a query runs on the workers or locally. It goes to the workers if it reads a
+//! lot, and only from files.
+//!
+//! If a worker is lost before the first row, the query is retried once on the others. After any
+//! other failure the lake runs it locally, so results and errors are the same as without workers.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::catalog::Session;
+use datafusion::common::internal_err;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+    execute_stream,
+};
+use datafusion::physical_planner::PhysicalPlanner;
+use datafusion_distributed::{DistributedExt, SessionStateBuilderExt, WorkerResolver};
+use futures::future::{BoxFuture, ready};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use url::Url;
+
+use super::plan_codec::PlanSettings;
+use super::{WorkerChannelResolver, WorkerPool};
+use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
+use crate::plan::read_detection::LakeReadFlag;
+use crate::plan::batch_size;
+use crate::plan::batch_size::BatchSizeOverride;
+use writ_lake_pg_dialect::materialize;
+use writ_lake_pg_dialect::materialize::MaterializeExec;
+use crate::parquet_reader::ReadExec;
+use crate::scan::ForWorkers;
+
+/// The maximum number of attempts on the workers.
+const ATTEMPTS_MAX: usize = 2;
+/// The receive buffer for one partition of a worker, in bytes. One more message is always accepted.
+const BUFFER_BYTES_MAX: usize = 256 * 1024;
+
+type BatchStream = BoxStream<'static, Result<RecordBatch>>;
+
+/// A query planner that uses these workers, if there are any.
+#[derive(Debug)]
+pub(crate) struct DistributingPlanner(pub(crate) Arc<WorkerPool>);
+
+#[async_trait]
+impl QueryPlanner for DistributingPlanner {
+    async fn create_physical_plan(
+        &self,
+        plan: &LogicalPlan,
+        session: &dyn Session,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
+            return internal_err!("unexpected session type in the lake's query planner");
+        };
+        let mut state = state.clone();
+        let config = state.config_mut();
+        *config = std::mem::take(config)
+            .with_batch_size(batch_size::rows(plan, session.config().batch_size())?);
+        let here = alone(plan, &state, session).await?;
+        let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
+        let is_worth_it = !self.0.present().is_empty()
+            && !matches!(plan, LogicalPlan::Analyze(_))
+            && !counts_rows_of_a_subquery(plan)?
+            && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
+        if !is_worth_it {
+            return Ok(here);
+        }
+        // The read of the lake is already noted, and planning again must not count as another
+        // query.
+        LakeReadFlag::of(state.config_mut());
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(here.schema()),
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        ));
+        let question = DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
+        Ok(Arc::new(DistributingExec { question: Arc::new(question), properties }))
+    }
+}
+
+/// Plans for local execution with the batch size of `state`. The statement belongs to `session`,
+/// whose batch size may be larger.
+async fn alone(
+    plan: &LogicalPlan,
+    state: &SessionState,
+    session: &dyn Session,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
+    let planner = materialize::planner();
+    if rows == rule {
+        return planner.create_physical_plan(plan, state).await;
+    }
+    let mut told = state.clone();
+    if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
+        // Files with short rows keep the session's batch size.
+        told.config_mut().set_extension(Arc::new(BatchSizeOverride::of(session)));
+    }
+    let planned = planner.create_physical_plan(plan, &told).await?;
+    Ok(BatchSizeOverride::of(state).around(planned))
+}
+
+/// Returns true if the plan must fail when a scalar subquery returns several rows. On workers the
+/// subquery becomes a join, which would accept them all.
+fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
+    let may_have_several = |expr: &Expr| {
+        let Expr::ScalarSubquery(it) = expr else { return Ok(false) };
+        Ok(it.subquery.max_rows().is_none_or(|rows| rows > 1))
+    };
+    let ended = plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| match expr.exists(may_have_several)? {
+            true => Ok(TreeNodeRecursion::Stop),
+            false => Ok(TreeNodeRecursion::Continue),
+        })
+    })?;
+    Ok(ended == TreeNodeRecursion::Stop)
+}
+
+/// Returns the total size of the files that a plan reads, or `None` if it also reads something that
+/// workers lack.
+fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
+    if plan.is::<MaterializeExec>() {
+        return None;
+    }
+    if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
+        return plan.children().into_iter().map(bytes_read).sum();
+    }
+    plan.downcast_ref().map(ReadExec::bytes)
+}
+
+/// A plan over one snapshot of the lake, and its session.
+#[derive(Debug)]
+struct DistributableQuery {
+    plan: LogicalPlan,
+    state: SessionState,
+    workers: Arc<WorkerPool>,
+}
+
+struct FixedWorkerResolver(Vec<Url>);
+
+impl WorkerResolver for FixedWorkerResolver {
+    fn get_urls(&self) -> Result<Vec<Url>> {
+        Ok(self.0.clone())
+    }
+}
+
+/// Runs a plan until its first batch, and returns the whole stream.
+async fn begun(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<BatchStream> {
+    let mut rows = execute_stream(plan, state.task_ctx())?.fuse();
+    let first = rows.next().await.transpose()?;
+    Ok(stream::iter(first.map(Ok)).chain(rows).boxed())
+}
+
+impl DistributableQuery {
+    async fn on_workers(&self, urls: &[Url]) -> Result<BatchStream> {
+        let mut state = self.state.clone();
+        state.config_mut().set_extension(Arc::new(ForWorkers));
+        let mut session = SessionStateBuilder::new_from_existing(state);
+        session.query_planner().take();
+        let state = PlanSettings::of(&self.plan, self.state.config())?
+            .send(session)?
+            .with_distributed_planner()
+            .with_distributed_worker_resolver(FixedWorkerResolver(urls.to_vec()))
+            .with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&self.workers)))
+            .with_distributed_file_scan_config_bytes_per_partition(self.workers.share_bytes())?
+            .with_distributed_worker_connection_buffer_budget_bytes(BUFFER_BYTES_MAX)?
+            .with_distributed_metrics_collection(false)?
+            .build();
+        // Subqueries become joins there.
+        let plan = state.optimizer().optimize(self.plan.clone(), &state, |_, _| ())?;
+        begun(state.query_planner().create_physical_plan(&plan, &state).await?, &state).await
+    }
+
+    async fn here(&self) -> Result<BatchStream> {
+        let planner = materialize::planner();
+        begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
+    }
+
+    /// Explains an error that occurs after the first rows, when the query can no longer be retried.
+    fn explain(
+        &self,
+        urls: Vec<Url>,
+        error: DataFusionError,
+    ) -> BoxFuture<'static, Result<RecordBatch>> {
+        let workers = Arc::clone(&self.workers);
+        let explained = async move {
+            let Some(lost) = workers.find_lost(&urls).await.pop() else { return Err(error) };
+            let worker = lost.authority();
+            let text = format!(
+                "worker {worker} was lost in the middle of the query, so the result is incomplete; run the query again to use the other workers"
+            );
+            Err(DataFusionError::External(text.into()))
+        };
+        explained.boxed()
+    }
+
+    async fn answer(self: Arc<Self>) -> Result<BatchStream> {
+        for _ in 0..ATTEMPTS_MAX {
+            let urls = self.workers.present();
+            if urls.is_empty() {
+                break;
+            }
+            tracing::info!(workers = urls.len(), "distributing a query across workers");
+            match self.on_workers(&urls).await {
+                Ok(rows) => {
+                    return Ok(rows
+                        .or_else(move |error| self.explain(urls.clone(), error))
+                        .boxed());
+                }
+                Err(error) if self.workers.find_lost(&urls).await.is_empty() => {
+                    // Log only after the local run succeeds: an error in the statement itself may
+                    // quote records.
+                    let rows = self.here().await?;
+                    tracing::warn!(%error, "workers could not run a query; running it locally");
+                    return Ok(rows);
+                }
+                Err(_) => {}
+            }
+        }
+        self.here().await
+    }
+}
+
+/// A placeholder for a whole plan. It chooses between workers and local execution at run time.
+#[derive(Debug)]
+struct DistributingExec {
+    question: Arc<DistributableQuery>,
+    properties: Arc<PlanProperties>,
+}
+
+impl DisplayAs for DistributingExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for DistributingExec {
+    fn name(&self) -> &'static str {
+        "SpreadExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+        _: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let schema = self.schema();
+        // Another plan for the same query may infer different nullability.
+        let as_planned = move |batch: RecordBatch| {
+            let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+            let (schema, columns) = (Arc::clone(&schema), batch.columns().to_vec());
+            ready(RecordBatch::try_new_with_options(schema, columns, &rows).map_err(Into::into))
+        };
+        let rows = stream::once(Arc::clone(&self.question).answer().boxed()).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows.and_then(as_planned))))
+    }
+}

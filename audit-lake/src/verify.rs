@@ -1,0 +1,17 @@
+//! Verifies a lake offline (L2). The query engine recomputes the derived tables.
+
+use std::path::Path;
+
+use writ_audit::PublicKey;
+use writ_lake_query::derive::derive;
+pub use writ_lake_store::verify::*;
+
+/// Verifies the whole lake in `lake`, the directory that holds `records/` and `checkpoints/`.
+pub fn verify(lake: &Path, keys: &[PublicKey]) -> Result<VerifyReport, VerifyError> {
+    verify_with(lake, keys, VerifyOptions::default())
+}
+
+/// Verifies the part of the lake that `extent` selects.
+pub fn verify_with(lake: &Path, keys: &[PublicKey], extent: VerifyOptions<'_>) -> Result<VerifyReport, VerifyError> {
+    verify_lake(lake, keys, extent, derive)
+}

@@ -1,0 +1,65 @@
+//! Binds a lake and a bucket to each other, so that a configuration mistake can neither start a
+//! second lake nor abandon the bucket.
+
+use std::path::Path;
+
+use object_store::PutMode;
+use writ_audit::keys::SigningKey;
+
+use super::layout::{self, KEY};
+use super::{Bucket, SignedObject};
+use crate::error::StoreError;
+use crate::checkpoints::keys;
+
+/// The marker file in a lake's directory that names the bucket of which the directory is a copy.
+const COPY_OF: &str = "copy-of";
+
+/// Claims `bucket` for the lake in `lake`, and returns the lake's key. Creates the key if the lake
+/// is new.
+pub(crate) fn claim(
+    bucket: Option<&Bucket>,
+    lake: &Path,
+    key_file: &Path,
+) -> Result<SigningKey, StoreError> {
+    let Some(bucket) = bucket else {
+        let note = lake.join(COPY_OF);
+        let Ok(address) = std::fs::read_to_string(&note) else {
+            return keys::load_or_create(key_file);
+        };
+        let reason = format!(
+            "this lake is stored there, but no `bucket` is configured; configure it, or remove {} to use only the local disk",
+            note.display()
+        );
+        return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
+    };
+    let anothers = || {
+        bucket.refused(format!(
+            "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
+            key_file.display()
+        ))
+    };
+    let there = bucket.get(KEY)?;
+    if there.is_some() && !key_file.exists() {
+        return Err(anothers());
+    }
+    if there.is_none() && key_file.exists() && layout::here(lake)?.is_empty() {
+        return Err(bucket.refused(format!(
+            "no lake is in it or on this disk, but the checkpoint key {0} exists; check the bucket's name and prefix, or remove {0} to start a new lake",
+            key_file.display()
+        )));
+    }
+    let key = keys::load_or_create(key_file)?;
+    let own = SignedObject::signed(KEY, format!("{}\n", key.public()).into(), &key);
+    // Compare first: a store without conditional writes would overwrite the other lake's key.
+    if there.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
+        return Err(anothers());
+    }
+    // Check that the store supports conditional writes. Everything else depends on them.
+    if bucket.put(KEY, &own, PutMode::Create)? {
+        return Err(bucket.refused(
+            "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
+        ));
+    }
+    layout::keep(lake, COPY_OF, format!("{}\n", bucket.address).as_bytes())?;
+    Ok(key)
+}

@@ -1,0 +1,84 @@
+//! Downloads a bucket for the verifier. This needs only read permission, and copies every object
+//! unchanged.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use writ_audit::keys::PublicKey;
+
+use super::Bucket;
+use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
+use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use crate::error::StoreError;
+use crate::delta::table::file_error;
+use crate::verify::{Finding, ProgressCallback};
+use crate::checkpoints;
+use crate::checkpoints::keys;
+use crate::delta::log;
+
+/// The maximum number of attempts to download the log while a running lake removes parts of it.
+const READS_MAX: usize = 3;
+
+/// Downloads the lake in `bucket` into the empty `directory`, laid out as a data directory.
+/// `progress` counts data files.
+///
+/// Returns a finding for each object that the lake did not sign, because the copy does not keep
+/// signatures.
+pub fn fetch(
+    bucket: &Bucket,
+    directory: &Path,
+    progress: ProgressCallback<'_>,
+) -> Result<Vec<Finding>, StoreError> {
+    let key = bucket.get(KEY)?.ok_or_else(|| bucket.refused("there is no lake in it"))?;
+    let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));
+    layout::keep(directory, &public.to_string_lossy(), &key.bytes)?;
+    let lake = directory.join(TABLES_DIRECTORY);
+    let key: Option<PublicKey> = String::from_utf8_lossy(&key.bytes).parse().ok();
+    let mut unsigned = BTreeSet::new();
+    let mut copy = |name: &str| {
+        let Some(object) = bucket.get(name)? else { return Ok(false) };
+        // Data files are verified by their commits.
+        if layout::records(name).is_none() && !key.is_some_and(|key| object.is_by(name, key)) {
+            unsigned.insert(name.to_owned());
+        }
+        layout::keep(&lake, name, &object.bytes).map(|()| true)
+    };
+    for read in 1..=READS_MAX {
+        if read > 1 {
+            std::fs::remove_dir_all(&lake).map_err(file_error(&lake))?;
+        }
+        // List in the verifier's order: a running lake never refers to anything uncommitted.
+        let mut names = Vec::new();
+        for below in [CHECKPOINTS, HEADS, SNAPSHOTS, LOG] {
+            let path = lake.join(below);
+            std::fs::create_dir_all(&path).map_err(file_error(&path))?;
+            let listed = bucket.list(below)?;
+            if below == HEADS {
+                listed.iter().try_for_each(|name| copy(name).map(drop))?;
+            } else {
+                names.extend(listed);
+            }
+        }
+        let copied = names.iter().map(|name| copy(name)).collect::<Result<Vec<_>, _>>()?;
+        if !copied.contains(&false) {
+            break;
+        }
+    }
+    let log = log::read(&lake.join(RECORDS), |_| ());
+    let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
+    // Fetch the checkpoints that were written in the meantime and that commits refer to.
+    for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
+        let name = format!("{CHECKPOINTS}/{name}");
+        if lake.join(&name).exists() || !copy(&name)? {
+            break;
+        }
+    }
+    let mut names = bucket.list(RECORDS)?;
+    let is_merged = |name: &str| log.merged.iter().any(|merged| merged == name);
+    names.retain(|name| !layout::inside(RECORDS, name).is_some_and(is_merged));
+    for (done, name) in names.iter().enumerate() {
+        progress(done as u64, names.len() as u64);
+        copy(name)?;
+    }
+    Ok(unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
+}

@@ -1,0 +1,139 @@
+//! The layout of a lake's bucket. It holds every file except the derived tables, under the same
+//! relative path as in the lake's directory.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::Path;
+
+use crate::error::StoreError;
+use crate::delta::table::{file_error, sync};
+use crate::checkpoints::checkpoint_bundles;
+use crate::records::data_files;
+use crate::delta::{delta_checkpoints, log};
+use crate::atomic_file;
+pub(super) use crate::checkpoints::DIRECTORY as CHECKPOINTS;
+pub(super) use crate::layout::HEADS;
+pub(super) use crate::delta::snapshots::DIRECTORY as SNAPSHOTS;
+pub(super) use crate::delta::table::DIRECTORY as RECORDS;
+
+/// The Delta log directory.
+pub(super) const LOG: &str = "records/_delta_log";
+/// The directories of everything except data files.
+pub(super) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
+/// The object that holds the public key of the bucket's lake.
+pub(super) const KEY: &str = "checkpoint.pub";
+/// The temporary name of a file that is being downloaded.
+const ARRIVING: &str = "arriving.tmp";
+
+/// Returns the file name if `name` is directly inside `directory`.
+pub(super) fn inside<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
+    name.strip_prefix(directory)?.strip_prefix('/').filter(|rest| !rest.contains('/'))
+}
+
+/// Returns the version if `name` is a commit.
+pub(super) fn commit(name: &str) -> Option<u64> {
+    log::version_of(inside(LOG, name)?)
+}
+
+/// Returns the first lake index and the record count if `name` is a data file.
+pub(super) fn records(name: &str) -> Option<(u64, u64)> {
+    data_files::parse_name(inside(RECORDS, name)?)
+}
+
+/// Returns true if `name` is a commit, checkpoint or snapshot. These define the lake's contents.
+pub(super) fn is_history(name: &str) -> bool {
+    commit(name).is_some() || inside(CHECKPOINTS, name).or(inside(SNAPSHOTS, name)).is_some()
+}
+
+/// Returns true if the file may be overwritten later.
+pub(super) fn changes(name: &str) -> bool {
+    inside(HEADS, name).is_some() || inside(LOG, name) == Some(delta_checkpoints::NEWEST)
+}
+
+/// Lists the local files of the lake in `lake`, except data files and temporary files.
+pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
+    let mut all = BTreeSet::new();
+    for directory in DIRECTORIES {
+        let path = lake.join(directory);
+        let mut names = match log::names(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            names => names.map_err(file_error(&path))?,
+        };
+        names.retain(|name| match directory {
+            HEADS => !name.ends_with(atomic_file::UNFINISHED),
+            LOG => log::version_of(name).is_some() || delta_checkpoints::is_one(name),
+            _ => !log::is_leftover(name),
+        });
+        all.extend(names.iter().map(|name| format!("{directory}/{name}")));
+    }
+    Ok(all)
+}
+
+/// The snapshots and checkpoint bundles that supersede older files.
+pub(super) struct SupersedingFiles {
+    /// The version of the oldest snapshot.
+    snapshot: u64,
+    /// The range of checkpoint numbers in each checkpoint file.
+    bundles: Vec<std::ops::RangeInclusive<u64>>,
+}
+
+impl SupersedingFiles {
+    /// Collects the snapshots and bundles among `names`.
+    pub(super) fn of(names: &BTreeSet<String>) -> Self {
+        let within = |directory| names.iter().filter_map(move |name| inside(directory, name));
+        Self {
+            snapshot: within(SNAPSHOTS).filter_map(log::version_of).min().unwrap_or(0),
+            bundles: within(CHECKPOINTS).filter_map(checkpoint_bundles::numbers).collect(),
+        }
+    }
+
+    /// Returns true if a snapshot or bundle makes the file `name` redundant.
+    pub(super) fn stands_for(&self, name: &str) -> bool {
+        if let Some(old) = inside(CHECKPOINTS, name).and_then(checkpoint_bundles::numbers) {
+            let mut bundles = self.bundles.iter();
+            return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
+        }
+        let old = inside(LOG, name).or_else(|| inside(SNAPSHOTS, name));
+        old.and_then(|old| log::version_of(old).or_else(|| delta_checkpoints::version_of(old)))
+            .is_some_and(|old| old < self.snapshot)
+    }
+}
+
+/// Atomically writes a downloaded object into the lake in `lake`.
+pub(super) fn keep(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    let (beside, path) = (lake.join(ARRIVING), lake.join(name));
+    let directory = path.parent().unwrap_or(lake);
+    let write = || -> io::Result<()> {
+        std::fs::create_dir_all(directory)?;
+        let mut file = std::fs::File::create(&beside)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&beside, &path)
+    };
+    write().map_err(file_error(&path))?;
+    sync(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkpoints;
+
+    #[test]
+    fn only_what_something_newer_stands_for_is_old() {
+        let commit = |version| format!("{LOG}/{}", log::commit_name(version));
+        let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
+        let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
+        let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
+        let newer = SupersedingFiles::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
+        let none = SupersedingFiles::of(&BTreeSet::new());
+        for old in [commit(0), commit(499), snapshot(250), checkpoint(1), checkpoint(200)] {
+            assert!(newer.stands_for(&old), "{old}");
+            assert!(!none.stands_for(&old), "{old}: a lost disk takes nothing out of the bucket");
+        }
+        for needed in [commit(500), snapshot(500), checkpoint(201), format!("{LOG}/a"), KEY.into()]
+        {
+            assert!(!newer.stands_for(&needed), "{needed}");
+        }
+    }
+}

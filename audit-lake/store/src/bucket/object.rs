@@ -1,0 +1,36 @@
+//! Signed bucket objects.
+//!
+//! The lake signs the name and bytes of every object. It seals whatever it finds at startup, so
+//! without signatures another writer to the bucket could get forged records signed (L2).
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use writ_audit::keys::{PublicKey, SigningKey};
+
+/// The domain-separation prefix of the signed message.
+const CONTEXT: &[u8] = b"writ bucket object v1\n";
+
+/// The bytes and signature of an object in the bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SignedObject {
+    pub(super) bytes: Bytes,
+    /// The signature in hexadecimal, or empty if there is none.
+    pub(super) signature: String,
+}
+
+fn message(name: &str, bytes: &[u8]) -> Vec<u8> {
+    [CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
+}
+
+impl SignedObject {
+    /// Signs an object. The result is deterministic.
+    pub(super) fn signed(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
+        Self { signature: hex::encode(key.sign(&message(name, &bytes))), bytes }
+    }
+
+    /// Returns true if `key` signed this object under `name`.
+    pub(super) fn is_by(&self, name: &str, key: PublicKey) -> bool {
+        let signature = hex::decode(&self.signature).unwrap_or_default();
+        key.verifies(&message(name, &self.bytes), &signature)
+    }
+}

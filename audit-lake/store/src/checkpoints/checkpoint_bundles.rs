@@ -1,0 +1,464 @@
+//! Packs older checkpoints into bundles, `checkpoints/FIRST-LAST.jsonl`.
+//!
+//! Each line holds one checkpoint as a delta from the previous line. The signed bytes can be
+//! rebuilt from it, so every signature still verifies.
+
+use std::collections::{HashSet, VecDeque};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Lines, Write};
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use writ_audit::checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
+use writ_audit::merkle::MerkleHash;
+use writ_audit::keys::KeyId;
+use writ_model::time::Timestamp;
+
+use crate::checkpoints::{self, DIRECTORY, SourceHeadJson};
+use crate::error::StoreError;
+use crate::delta::log;
+use crate::delta::table::{file_error, sync};
+
+/// The number of recent checkpoints that stay in separate files, so that people can copy one
+/// elsewhere.
+const SINGLES_KEPT: usize = 50;
+/// The number of additional checkpoint files that triggers bundling.
+const SINGLES_BUNDLED: usize = 200;
+/// The size at which a bundle is closed, in bytes.
+const BUNDLE_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// One checkpoint in a bundle.
+#[derive(Debug, Serialize, Deserialize)]
+struct BundleLine {
+    number: u64,
+    tree_size: u64,
+    root: String,
+    at_us: i64,
+    /// The source heads that changed since the previous line.
+    heads: Vec<SourceHeadJson>,
+    key: String,
+    signature: String,
+    /// Set only in the first line, like `previous`. Later lines have the same lake, and follow the
+    /// line before them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lake: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous: Option<String>,
+}
+
+fn digest(text: &str) -> Option<[u8; 32]> {
+    hex::decode(text).ok()?.try_into().ok()
+}
+
+impl BundleLine {
+    /// Encodes `this` as a delta from `before`. Returns `None` if it does not follow `before`, and
+    /// so must start a new bundle.
+    fn of(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
+        let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
+        let follows = |before: &Checkpoint| {
+            let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
+            let kept = |head: &SourceHead| sources.contains(head.source.as_str());
+            *previous == Some(before.hash())
+                && *lake == before.lake
+                && before.heads.iter().all(kept)
+        };
+        if before.is_some_and(|before| !follows(before)) {
+            return None;
+        }
+        let is_new = |head: &&SourceHead| before.is_none_or(|before| !before.heads.contains(head));
+        Some(Self {
+            number: *number,
+            tree_size: *tree_size,
+            root: root.to_string(),
+            at_us: at.0,
+            heads: heads.iter().filter(is_new).map(SourceHeadJson::of).collect(),
+            key: this.key.to_string(),
+            signature: hex::encode(&this.signature),
+            lake: before.is_none().then(|| lake.clone()),
+            previous: previous.filter(|_| before.is_none()).map(|hash| hash.to_string()),
+        })
+    }
+
+    fn read(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+        let mut heads = before.map(|before| before.heads.clone()).unwrap_or_default();
+        for head in self.heads {
+            let head = head.read()?;
+            match heads.binary_search_by(|known| known.source.cmp(&head.source)) {
+                Ok(at) => *heads.get_mut(at)? = head,
+                Err(at) => heads.insert(at, head),
+            }
+        }
+        let previous = match (before, self.previous) {
+            (Some(before), _) => Some(before.hash()),
+            (None, Some(hash)) => Some(CheckpointHash(digest(&hash)?)),
+            (None, None) => None,
+        };
+        let checkpoint = Checkpoint {
+            lake: before.map(|before| before.lake.clone()).or(self.lake)?,
+            number: self.number,
+            tree_size: self.tree_size,
+            root: MerkleHash(digest(&self.root)?),
+            heads,
+            at: Timestamp(self.at_us),
+            previous,
+        };
+        let signature = hex::decode(self.signature).ok()?;
+        Some(SignedCheckpoint { content: checkpoint, key: KeyId(self.key), signature })
+    }
+}
+
+/// Parses the line that follows `before`. Accepts only the exact serialization that the lake
+/// writes.
+fn parse(line: &str, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+    let signed = serde_json::from_str::<BundleLine>(line).ok()?.read(before)?;
+    let again = serde_json::to_string(&BundleLine::of(before, &signed)?).ok()?;
+    (again == line).then_some(signed)
+}
+
+/// Returns the range of checkpoint numbers that a file name denotes.
+pub(crate) fn numbers(name: &str) -> Option<RangeInclusive<u64>> {
+    if let Some(number) = log::version_of(name) {
+        return Some(number..=number);
+    }
+    let (first, last) = name.strip_suffix(".jsonl")?.split_once('-')?;
+    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    (file_name(first, last) == name).then_some(first..=last)
+}
+
+fn file_name(first: u64, last: u64) -> String {
+    format!("{first:020}-{last:020}.jsonl")
+}
+
+/// A file of checkpoints.
+#[derive(Debug, Clone)]
+struct CheckpointFileRange {
+    path: PathBuf,
+    numbers: RangeInclusive<u64>,
+}
+
+impl CheckpointFileRange {
+    /// Returns true if `other` is a different file that covers all checkpoints of this one.
+    fn is_inside(&self, other: &Self) -> bool {
+        let (from, to) = (
+            other.numbers.contains(self.numbers.start()),
+            other.numbers.contains(self.numbers.end()),
+        );
+        self.path != other.path && from && to
+    }
+
+    fn is_single(&self) -> bool {
+        self.path.extension().is_some_and(|extension| extension == "json")
+    }
+}
+
+/// Lists a lake's checkpoint files, sorted by number.
+fn parts(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreError> {
+    let directory = lake.join(DIRECTORY);
+    let names = match log::names(&directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(file_error(&directory))?,
+    };
+    let part = |name: &String| Some(CheckpointFileRange { path: directory.join(name), numbers: numbers(name)? });
+    let mut parts: Vec<CheckpointFileRange> = names.iter().filter_map(part).collect();
+    // After a crash, a file may overlap a larger bundle. The larger one sorts first.
+    parts.sort_by_key(|part| (*part.numbers.start(), std::cmp::Reverse(*part.numbers.end())));
+    Ok(parts)
+}
+
+/// An iterator over the checkpoints in one file. It ends after the first unreadable one.
+pub(crate) struct CheckpointFileIter {
+    path: PathBuf,
+    lines: Option<Lines<BufReader<File>>>,
+    single: bool,
+    before: Option<SignedCheckpoint>,
+}
+
+/// Opens a checkpoint file or bundle for iteration.
+pub(crate) fn read(path: &Path) -> io::Result<CheckpointFileIter> {
+    let lines = Some(BufReader::new(File::open(path)?).lines());
+    let single = path.extension().is_some_and(|extension| extension == "json");
+    Ok(CheckpointFileIter { path: path.to_owned(), lines, single, before: None })
+}
+
+impl Iterator for CheckpointFileIter {
+    type Item = Result<SignedCheckpoint, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.single {
+            self.lines.take()?;
+            return Some(checkpoints::read(&self.path));
+        }
+        let line = self.lines.as_mut()?.next()?;
+        let before = self.before.take().map(|before| before.content);
+        let signed = line.ok().and_then(|line| parse(&line, before.as_ref()));
+        self.before.clone_from(&signed);
+        if signed.is_none() {
+            self.lines = None;
+        }
+        let damaged = || StoreError::Checkpoint {
+            path: self.path.clone(),
+            reason: match before {
+                Some(before) => format!("the line after checkpoint {} is damaged", before.number),
+                None => "its first line is damaged".to_owned(),
+            },
+        };
+        Some(signed.ok_or_else(damaged))
+    }
+}
+
+/// A lazy iterator over all checkpoints of a lake, oldest first. It tolerates concurrent bundling.
+pub(crate) struct CheckpointIter {
+    lake: PathBuf,
+    /// The next number; smaller ones were returned.
+    next: u64,
+    parts: VecDeque<CheckpointFileRange>,
+    reading: Option<CheckpointFileIter>,
+}
+
+/// Returns an iterator over all checkpoints of the lake in `lake`.
+pub(crate) fn all(lake: &Path) -> Result<CheckpointIter, StoreError> {
+    Ok(CheckpointIter { lake: lake.to_owned(), next: 0, parts: parts(lake)?.into(), reading: None })
+}
+
+impl CheckpointIter {
+    fn open_next(&mut self) -> Result<bool, StoreError> {
+        while let Some(part) = self.parts.pop_front() {
+            if *part.numbers.end() < self.next {
+                continue;
+            }
+            match read(&part.path) {
+                Ok(reading) => {
+                    self.reading = Some(reading);
+                    return Ok(true);
+                }
+                // The file was bundled after it was listed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    self.parts = parts(&self.lake)?.into();
+                }
+                Err(error) => return Err(file_error(&part.path)(error)),
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Iterator for CheckpointIter {
+    type Item = Result<SignedCheckpoint, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.reading.as_mut().and_then(Iterator::next) {
+                Some(Ok(signed)) if signed.content.number < self.next => {}
+                Some(Ok(signed)) => {
+                    self.next = signed.content.number.saturating_add(1);
+                    return Some(Ok(signed));
+                }
+                Some(Err(error)) => return Some(Err(error)),
+                None => match self.open_next() {
+                    Ok(true) => {}
+                    Ok(false) => return None,
+                    Err(error) => return Some(Err(error)),
+                },
+            }
+        }
+    }
+}
+
+/// Returns the checkpoints that seal at least `records` records, oldest first.
+pub(crate) fn sealing(
+    lake: &Path,
+    records: u64,
+) -> Result<impl Iterator<Item = Result<SignedCheckpoint, StoreError>>, StoreError> {
+    let seals_fewer = move |signed: &Result<SignedCheckpoint, StoreError>| {
+        signed.as_ref().is_ok_and(|signed| signed.content.tree_size < records)
+    };
+    let mut parts = parts(lake)?;
+    let begins_before = |part: &CheckpointFileRange| {
+        let first = read(&part.path).ok().and_then(|mut reading| reading.next());
+        first.is_some_and(|first| seals_fewer(&first))
+    };
+    let last = parts.partition_point(begins_before);
+    let parts = parts.split_off(last.saturating_sub(1)).into();
+    let all = CheckpointIter { lake: lake.to_owned(), next: 0, parts, reading: None };
+    Ok(all.skip_while(seals_fewer))
+}
+
+/// Returns a lake's latest checkpoint.
+pub(crate) fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
+    let Some(part) = parts(lake)?.into_iter().max_by_key(|part| *part.numbers.end()) else {
+        return Ok(None);
+    };
+    read(&part.path).map_err(file_error(&part.path))?.last().transpose()
+}
+
+/// Moves older checkpoints into bundles, once there are enough of them.
+pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
+    let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
+        parts(lake)?.into_iter().partition(CheckpointFileRange::is_single);
+    if singles.len() < SINGLES_KEPT + SINGLES_BUNDLED {
+        return Ok(());
+    }
+    let mut old = singles[..singles.len() - SINGLES_KEPT].to_vec();
+    let mut packing = BundleWriter::new(lake.join(DIRECTORY));
+    let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
+    let size = |part: &CheckpointFileRange| std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len());
+    if let Some(newest) = newest.filter(|newest| size(newest) < BUNDLE_BYTES_MAX) {
+        for signed in read(&newest.path).map_err(file_error(&newest.path))? {
+            packing.put(&signed?)?;
+        }
+        old.push(newest.clone());
+    }
+    let bundled = newest.map_or(0, |newest| *newest.numbers.end());
+    for single in old.iter().filter(|part| part.is_single() && *part.numbers.start() > bundled) {
+        packing.put(&checkpoints::read(&single.path)?)?;
+    }
+    packing.close()?;
+    // A crash may have left a bundle that a larger one supersedes.
+    let is_inside = |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_inside(newest));
+    old.extend(bundles.iter().filter(is_inside).cloned());
+    // Their checkpoints are now durable in the new bundles.
+    for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
+        std::fs::remove_file(&part.path).map_err(file_error(&part.path))?;
+    }
+    Ok(())
+}
+
+/// Writes bundles.
+struct BundleWriter {
+    directory: PathBuf,
+    open: Option<OpenBundle>,
+    written: Vec<PathBuf>,
+}
+
+/// A bundle that is being written.
+struct OpenBundle {
+    file: BufWriter<File>,
+    bytes: u64,
+    first: u64,
+    last: Option<Checkpoint>,
+}
+
+impl BundleWriter {
+    fn new(directory: PathBuf) -> Self {
+        Self { directory, open: None, written: Vec::new() }
+    }
+
+    /// Returns the temporary path of the open bundle.
+    fn beside(&self) -> PathBuf {
+        self.directory.join("bundle.tmp")
+    }
+
+    fn put(&mut self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
+        let open = self.open.as_ref().filter(|open| open.bytes < BUNDLE_BYTES_MAX);
+        let line = match open.and_then(|open| BundleLine::of(open.last.as_ref(), signed)) {
+            Some(line) => Some(line),
+            None => {
+                self.close()?;
+                let file = File::create(self.beside()).map_err(file_error(&self.beside()))?;
+                let (file, first) = (BufWriter::new(file), signed.content.number);
+                self.open = Some(OpenBundle { file, bytes: 0, first, last: None });
+                BundleLine::of(None, signed)
+            }
+        };
+        let text = serde_json::to_string(&line).unwrap_or_default() + "\n";
+        let path = self.beside();
+        if let Some(open) = &mut self.open {
+            open.file.write_all(text.as_bytes()).map_err(file_error(&path))?;
+            open.bytes += text.len() as u64;
+            open.last = Some(signed.content.clone());
+        }
+        Ok(())
+    }
+
+    /// Finishes the open bundle and makes it durable.
+    fn close(&mut self) -> Result<(), StoreError> {
+        let Some(OpenBundle { file, first, last, .. }) = self.open.take() else { return Ok(()) };
+        let last = last.map_or(first, |last| last.number);
+        let (beside, path) = (self.beside(), self.directory.join(file_name(first, last)));
+        let close = || -> io::Result<()> {
+            file.into_inner()?.sync_all()?;
+            std::fs::rename(&beside, &path)
+        };
+        close().map_err(file_error(&path))?;
+        self.written.push(path);
+        sync(&self.directory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use writ_audit::chain::ChainHash;
+    use writ_audit::merkle::MerkleFrontier;
+    use writ_audit::keys::SigningKey;
+    use writ_audit::merkle;
+
+    /// Checkpoints of two sources, of which one has something new each time.
+    fn signed(count: u64) -> Vec<SignedCheckpoint> {
+        let key = SigningKey::from_seed(&[5; 32]).expect("a seed");
+        let (mut frontier, mut previous) = (MerkleFrontier::default(), None);
+        let head = |source: &str, seq| SourceHead {
+            source: source.to_owned(),
+            seq,
+            chain: ChainHash([u8::try_from(seq % 250).expect("small"); 32]),
+        };
+        let one = |number: u64| {
+            frontier.push(merkle::leaf(&number.to_be_bytes()));
+            let mut heads = vec![head("edge-1", number)];
+            if number > 3 {
+                heads.push(head("edge-2", 7));
+            }
+            let checkpoint = Checkpoint {
+                lake: "lake-1".to_owned(),
+                number,
+                tree_size: number,
+                root: frontier.root(),
+                heads,
+                at: Timestamp(i64::try_from(number).expect("small")),
+                previous: previous.take(),
+            };
+            previous = Some(checkpoint.hash());
+            checkpoint.sign(&key)
+        };
+        (1..=count).map(one).collect()
+    }
+
+    fn files(lake: &Path) -> Vec<String> {
+        log::names(&lake.join(DIRECTORY)).expect("names")
+    }
+
+    #[test]
+    fn what_is_bundled_is_signed_as_before() {
+        let lake = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
+        let signed = signed(700);
+        let there = || all(lake.path()).expect("listed").collect::<Result<Vec<_>, _>>();
+        for (at, checkpoint) in signed.iter().enumerate() {
+            checkpoints::write(lake.path(), checkpoint).expect("written");
+            if at % 100 == 99 {
+                pack(lake.path()).expect("packed");
+                assert!(files(lake.path()).len() <= 251, "{}", files(lake.path()).len());
+                assert_eq!(there().expect("read"), signed[..=at]);
+                assert_eq!(last(lake.path()).expect("read").as_ref(), Some(checkpoint));
+            }
+        }
+        let bundles: Vec<_> =
+            files(lake.path()).into_iter().filter(|name| name.ends_with("jsonl")).collect();
+        assert_eq!(bundles, [file_name(1, 650)]);
+
+        let path = lake.path().join(DIRECTORY).join(&bundles[0]);
+        let text = std::fs::read_to_string(&path).expect("a bundle");
+        for (from, to) in
+            [("\"at_us\":300,", "\"at_us\":299,"), ("\"at_us\":300,", "\"at_us\": 300,")]
+        {
+            std::fs::write(&path, text.replace(from, to)).expect("edited");
+            let public = SigningKey::from_seed(&[5; 32]).expect("a seed").public();
+            let holds = |signed: Result<SignedCheckpoint, StoreError>| {
+                signed.is_ok_and(|signed| signed.verify(&[public]).is_ok())
+            };
+            let read = read(&path).expect("opened").map(holds);
+            assert_eq!(read.take_while(|holds| *holds).count(), 299, "{to}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Creates checkpoints. Each is signed once, and is durable before it is published (L2).
+
+use std::sync::Arc;
+
+use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
+use writ_audit::keys::SigningKey;
+use writ_model::time::Timestamp;
+
+use crate::bucket::BucketMirror;
+use crate::checkpoints;
+use crate::error::StoreError;
+use crate::lake_state::LakeState;
+use crate::delta::table::LakePosition;
+
+/// Signs and writes the checkpoints of one lake.
+pub(crate) struct CheckpointWriter {
+    pub(crate) lake: String,
+    pub(crate) key: Arc<SigningKey>,
+    mirror: Option<Arc<BucketMirror>>,
+    /// A checkpoint whose write failed. It may exist anyway, so its number is never reused.
+    doubt: Option<SignedCheckpoint>,
+}
+
+impl CheckpointWriter {
+    pub(crate) fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
+        Self { lake, key, mirror, doubt: None }
+    }
+
+    /// Seals the records up to `committed`, the last of which was received at `at`. They must
+    /// already be committed, so that a checkpoint never covers missing records.
+    pub(crate) fn seal(
+        &mut self,
+        shared: &LakeState,
+        committed: &LakePosition,
+        at: Timestamp,
+    ) -> Result<(), StoreError> {
+        self.write(shared)?;
+        let (last, size) = (shared.checkpoint(), committed.frontier.size());
+        let last = last.as_ref();
+        if last.map_or(0, |last| last.tree_size) == size {
+            return Ok(());
+        }
+        let checkpoint = Checkpoint {
+            lake: self.lake.clone(),
+            number: last.map_or(1, |last| last.number + 1),
+            tree_size: size,
+            root: committed.frontier.root(),
+            heads: committed.source_heads(),
+            at,
+            previous: last.map(Checkpoint::hash),
+        };
+        self.doubt = Some(checkpoint.sign(&self.key));
+        self.write(shared)
+    }
+
+    fn write(&mut self, shared: &LakeState) -> Result<(), StoreError> {
+        let Some(signed) = &self.doubt else { return Ok(()) };
+        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.seal(signed))?;
+        checkpoints::write(&shared.directory, signed)?;
+        shared.checkpointed(signed.content.clone());
+        self.doubt = None;
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! Delta log checkpoints, which list all files of the table for external readers. The lake itself
+//! uses its snapshots instead.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Schema};
+use arrow::error::ArrowError;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use serde_json::{Value, json};
+
+use crate::error::StoreError;
+use crate::delta::log;
+use crate::delta::log::DeltaLog;
+use crate::delta::table::{file_error, sync};
+use crate::delta::actions;
+use crate::records::data_files;
+
+/// The number of actions per written batch.
+const ACTIONS_AT_ONCE: usize = 1_024;
+/// The suffix after the version in a checkpoint's name.
+const ENDING: &str = ".checkpoint.parquet";
+/// The file that points to the newest checkpoint.
+pub(crate) const NEWEST: &str = "_last_checkpoint";
+
+fn path(table: &Path, version: u64) -> PathBuf {
+    table.join(log::DIRECTORY).join(format!("{version:020}{ENDING}"))
+}
+
+/// Returns the commit version in a checkpoint's file name.
+pub(crate) fn version_of(name: &str) -> Option<u64> {
+    name.strip_suffix(ENDING)?.parse().ok()
+}
+
+/// Returns true if `name` is that of a checkpoint or of `_last_checkpoint`. Does not check the
+/// contents.
+pub(crate) fn is_one(name: &str) -> bool {
+    name == NEWEST || version_of(name).is_some()
+}
+
+/// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
+fn schema() -> Schema {
+    let field = |name: &str, kind| Field::new(name, kind, true);
+    let (text, long) = (|name| field(name, DataType::Utf8), |name| field(name, DataType::Int64));
+    let map = |name| {
+        let key = Field::new("key", DataType::Utf8, false);
+        Field::new_map(name, "key_value", key, text("value"), false, true)
+    };
+    let of = |name, fields: Vec<Field>| Field::new_struct(name, fields, true);
+    let change = || field("dataChange", DataType::Boolean);
+    let versions =
+        ["minReaderVersion", "minWriterVersion"].map(|name| field(name, DataType::Int32));
+    let mut table: Vec<Field> = ["id", "name", "description", "schemaString"].map(text).into();
+    table.extend([
+        of("format", vec![text("provider"), map("options")]),
+        Field::new_list("partitionColumns", text("element"), true),
+        long("createdTime"),
+        map("configuration"),
+    ]);
+    let mut add = vec![text("path"), map("partitionValues"), long("size")];
+    add.extend([long("modificationTime"), change(), text("stats"), map("tags")]);
+    Schema::new(vec![
+        of("txn", vec![text("appId"), long("version")]),
+        of("add", add),
+        of("remove", vec![text("path"), long("deletionTimestamp"), change()]),
+        of("metaData", table),
+        of("protocol", versions.into()),
+    ])
+}
+
+/// Writes a checkpoint of `log`, with the timestamp `millis`.
+///
+/// It has no tombstones. `deltalake` would keep one for each removed file for a week, about a
+/// million in all. Only vacuum needs them, and the lake removes files itself.
+pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), StoreError> {
+    let mut all =
+        vec![json!({ "protocol": actions::protocol() }), json!({ "metaData": log.metadata })];
+    let heads = log.position.heads.iter();
+    all.extend(
+        heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
+    );
+    all.extend(log.files.values().map(|listed| actions::add(listed, millis, false)));
+    let schema = Arc::new(schema());
+    let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
+    let rows = all.chunks(ACTIONS_AT_ONCE).filter_map(|actions| {
+        let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
+        rows.map_err(StoreError::from).transpose()
+    });
+    let (whole, directory) = (path(table, log.version), table.join(log::DIRECTORY));
+    let beside = directory.join("checkpoint.tmp");
+    // An interruption may have left one.
+    let _none = std::fs::remove_file(&beside);
+    data_files::write_parts(&beside, schema, all.len() as u64, rows)?;
+    std::fs::rename(&beside, &whole).map_err(file_error(&whole))?;
+    sync(&directory)?;
+    let newest = json!({ "version": log.version, "size": all.len() }).to_string();
+    std::fs::write(&beside, newest).map_err(file_error(&beside))?;
+    sync(&beside)?;
+    std::fs::rename(&beside, directory.join(NEWEST)).map_err(file_error(&beside))?;
+    sync(&directory)
+}
+
+/// Returns true if a checkpoint exists for this commit.
+pub(crate) fn exists(table: &Path, version: u64) -> bool {
+    path(table, version).exists()
+}
+
+/// Removes the commits and checkpoints before `version`, whose checkpoint supersedes them.
+pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
+    let directory = table.join(log::DIRECTORY);
+    // Remove in order, so that a crash leaves no gap.
+    for name in log::names(&directory)? {
+        if log::version_of(&name).or_else(|| version_of(&name)).is_some_and(|old| old < version) {
+            std::fs::remove_file(directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the checkpoint of `log`'s last commit, if there is one, agrees with the commits. The
+/// error is the checkpoint's file name.
+pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
+    let path = path(table, log.version);
+    if !path.exists() || says(&path, log).is_some_and(|says| says) {
+        return Ok(());
+    }
+    Err(format!("{:020}{ENDING}", log.version))
+}
+
+/// Returns true if the checkpoint at `path` agrees with `log`, or `None` if it is unreadable.
+fn says(path: &Path, log: &DeltaLog) -> Option<bool> {
+    let file = std::fs::File::open(path).ok()?;
+    let rows = ParquetRecordBatchReaderBuilder::try_new(file).ok()?.build().ok()?;
+    let mut json = arrow::json::LineDelimitedWriter::new(Vec::new());
+    for batch in rows {
+        json.write(&batch.ok()?).ok()?;
+    }
+    json.finish().ok()?;
+    let (mut files, mut is_table) = (BTreeSet::new(), false);
+    for line in json.into_inner().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let action: Value = serde_json::from_slice(line).ok()?;
+        if let Some(add) = action.get("add") {
+            let listed = actions::data_file(add, log.schema).ok()?;
+            let known = log.files.get(&listed.file.first)?;
+            let written = actions::add(known, actions::moment(add, "modificationTime"), false);
+            let differs = |field: &str| {
+                let none = |value: &Value| value.is_null() || *value == serde_json::json!({});
+                let (found, written) = (&add[field], &written["add"][field]);
+                found != written && !(none(found) && none(written)) && field != "dataChange"
+            };
+            let mut fields = add.as_object()?.keys().chain(written["add"].as_object()?.keys());
+            if !files.insert(listed.file.first) || fields.any(|field| differs(field)) {
+                return Some(false);
+            }
+        } else if let Some(metadata) = action.get("metaData") {
+            is_table = actions::version_of(metadata).ok()? == log.schema;
+        }
+    }
+    Some(is_table && files.len() == log.files.len())
+}

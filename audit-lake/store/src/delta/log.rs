@@ -1,0 +1,410 @@
+//! The Delta log on disk. Commits are read and written without a library, so that every byte is
+//! accounted for. The writer and the verifier replay the log with the same code.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use writ_audit::retirement::SignedRetirement;
+
+use crate::delta::actions;
+use crate::delta::actions::{as_written, moment};
+use crate::erasure::SignedErasure;
+use crate::delta::table::{DataFile, LakePosition};
+use crate::verify::Finding;
+use crate::records::columns;
+use crate::delta::{delta_checkpoints, snapshots};
+
+/// The `commitInfo` field that holds the lake's position.
+pub(crate) const POSITION_FIELD: &str = "writ";
+/// The `commitInfo` field that holds the SHA-256 of the previous commit file.
+pub(crate) const PREVIOUS_FIELD: &str = "writ.previous";
+/// The `commitInfo` field that holds the number of the latest checkpoint at commit time.
+pub(crate) const CHECKPOINT_FIELD: &str = "writ.checkpoint";
+/// The `commitInfo` field that holds the environments for which a source has written its first
+/// record.
+pub(crate) const SERVED_FIELD: &str = "writ.served";
+/// The `commitInfo` field that holds the signed retention proof for the records that the commit
+/// deletes, in hexadecimal.
+pub(crate) const RETIRED_FIELD: &str = "writ.retired";
+/// The `commitInfo` field that holds the signed order under which the commit erases text.
+pub(crate) const ERASED_FIELD: &str = "writ.erased";
+/// The directory of commits inside the table.
+pub(crate) const DIRECTORY: &str = "_delta_log";
+/// The actions that the lake itself writes after the first commit.
+const ACTIONS: [&str; 4] = ["add", "remove", "commitInfo", "txn"];
+
+/// The maximum number of missing commits that are reported individually.
+pub(crate) const MISSING_NAMED_MAX: usize = 100;
+
+/// A data file in the log, with its committed SHA-256.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CommittedFile {
+    pub(crate) file: DataFile,
+    pub(crate) sha256: String,
+}
+
+/// The environments for which each source has written records.
+pub(crate) type SourceEnvironments = BTreeMap<String, BTreeSet<String>>;
+
+/// The table state that results from replaying the commits.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeltaLog {
+    /// The table's id, which is also the lake's id.
+    pub(crate) lake: String,
+    /// The table's `metaData` action. `schema` is its column version.
+    pub(crate) metadata: Value,
+    pub(crate) schema: u32,
+    /// The last commit's version.
+    pub(crate) version: u64,
+    /// The SHA-256 of the last commit's file; `None`: there are no commits.
+    pub(crate) last: Option<String>,
+    /// The visible files, by their first record.
+    pub(crate) files: BTreeMap<u64, CommittedFile>,
+    /// Files that were replaced, and are no longer visible.
+    pub(crate) merged: Vec<String>,
+    /// The lake's position after the last commit.
+    pub(crate) position: LakePosition,
+    /// The change in position at the end of each visible file, keyed by record count.
+    pub(crate) steps: BTreeMap<u64, LakePosition>,
+    /// The proof for the records that retention has deleted, if any.
+    pub(crate) retired: Option<SignedRetirement>,
+    /// The erasure orders. The verifier checks their signatures.
+    pub(crate) erased: Vec<SignedErasure>,
+    /// The environments of each source. `None` if only earlier versions, which did not record them,
+    /// have written commits.
+    pub(crate) served: Option<SourceEnvironments>,
+    /// The highest checkpoint number in any commit.
+    pub(crate) checkpoint: u64,
+    /// The problems found in the log.
+    pub(crate) findings: Vec<Finding>,
+    /// Files in the log directory that interrupted writes left behind.
+    pub(crate) leftovers: Vec<String>,
+}
+
+/// The name of commit `version`'s file.
+pub(crate) fn commit_name(version: u64) -> String {
+    format!("{version:020}.json")
+}
+
+/// The SHA-256 in hexadecimal.
+pub(crate) fn sha256(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+/// The names in a directory, sorted.
+pub(crate) fn names(directory: &Path) -> std::io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+pub(crate) fn version_of(name: &str) -> Option<u64> {
+    let version = name.strip_suffix(".json")?.parse().ok()?;
+    (commit_name(version) == name).then_some(version)
+}
+
+/// Returns true for a file left by an interrupted write. Readers ignore such names.
+pub(crate) fn is_leftover(name: &str) -> bool {
+    name.contains('#') || name.ends_with(".tmp")
+}
+
+/// A path and the I/O error that occurred on it.
+type FileError = (PathBuf, std::io::Error);
+
+/// Loads the current state of the table in `table` from its newest snapshot and the later commits.
+pub(crate) fn open(table: &Path) -> Result<DeltaLog, FileError> {
+    let newest = snapshots::newest(table).map_err(|error| (table.to_owned(), error))?;
+    let mut log = read_after(table, newest.unwrap_or_default(), |_| ())?;
+    log.steps.clear();
+    Ok(log)
+}
+
+/// Replays the whole retained log of the table in `table`, and calls `check` after each commit.
+pub(crate) fn read(table: &Path, check: impl FnMut(&mut DeltaLog)) -> Result<DeltaLog, FileError> {
+    let first = table.join(DIRECTORY).join(commit_name(0));
+    let mut begin = DeltaLog::default();
+    if !first.exists() {
+        // The lake removes old commits, and a snapshot replaces them.
+        let versions = snapshots::versions(table).map_err(|error| (table.to_owned(), error))?;
+        for version in versions {
+            match snapshots::read(table, version) {
+                Ok(snapshot) => {
+                    begin = DeltaLog { findings: begin.findings, ..snapshot };
+                    break;
+                }
+                Err(reason) => {
+                    begin.findings.push(Finding::SnapshotDamaged { version, reason });
+                }
+            }
+        }
+    }
+    read_after(table, begin, check)
+}
+
+fn read_after(
+    table: &Path,
+    mut log: DeltaLog,
+    mut check: impl FnMut(&mut DeltaLog),
+) -> Result<DeltaLog, FileError> {
+    let directory = table.join(DIRECTORY);
+    let (mut next, mut ahead) = (0, Vec::new());
+    if log.last.is_some() {
+        next = log.version + 1;
+        check(&mut log);
+    }
+    for name in names(&directory).map_err(|error| (directory.clone(), error))? {
+        let Some(version) = version_of(&name) else {
+            if is_leftover(&name) {
+                log.leftovers.push(format!("{DIRECTORY}/{name}"));
+            } else if delta_checkpoints::is_one(&name) {
+                ahead.push(name);
+            } else {
+                log.findings.push(Finding::LogForeign { name });
+            }
+            continue;
+        };
+        if version < next {
+            continue;
+        }
+        for version in (next..version).take(MISSING_NAMED_MAX) {
+            log.findings.push(Finding::CommitMissing { version });
+            log.last = None;
+        }
+        let path = directory.join(&name);
+        let bytes = std::fs::read(&path).map_err(|error| (path, error))?;
+        log.take(version, &bytes);
+        check(&mut log);
+        next = version + 1;
+    }
+    // Readers would mistake a checkpoint beyond the last commit for the current state.
+    ahead.retain(|name| delta_checkpoints::version_of(name).is_some_and(|at| at >= next));
+    log.findings.extend(ahead.into_iter().map(|name| Finding::LogForeign { name }));
+    Ok(log)
+}
+
+impl DeltaLog {
+    /// Applies the next commit, and discards the earlier positions, which only the verifier needs.
+    pub(crate) fn follow(&mut self, version: u64, bytes: &[u8]) {
+        self.take(version, bytes);
+        self.steps.clear();
+    }
+
+    fn take(&mut self, version: u64, bytes: &[u8]) {
+        let previous = self.last.replace(sha256(bytes));
+        self.version = version;
+        let taken = actions::read(bytes).and_then(|actions| match version {
+            0 => self.is_table(actions::table_of(&actions)?),
+            _ => self.apply(version, &actions, previous.as_deref()),
+        });
+        if let Err(reason) = taken {
+            self.findings.push(Finding::CommitDamaged { version, reason });
+        }
+    }
+
+    /// Applies a `metaData` action. It may only add columns to the same table.
+    pub(crate) fn is_table(&mut self, metadata: &Value) -> Result<(), String> {
+        let id = metadata.get("id").and_then(Value::as_str).ok_or("it has no table id")?;
+        let schema = actions::version_of(metadata);
+        let is_first = self.schema == 0;
+        if is_first {
+            id.clone_into(&mut self.lake);
+            // If the schema is invalid, check the files against the newest version.
+            self.schema = *schema.as_ref().unwrap_or(&columns::VERSION);
+        }
+        let schema = schema?;
+        if !is_first {
+            let mut before = self.metadata.clone();
+            before["schemaString"] = metadata.get("schemaString").cloned().unwrap_or_default();
+            as_written(metadata, &before)?;
+            if schema <= self.schema {
+                return Err("it removes columns".to_owned());
+            }
+        }
+        self.metadata = metadata.clone();
+        self.schema = schema;
+        Ok(())
+    }
+
+    fn apply(
+        &mut self,
+        version: u64,
+        actions: &[Value],
+        previous: Option<&str>,
+    ) -> Result<(), String> {
+        let info = actions.iter().find_map(|action| action.get("commitInfo"));
+        let info = info.ok_or("it has no commitInfo")?;
+        let repeats = info.get(PREVIOUS_FIELD).and_then(Value::as_str);
+        let repeats = repeats.ok_or("it lacks the hash of the previous commit")?;
+        if previous.is_some_and(|previous| previous != repeats) {
+            let altered =
+                Finding::CommitAltered { version: version.saturating_sub(1), next: version };
+            self.findings.push(altered);
+        }
+        let checkpoint = info.get(CHECKPOINT_FIELD).and_then(Value::as_u64).unwrap_or(0);
+        self.checkpoint = self.checkpoint.max(checkpoint);
+        if let Some(metadata) = actions::changed_table(actions)? {
+            return self.is_table(metadata);
+        }
+        actions::only(actions, &ACTIONS)?;
+        if let Some(retired) = info.get(RETIRED_FIELD) {
+            return self.apply_retired(parse_retired(retired)?, actions);
+        }
+        let mut adds = actions.iter().filter_map(|action| action.get("add"));
+        let (Some(add), None) = (adds.next(), adds.next()) else {
+            return Err("it does not add exactly one file".to_owned());
+        };
+        let listed = actions::data_file(add, self.schema)?;
+        let removes: Vec<&Value> =
+            actions.iter().filter_map(|action| action.get("remove")).collect();
+        let erasure = info.get(ERASED_FIELD).map(SignedErasure::deserialize).transpose();
+        let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
+        let data_change = removes.is_empty() || erasure.is_some();
+        let written = actions::add(&listed, moment(add, "modificationTime"), data_change);
+        // Report this last, so that the rest of the commit is still checked.
+        let as_written = as_written(add, &written["add"]);
+        if !removes.is_empty() {
+            let is_new = |erasure: &SignedErasure| self.erased.last() != Some(erasure);
+            let new = erasure.filter(is_new);
+            self.erased.extend(new);
+            return self.apply_merge(listed, &removes, data_change).and(as_written);
+        }
+        let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
+        let position = position.ok_or("it lacks the lake's position")?;
+        actions::check_sequences(&position, actions)?;
+        self.take_served(info)?;
+        self.apply_append(listed, position).and(as_written)
+    }
+
+    /// Applies the environments that a commit records for the first time for a source.
+    fn take_served(&mut self, info: &Value) -> Result<(), String> {
+        let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
+        let new: SourceEnvironments = serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
+        let served = self.served.get_or_insert_default();
+        for (source, environments) in new {
+            served.entry(source).or_default().extend(environments);
+        }
+        Ok(())
+    }
+
+    /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
+    /// Earlier versions list all sources.
+    fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
+        let (first, after) = (listed.file.first, listed.file.end());
+        let begin = self.begin().frontier.size();
+        let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end());
+        let size = step.frontier.size();
+        self.files.insert(first, listed);
+        self.position.advance(&step);
+        self.steps.insert(size, step);
+        if first != expected {
+            return Err(format!("its records begin at {first}, not at {expected}"));
+        }
+        if size != after {
+            return Err(format!("its records end at index {after}, but its position is {size}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the lake's position at its first retained record.
+    pub(crate) fn begin(&self) -> LakePosition {
+        let retired = self.retired.as_ref();
+        retired.and_then(|signed| LakePosition::after(&signed.content)).unwrap_or_default()
+    }
+
+    /// Applies a retention commit. It must remove all records up to the end of the proof, and none
+    /// after it. The verifier checks the signature.
+    fn apply_retired(&mut self, signed: SignedRetirement, actions: &[Value]) -> Result<(), String> {
+        let position = LakePosition::after(&signed.content).ok_or("its retention proof is invalid")?;
+        let end = position.frontier.size();
+        let gone: Vec<DataFile> =
+            self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
+        let cut = gone.last().map_or(end, DataFile::end);
+        let mut removes = actions.iter().filter_map(|action| action.get("remove"));
+        for file in &gone {
+            let remove = removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
+            let written = actions::remove(file, moment(remove, "deletionTimestamp"), true);
+            as_written(remove, &written["remove"])?;
+        }
+        let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
+        let is_odd = gone.is_empty() || cut < end || removes.next().is_some();
+        if is_odd || adds.len() != usize::from(cut > end) {
+            return Err("the files that it removes do not match its retention proof".to_owned());
+        }
+        for file in gone {
+            self.files.remove(&file.first);
+            self.merged.push(file.path);
+        }
+        self.steps = self.steps.split_off(&(end + 1));
+        self.retired = Some(signed);
+        let Some(add) = adds.first() else { return Ok(()) };
+        let left = actions::data_file(add, self.schema)?;
+        let written = actions::add(&left, moment(add, "modificationTime"), true);
+        let (first, last) = (left.file.first, left.file.end());
+        self.files.insert(first, left);
+        if (first, last) != (end, cut) {
+            return Err(format!("records {end} to {cut} should remain, but its file has {first} to {last}"));
+        }
+        as_written(add, &written["add"])
+    }
+
+    /// Applies a merge or an erasure. The new file must cover exactly the records of the removed
+    /// files. An erasure is a `data_change` for other readers.
+    fn apply_merge(
+        &mut self,
+        listed: CommittedFile,
+        removes: &[&Value],
+        data_change: bool,
+    ) -> Result<(), String> {
+        let mut next = listed.file.first;
+        for remove in removes {
+            let path = remove.get("path").and_then(Value::as_str).unwrap_or("");
+            match self.files.get(&next) {
+                Some(old) if old.file.path == path => {
+                    let at = moment(remove, "deletionTimestamp");
+                    let written = actions::remove(&old.file, at, data_change);
+                    as_written(remove, &written["remove"])?;
+                    next = old.file.end();
+                }
+                _ => return Err(format!("it removes `{path}`, whose records are not in its new file")),
+            }
+        }
+        if next != listed.file.end() {
+            return Err("its file does not have exactly the records of the files that it removes".into());
+        }
+        let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
+        for at in gone {
+            self.merged.extend(self.files.remove(&at).map(|old| old.file.path));
+        }
+        self.join_steps(listed.file.first, next);
+        self.files.insert(listed.file.first, listed);
+        Ok(())
+    }
+
+    /// Folds the steps inside a merged file into its last step, the only one that is checked
+    /// against the file.
+    fn join_steps(&mut self, first: u64, end: u64) {
+        let inside = self.steps.range(first..end).map(|(at, _)| *at);
+        let inside: Vec<u64> = inside.filter(|at| *at > first).collect();
+        let mut joined = LakePosition::default();
+        for step in inside.into_iter().filter_map(|at| self.steps.remove(&at)) {
+            joined.advance(&step);
+        }
+        if let Some(last) = self.steps.get_mut(&end) {
+            joined.advance(last);
+            *last = joined;
+        }
+    }
+}
+
+/// Parses a signed retention proof.
+pub(crate) fn parse_retired(said: &Value) -> Result<SignedRetirement, String> {
+    let bytes =
+        hex::decode(said.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
+    SignedRetirement::decode(&bytes).map_err(|error| format!("its proof: {error}"))
+}

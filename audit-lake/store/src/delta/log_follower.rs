@@ -1,0 +1,116 @@
+//! A read-only view of the lake for another process. Before each scan it reads any new commits, so
+//! every acknowledged record is visible.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use writ_audit::keys::PublicKey;
+use writ_audit::retirement::SignedRetirement;
+
+use crate::erasure::SignedErasure;
+use crate::error::StoreError;
+use crate::delta::log;
+use crate::delta::log::DeltaLog;
+use crate::delta::snapshots;
+use crate::delta::table;
+use crate::delta::table::{DataFile, file_error};
+use crate::verify::Finding;
+use crate::lake_view::LakeView;
+
+/// Reads a lake that another process writes.
+#[derive(Debug)]
+pub(crate) struct LogFollower {
+    directory: PathBuf,
+    key: PublicKey,
+    seen: Mutex<FollowerState>,
+}
+
+/// The log state that has been read so far.
+#[derive(Debug)]
+struct FollowerState {
+    log: DeltaLog,
+    files: Arc<Vec<DataFile>>,
+}
+
+impl LogFollower {
+    /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
+    pub(crate) fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
+        let records = directory.join(table::DIRECTORY);
+        let seen = Mutex::new(FollowerState::begin(&records)?);
+        Ok(Self { directory: directory.to_owned(), key, seen })
+    }
+
+    /// Reads any new commits.
+    pub(crate) fn catch_up(&self) -> Result<(), StoreError> {
+        self.seen.lock().catch_up(&self.directory.join(table::DIRECTORY))
+    }
+}
+
+impl FollowerState {
+    fn begin(table: &Path) -> Result<Self, StoreError> {
+        let log = log::open(table).map_err(|(path, source)| StoreError::File { path, source })?;
+        let mut seen = Self { log, files: Arc::default() };
+        seen.show()?;
+        Ok(seen)
+    }
+
+    fn catch_up(&mut self, table: &Path) -> Result<(), StoreError> {
+        let (before, directory) = (self.log.version, table.join(log::DIRECTORY));
+        while let Some(bytes) = read(&directory.join(log::commit_name(self.log.version + 1)))? {
+            self.log.follow(self.log.version + 1, &bytes);
+            self.log.merged.clear();
+        }
+        if self.log.version > before {
+            return self.show();
+        }
+        // For a follower that is far behind, the next commit may already have been removed.
+        let newest = snapshots::versions(table).map_err(file_error(table))?.pop();
+        if newest.is_some_and(|newest| newest > before) {
+            *self = Self::begin(table)?;
+        }
+        Ok(())
+    }
+
+    fn show(&mut self) -> Result<(), StoreError> {
+        self.log.findings.retain(|finding| !matches!(finding, Finding::LogForeign { .. }));
+        if let Some(finding) = self.log.findings.first() {
+            return Err(StoreError::State(finding.to_string()));
+        }
+        self.files = Arc::new(self.log.files.values().map(|f| f.file.clone()).collect());
+        Ok(())
+    }
+}
+
+/// Returns a file's bytes, or `None` if it does not exist yet.
+fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(StoreError::File { path: path.to_owned(), source }),
+    }
+}
+
+impl LakeView for LogFollower {
+    fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError> {
+        self.catch_up()?;
+        Ok(Arc::clone(&self.seen.lock().files))
+    }
+
+    fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    fn key(&self) -> PublicKey {
+        self.key
+    }
+
+    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
+        self.catch_up()?;
+        Ok(self.seen.lock().log.retired.clone())
+    }
+
+    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError> {
+        Ok(self.seen.lock().log.erased.clone())
+    }
+}

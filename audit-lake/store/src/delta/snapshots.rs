@@ -1,0 +1,179 @@
+//! Snapshots of the table's state at a commit: its files and every source's position. Opening a
+//! lake reads only the newest snapshot and the commits after it.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::records::data_files::parse_name;
+use crate::error::StoreError;
+use crate::delta::log;
+use crate::delta::log::{CommittedFile, DeltaLog};
+use crate::delta::table::{DataFile, LakePosition, file_error, sync};
+
+/// The directory of snapshots, next to the table's.
+pub(crate) const DIRECTORY: &str = "snapshots";
+/// The number of commits between two snapshots.
+pub(crate) const COMMITS: u64 = 250;
+
+fn directory(table: &Path) -> PathBuf {
+    table.with_file_name(DIRECTORY)
+}
+
+fn path(table: &Path, version: u64) -> PathBuf {
+    directory(table).join(log::commit_name(version))
+}
+
+/// Returns the commit versions that have snapshots, oldest first.
+pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
+    match log::names(&directory(table)) {
+        Ok(names) => Ok(names.iter().filter_map(|name| log::version_of(name)).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
+pub(crate) fn render(log: &DeltaLog) -> String {
+    let file = |listed: &CommittedFile| {
+        let DataFile { first, count, path, size_bytes, record_bytes, long, schema } = &listed.file;
+        let all = [
+            json!(first),
+            json!(count),
+            json!(path),
+            json!(size_bytes),
+            json!(record_bytes),
+            json!(schema),
+            json!(listed.sha256),
+        ];
+        // Omit the empty field, as earlier versions did.
+        all.into_iter().chain((!long.is_none()).then(|| json!(long.to_string()))).collect::<Value>()
+    };
+    let mut said = json!({
+        "version": log.version,
+        "commit": log.last,
+        "table": log.metadata,
+        "checkpoint": log.checkpoint,
+        "position": log.position.to_json(None),
+        "served": log.served,
+        "files": log.files.values().map(file).collect::<Vec<_>>(),
+        "merged": log.merged,
+    });
+    // Omit the empty fields, as earlier versions did.
+    if let Some(retired) = &log.retired {
+        said["retired"] = hex::encode(retired.to_bytes()).into();
+    }
+    if !log.erased.is_empty() {
+        said["erased"] = json!(log.erased);
+    }
+    let said = said.to_string();
+    let sha256 = log::sha256(said.as_bytes());
+    format!("{said}\n{sha256}\n")
+}
+
+/// Reads and validates a snapshot. The error describes the damage.
+pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
+    let text = std::fs::read_to_string(path(table, version)).map_err(|error| error.to_string())?;
+    let mut lines = text.lines();
+    let said = lines.next().unwrap_or_default();
+    if lines.next() != Some(&log::sha256(said.as_bytes())) {
+        return Err("it is damaged".to_owned());
+    }
+    let said: Value = serde_json::from_str(said).map_err(|error| error.to_string())?;
+    let log = parse(&said).ok_or("it does not describe a valid table")?;
+    if log.version == version && render(&log) == text {
+        Ok(log)
+    } else {
+        Err("it is not in the form that the lake writes".to_owned())
+    }
+}
+
+/// Parses a data file name. It must be valid, because the lake deletes files by these names.
+fn name(said: &Value) -> Option<String> {
+    said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
+}
+
+fn parse(said: &Value) -> Option<DeltaLog> {
+    let mut log = DeltaLog::default();
+    log.is_table(said.get("table")?).ok()?;
+    log.version = said.get("version")?.as_u64()?;
+    log.last = Some(said.get("commit")?.as_str()?.to_owned());
+    log.checkpoint = said.get("checkpoint")?.as_u64()?;
+    log.position = LakePosition::from_json(said.get("position")?)?;
+    if let Some(retired) = said.get("retired") {
+        log.retired = Some(log::parse_retired(retired).ok()?);
+    }
+    if let Some(erased) = said.get("erased") {
+        log.erased = serde_json::from_value(erased.clone()).ok()?;
+    }
+    log.served = serde_json::from_value(said.get("served")?.clone()).ok()?;
+    for file in said.get("files")?.as_array()? {
+        let number = |at: usize| file.get(at)?.as_u64();
+        let text = |at: usize| Some(file.get(at)?.as_str()?.to_owned());
+        let file = DataFile {
+            first: number(0)?,
+            count: number(1)?,
+            path: name(file.get(2)?)?,
+            size_bytes: number(3)?,
+            record_bytes: number(4),
+            long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
+            schema: u32::try_from(number(5)?).ok()?,
+        };
+        log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
+    }
+    for merged in said.get("merged")?.as_array()? {
+        log.merged.push(name(merged)?);
+    }
+    let (size, position) = (log.position.frontier.size(), log.position.clone());
+    log.steps.insert(size, position);
+    Some(log)
+}
+
+/// Checks that the snapshot of `log`'s last commit, if there is one, agrees with the commits.
+pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
+    if !path(table, log.version).exists() {
+        return Ok(());
+    }
+    // Ignore the replaced files: a snapshot lists only those that still existed.
+    let snapshot = DeltaLog { merged: log.merged.clone(), ..read(table, log.version)? };
+    if render(&snapshot) == render(log) {
+        Ok(())
+    } else {
+        Err("it disagrees with the commits".to_owned())
+    }
+}
+
+/// Returns the newest readable snapshot. An older one gives the same state after more commits.
+pub(crate) fn newest(table: &Path) -> io::Result<Option<DeltaLog>> {
+    for version in versions(table)?.into_iter().rev() {
+        match read(table, version) {
+            Ok(log) => return Ok(Some(log)),
+            Err(reason) => tracing::warn!(version, reason, "ignoring an unreadable table snapshot"),
+        }
+    }
+    Ok(None)
+}
+
+/// Writes a snapshot, durable before this returns.
+pub(crate) fn write(table: &Path, log: &DeltaLog) -> Result<(), StoreError> {
+    let directory = directory(table);
+    std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
+    let path = path(table, log.version);
+    let beside = path.with_extension("tmp");
+    let put = || -> io::Result<()> {
+        let mut file = std::fs::File::create(&beside)?;
+        file.write_all(render(log).as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&beside, &path)
+    };
+    put().map_err(file_error(&path))?;
+    sync(&directory)
+}
+
+/// Removes the snapshots before `version`.
+pub(crate) fn remove_before(table: &Path, version: u64) -> io::Result<()> {
+    let older: BTreeSet<u64> = versions(table)?.into_iter().filter(|old| *old < version).collect();
+    older.into_iter().try_for_each(|old| std::fs::remove_file(path(table, old)))
+}

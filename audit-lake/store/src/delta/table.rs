@@ -1,0 +1,521 @@
+//! The Delta table `records`: Parquet files and the commits that make them visible (L3). Each
+//! commit records the source heads and the Merkle frontier, so a restart needs no other state (L1).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use writ_audit::chain::{ChainHash, ChainState};
+use writ_audit::merkle::MerkleFrontier;
+use writ_audit::retirement::{Retirement, SignedRetirement};
+use writ_audit::checkpoint::SourceHead;
+use writ_model::time::{DurationMs, Timestamp};
+
+use crate::bucket::BucketMirror;
+use crate::records::compaction::MERGE_FILES;
+use crate::erasure::SignedErasure;
+use crate::error::StoreError;
+use crate::delta::log;
+use crate::delta::log::{CommittedFile, DeltaLog, SourceEnvironments};
+use crate::records::row::RecordRow;
+use crate::verify::Finding;
+use crate::delta::{actions, snapshots};
+use crate::records::{columns, data_files};
+
+/// The directory of the table inside a lake.
+pub const DIRECTORY: &str = "records";
+/// The time for which files replaced by a merge are kept for running queries.
+pub const MERGED_KEPT: DurationMs = DurationMs::from_seconds(600);
+
+/// The number of rows converted to columns at once, few enough to stay in the CPU cache.
+const ROWS_AT_ONCE: usize = 512;
+
+/// One visible Parquet file: records `first` to `first + count - 1` of the lake.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DataFile {
+    /// The first record's `lake_index`.
+    pub first: u64,
+    /// The number of records.
+    pub count: u64,
+    /// The path inside the table.
+    pub path: String,
+    /// Its size in bytes.
+    pub size_bytes: u64,
+    /// The total length of its records' canonical bytes. `None` for files of earlier versions.
+    pub record_bytes: Option<u64>,
+    /// The sizes of its long values.
+    pub long: crate::records::value_sizes::LongValueSizes,
+    /// The version of its columns.
+    pub schema: u32,
+}
+
+impl DataFile {
+    /// The lake index after its last record.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.first.saturating_add(self.count)
+    }
+
+    /// Returns the compaction level: the logarithm of the record count to the base [`MERGE_FILES`].
+    pub(crate) fn level(&self) -> u32 {
+        self.count.max(1).ilog(MERGE_FILES as u64)
+    }
+}
+
+/// A position in the lake: the Merkle frontier and the chain head of every source.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LakePosition {
+    /// The Merkle tree over all records.
+    pub frontier: MerkleFrontier,
+    /// Every source's chain, by source.
+    pub heads: BTreeMap<String, ChainState>,
+}
+
+impl LakePosition {
+    /// Returns the heads in the form that a checkpoint uses.
+    #[must_use]
+    pub fn source_heads(&self) -> Vec<SourceHead> {
+        let head = |(source, state): (&String, &ChainState)| SourceHead {
+            source: source.clone(),
+            seq: state.seq,
+            chain: state.chain,
+        };
+        self.heads.iter().map(head).collect()
+    }
+
+    /// Returns the position after the deleted records, or `None` if the proof is malformed.
+    pub(crate) fn after(retirement: &Retirement) -> Option<Self> {
+        let frontier = MerkleFrontier::from_bytes(&retirement.frontier).ok()?;
+        let head = |head: &SourceHead| {
+            (head.source.clone(), ChainState { seq: head.seq, chain: head.chain })
+        };
+        Some(Self { frontier, heads: retirement.heads.iter().map(head).collect() })
+    }
+
+    /// Advances to `step`. Sources that it omits are unchanged.
+    pub(crate) fn advance(&mut self, step: &Self) {
+        self.frontier.clone_from(&step.frontier);
+        self.heads.extend(step.heads.iter().map(|(source, head)| (source.clone(), *head)));
+    }
+
+    /// Serializes the position with the heads of the sources in `of`, or of all sources.
+    pub(crate) fn to_json(&self, of: Option<&BTreeSet<String>>) -> Value {
+        let heads: Vec<Value> = self
+            .heads
+            .iter()
+            .filter(|(source, _)| of.is_none_or(|of| of.contains(*source)))
+            .map(|(source, head)| json!([source, head.seq, head.chain.to_string()]))
+            .collect();
+        json!({ "frontier": hex::encode(self.frontier.to_bytes()), "heads": heads })
+    }
+
+    pub(crate) fn from_json(value: &Value) -> Option<Self> {
+        let frontier = hex::decode(value.get("frontier")?.as_str()?).ok()?;
+        let mut heads = BTreeMap::new();
+        for head in value.get("heads")?.as_array()? {
+            let chain = hex::decode(head.get(2)?.as_str()?).ok()?;
+            let chain = ChainHash::from_slice(&chain)?;
+            let state = ChainState { seq: head.get(1)?.as_u64()?, chain };
+            heads.insert(head.get(0)?.as_str()?.to_owned(), state);
+        }
+        Some(Self { frontier: MerkleFrontier::from_bytes(&frontier).ok()?, heads })
+    }
+}
+
+/// The change that a commit makes.
+#[derive(Debug, Clone)]
+pub(crate) enum TableChange {
+    /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
+    /// environments that are new for a source.
+    Append { added: CommittedFile, position: LakePosition, sources: BTreeSet<String>, served: SourceEnvironments },
+    /// Replaces adjacent files with one that has the same records.
+    Merge { added: CommittedFile, replaced: Vec<DataFile> },
+    /// Deletes the oldest records. If the last replaced file also has newer records, they move to
+    /// the file `left`.
+    Retire { retirement: SignedRetirement, left: Option<CommittedFile>, replaced: Vec<DataFile> },
+    /// Replaces a file with one that has the same records without the erased text. Only used while
+    /// the lake is stopped.
+    Erase { erasure: SignedErasure, added: CommittedFile, replaced: DataFile },
+    /// Adds columns to the table. `metadata` is its new Delta metadata.
+    Columns { metadata: Value },
+}
+
+impl TableChange {
+    pub(crate) fn added(&self) -> Option<&CommittedFile> {
+        match self {
+            Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
+                Some(added)
+            }
+            Self::Retire { left, .. } => left.as_ref(),
+            Self::Columns { .. } => None,
+        }
+    }
+}
+
+/// The open table.
+#[derive(Debug)]
+pub struct RecordsTable {
+    directory: PathBuf,
+    /// The replayed log, which the next commit extends.
+    log: DeltaLog,
+    /// The version of the latest snapshot.
+    snapshot: u64,
+    /// A failed commit and its file's contents. It may have taken effect anyway.
+    doubt: Option<(TableChange, String)>,
+    /// The files that a merge replaced, with the time. They are deleted once no query can be
+    /// reading them.
+    merged: Vec<(Instant, String)>,
+    /// The time for which replaced files are kept.
+    pub(crate) merged_kept: Duration,
+    /// The bucket mirror, to which commits are written first.
+    mirror: Option<Arc<BucketMirror>>,
+}
+
+/// A newly opened table and its contents.
+#[derive(Debug)]
+pub struct OpenedTable {
+    /// The table.
+    pub table: RecordsTable,
+    /// Its files, in lake order.
+    pub files: Vec<DataFile>,
+    /// Its committed position.
+    pub position: LakePosition,
+    /// The schema upgrade to commit first, if an earlier version created the table with fewer
+    /// columns.
+    pub(crate) upgrade: Option<TableChange>,
+}
+
+pub(crate) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_ {
+    |source| StoreError::File { path: path.to_owned(), source }
+}
+
+impl RecordsTable {
+    /// Opens or creates the table of the lake in `lake`.
+    pub async fn open(lake: &Path) -> Result<OpenedTable, StoreError> {
+        let directory = lake.join(DIRECTORY);
+        std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
+        let directory = directory.canonicalize().map_err(file_error(&directory))?;
+        if is_new(&directory)? {
+            create(&directory)?;
+        }
+        let mut log =
+            log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
+        for finding in std::mem::take(&mut log.findings) {
+            // Files of other programs are ignored here, and `writ audit verify` reports them.
+            if !matches!(finding, Finding::LogForeign { .. }) {
+                return Err(StoreError::State(finding.to_string()));
+            }
+            tracing::warn!(%finding, "the table's log has a file of another program");
+        }
+        let upgrade = if log.schema < columns::VERSION {
+            Some(TableChange::Columns { metadata: actions::with_new_columns(&log.metadata)? })
+        } else {
+            None
+        };
+        let snapshot = snapshots::versions(&directory).map_err(file_error(&directory))?;
+        let mut table = Self {
+            directory,
+            snapshot: snapshot.last().copied().unwrap_or(0),
+            doubt: None,
+            mirror: None,
+            merged_kept: Duration::from_millis(MERGED_KEPT.0),
+            merged: std::mem::take(&mut log.merged)
+                .into_iter()
+                .map(|path| (Instant::now(), path))
+                .collect(),
+            log,
+        };
+        // Nobody reads yet.
+        table.remove_replaced();
+        let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
+        let position = table.log.position.clone();
+        Ok(OpenedTable { table, files, position, upgrade })
+    }
+
+    /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
+    /// have all files.
+    pub(crate) fn mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
+        mirror.complete(&self.log)?;
+        self.mirror = Some(mirror);
+        Ok(())
+    }
+
+    /// The table's id: also the lake's.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.log.lake
+    }
+
+    /// Returns the signed proof for the records that retention has deleted.
+    pub(crate) fn retired(&self) -> Option<&SignedRetirement> {
+        self.log.retired.as_ref()
+    }
+
+    /// Returns the erasure orders.
+    pub(crate) fn erased(&self) -> &[SignedErasure] {
+        &self.log.erased
+    }
+
+    /// The visible files, in lake order.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &CommittedFile> {
+        self.log.files.values()
+    }
+
+    /// Deletes all replaced files now. There must be no concurrent readers.
+    pub(crate) fn remove_replaced(&mut self) {
+        self.remove_merged(Duration::ZERO);
+    }
+
+    /// Returns the environments of each source, or `None` if the commits predate that field.
+    pub(crate) fn served(&self) -> Option<&SourceEnvironments> {
+        self.log.served.as_ref()
+    }
+
+    /// Returns the lake's position at its first retained record.
+    pub(crate) fn begin(&self) -> LakePosition {
+        self.log.begin()
+    }
+
+    /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
+    pub(crate) fn next_snapshot(&mut self) -> Option<DeltaLog> {
+        if self.log.version < self.snapshot + snapshots::COMMITS {
+            return None;
+        }
+        self.snapshot = self.log.version;
+        let merged = self.merged.iter().map(|(_, path)| path.clone()).collect();
+        Some(DeltaLog { merged, ..self.log.clone() })
+    }
+
+    /// Returns the table's directory.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Deletes uncommitted files of interrupted writes whose records are now in another file. Files
+    /// with newer records are kept, because they may be the only copy.
+    pub fn remove_leftovers(&self, files: &[DataFile]) -> Result<(), StoreError> {
+        let committed = files.last().map_or(0, DataFile::end);
+        let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
+        for name in log::names(&self.directory).map_err(file_error(&self.directory))? {
+            let Some((first, count)) = data_files::parse_name(&name) else { continue };
+            if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
+                let path = self.directory.join(&name);
+                std::fs::remove_file(&path).map_err(file_error(&path))?;
+                tracing::info!(%name, "removed a file left by an interrupted write");
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes rows to a new, uncommitted Parquet file.
+    pub(crate) fn put(&self, first: u64, rows: &[RecordRow]) -> Result<CommittedFile, StoreError> {
+        let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::batch(rows)?));
+        data_files::write(&self.directory, (first, rows.len() as u64), parts)
+    }
+
+    /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
+    /// number. After an error, call [`RecordsTable::settle`] to learn whether it took effect.
+    pub(crate) fn commit(
+        &mut self,
+        change: TableChange,
+        checkpoint: u64,
+        at: Timestamp,
+    ) -> Result<TableChange, StoreError> {
+        let actions = self.actions(&change, checkpoint, at.0.div_euclid(1_000));
+        let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
+        if let Err(error) = self.write_commit(&change, &text) {
+            self.doubt = Some((change, text));
+            return Err(error);
+        }
+        self.committed(&text);
+        Ok(change)
+    }
+
+    fn actions(&self, change: &TableChange, checkpoint: u64, millis: i64) -> Vec<Value> {
+        match change {
+            TableChange::Append { added, position, sources, served } => {
+                let mut info = self.commit_info("WRITE", checkpoint, millis);
+                info[log::POSITION_FIELD] = position.to_json(Some(sources));
+                if !served.is_empty() || self.log.served.is_none() {
+                    info[log::SERVED_FIELD] = json!(served);
+                }
+                let mut actions = vec![json!({ "commitInfo": info })];
+                for (source, head) in
+                    position.heads.iter().filter(|(name, _)| sources.contains(*name))
+                {
+                    let txn =
+                        json!({ "appId": source, "version": head.seq, "lastUpdated": millis });
+                    actions.push(json!({ "txn": txn }));
+                }
+                actions.push(actions::add(added, millis, true));
+                actions
+            }
+            TableChange::Merge { added, replaced } => {
+                let info = self.commit_info("OPTIMIZE", checkpoint, millis);
+                let mut actions = vec![json!({ "commitInfo": info })];
+                actions.extend(replaced.iter().map(|file| actions::remove(file, millis, false)));
+                actions.push(actions::add(added, millis, false));
+                actions
+            }
+            TableChange::Retire { retirement, left, replaced } => {
+                let mut info = self.commit_info("DELETE", checkpoint, millis);
+                info[log::RETIRED_FIELD] = hex::encode(retirement.to_bytes()).into();
+                let mut actions = vec![json!({ "commitInfo": info })];
+                actions.extend(replaced.iter().map(|file| actions::remove(file, millis, true)));
+                actions.extend(left.iter().map(|left| actions::add(left, millis, true)));
+                actions
+            }
+            TableChange::Erase { erasure, added, replaced } => {
+                let mut info = self.commit_info("UPDATE", checkpoint, millis);
+                info[log::ERASED_FIELD] = erasure.to_json();
+                let removed = actions::remove(replaced, millis, true);
+                vec![json!({ "commitInfo": info }), removed, actions::add(added, millis, true)]
+            }
+            TableChange::Columns { metadata } => vec![
+                json!({ "commitInfo": self.commit_info("ADD COLUMN", checkpoint, millis) }),
+                json!({ "metaData": metadata }),
+            ],
+        }
+    }
+
+    fn committed(&mut self, text: &str) {
+        self.log.follow(self.next_version(), text.as_bytes());
+        for finding in self.log.findings.drain(..) {
+            tracing::error!(%finding, "the lake cannot replay its own commit");
+        }
+        if !self.log.merged.is_empty() {
+            self.remove_merged(self.merged_kept);
+            let now = Instant::now();
+            self.merged.extend(self.log.merged.drain(..).map(|path| (now, path)));
+        }
+    }
+
+    fn next_version(&self) -> u64 {
+        self.log.version + 1
+    }
+
+    /// Returns true if the outcome of the last commit is unknown.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+
+    /// Determines whether the last failed commit took effect anyway, and returns its change if so.
+    /// Nothing else may be committed until this succeeds.
+    pub(crate) fn settle(&mut self) -> Result<Option<TableChange>, StoreError> {
+        let Some((change, text)) = self.doubt.take() else { return Ok(None) };
+        let directory = self.directory.join(log::DIRECTORY);
+        let path = directory.join(log::commit_name(self.next_version()));
+        let settled = match std::fs::read(&path) {
+            Ok(bytes) if bytes != text.as_bytes() => {
+                Err(StoreError::Foreign(log::commit_name(self.next_version())))
+            }
+            // Never acknowledge a commit that a power loss could undo.
+            Ok(_) => sync(&path).and_then(|()| sync(&directory)),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(file_error(&path)(error))
+            }
+            // An unanswered bucket request may still arrive, so complete the commit.
+            Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
+            Err(_) => {
+                if let Some(added) = change.added() {
+                    // Its file was never visible. If removal fails, it is cleaned up as a leftover.
+                    let _gone = std::fs::remove_file(self.directory.join(&added.file.path));
+                }
+                return Ok(None);
+            }
+        };
+        match settled {
+            Ok(()) => {
+                self.committed(&text);
+                Ok(Some(change))
+            }
+            Err(error) => {
+                self.doubt = Some((change, text));
+                Err(error)
+            }
+        }
+    }
+
+    fn commit_info(&self, operation: &str, checkpoint: u64, millis: i64) -> Value {
+        json!({
+            "timestamp": millis,
+            "operation": operation,
+            "operationParameters": { "mode": "Append" },
+            "isBlindAppend": operation == "WRITE",
+            "engineInfo": concat!("writ/", env!("CARGO_PKG_VERSION")),
+            log::CHECKPOINT_FIELD: checkpoint,
+            log::PREVIOUS_FIELD: self.log.last,
+        })
+    }
+
+    /// Writes the next commit file atomically and durably, without overwriting an existing one
+    /// (L3).
+    fn write_commit(&self, change: &TableChange, text: &str) -> Result<(), StoreError> {
+        if let Some(mirror) = &self.mirror {
+            mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
+        }
+        write_commit_file(&self.directory, self.next_version(), text)
+    }
+
+    /// Deletes the files that were replaced at least `after` ago, by the monotonic clock.
+    fn remove_merged(&mut self, after: Duration) {
+        let directory = &self.directory;
+        self.merged.retain(|(at, path)| {
+            let kept = at.elapsed() < after;
+            if !kept {
+                // It may be gone already; one that stays does no harm.
+                let _gone = std::fs::remove_file(directory.join(path));
+            }
+            kept
+        });
+    }
+}
+
+/// Returns true if the table has no commits. Checking commit 0 is not enough, because old commits
+/// are removed.
+fn is_new(directory: &Path) -> Result<bool, StoreError> {
+    let log = directory.join(log::DIRECTORY);
+    match log::names(&log) {
+        Ok(names) => Ok(!names.iter().any(|name| log::version_of(name).is_some())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(file_error(&log)(error)),
+    }
+}
+
+/// Writes commit 0 of a new table.
+fn create(directory: &Path) -> Result<(), StoreError> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let millis = i64::try_from(now.as_millis()).unwrap_or_default();
+    let actions = actions::create_table(&uuid::Uuid::new_v4().to_string(), millis)?;
+    let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
+    let log = directory.join(log::DIRECTORY);
+    std::fs::create_dir_all(&log).map_err(file_error(&log))?;
+    write_commit_file(directory, 0, &text)
+}
+
+/// Writes a commit atomically and durably. Fails if that version already exists.
+fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), StoreError> {
+    let directory = table.join(log::DIRECTORY);
+    let name = log::commit_name(version);
+    let (from, to) = (directory.join(format!("{name}.tmp")), directory.join(name));
+    let write = || -> std::io::Result<()> {
+        let mut file = std::fs::File::create(&from)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    write().map_err(file_error(&from))?;
+    // Unlike a rename, a link fails if the commit already exists.
+    std::fs::hard_link(&from, &to).map_err(file_error(&to))?;
+    std::fs::remove_file(&from).map_err(file_error(&from))?;
+    sync(&directory)
+}
+
+/// Syncs a file, or a directory's entries, to disk. This is essential, because a source discards
+/// acknowledged records.
+pub(crate) fn sync(path: &Path) -> Result<(), StoreError> {
+    std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(file_error(path))
+}

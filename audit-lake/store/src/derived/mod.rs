@@ -1,0 +1,522 @@
+//! Derived tables: sorted tables with one row per statement, session, column access or event.
+//!
+//! They are built in the background from committed records. One manifest lists the files of all
+//! tables and the last record that they cover. Newer rows are read from `records`.
+//!
+//! The records remain the source of truth: if the manifest is missing or not signed by the lake,
+//! queries use only the records. After retention, however, the records no longer show which
+//! statements and sessions were open where the tables begin. The manifest is therefore signed with
+//! the checkpoint key.
+
+mod merging;
+pub(crate) mod tables;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use bytes::Bytes;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+use writ_audit::keys::{PublicKey, SigningKey};
+use writ_node::Clock;
+
+use crate::records::data_files::WrittenFile;
+use crate::error::StoreError;
+use crate::lake_state::LakeState;
+use crate::records::value_sizes::LongValueSizes;
+use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
+use crate::records::{columns, data_files};
+
+pub(crate) use tables::{Deriver, OpenRecords, DerivedRows, plain};
+
+/// The directory of the derived tables, next to that of the records.
+pub(crate) const DIRECTORY: &str = "derived";
+/// The manifest file.
+pub(crate) const LIST: &str = "tables.json";
+/// The domain-separation prefix of the signed manifest.
+const CONTEXT: &[u8] = b"writ derived tables v1\n";
+/// The size of the records that one step derives and holds in memory, in bytes.
+const STEP_BYTES: u64 = 16 * 1024 * 1024;
+/// The smallest step size. A failed step is retried at half the size, down to this.
+const STEP_BYTES_MIN: u64 = 1024 * 1024;
+/// The size above which the records of open statements and sessions are set aside, instead of being
+/// reread in every step.
+pub(crate) const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The interval between checks for a due step.
+const STEP_EVERY: Duration = Duration::from_secs(1);
+/// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
+const NICENESS: i32 = 5;
+/// The pause after even the smallest step has failed.
+const FAILED_PAUSE: Duration = Duration::from_secs(60);
+/// The longest that records wait to be derived, however few they are, in microseconds. Retention
+/// deletes them in whole parts.
+const WAIT_MAX_US: i64 = 24 * 3_600 * 1_000_000;
+/// The assumed compression ratio of a file whose record size an earlier version did not store.
+const UNPACKED_TIMES: u64 = 5;
+
+/// A derived table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DerivedTable {
+    /// Statements that have ended.
+    Statements,
+    /// The columns that statements accessed.
+    Access,
+    /// Sessions that have ended.
+    Sessions,
+    /// All other records: control-plane events, refused connections, gaps, lake queries, and the
+    /// facts behind decisions.
+    Events,
+    /// The records of statements and sessions that had not ended.
+    Open,
+}
+
+impl DerivedTable {
+    /// The tables that have one file in each part.
+    pub(crate) const OF_PARTS: [Self; 4] =
+        [Self::Statements, Self::Access, Self::Sessions, Self::Events];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Statements => "statements",
+            Self::Access => "access",
+            Self::Sessions => "sessions",
+            Self::Events => "events",
+            Self::Open => "open",
+        }
+    }
+}
+
+/// A file of a derived table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DerivedFile {
+    pub(crate) path: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) sha256: String,
+    pub(crate) rows: u64,
+    #[serde(default, skip_serializing_if = "Long::is_none")]
+    pub(crate) long: LongValueSizes,
+}
+
+/// The derived files for a contiguous range of records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DerivedPart {
+    /// The end index (exclusive) of each step that built this part. The first step starts where the
+    /// previous part ends.
+    pub(crate) steps: Vec<u64>,
+    /// The receive time of its newest record, in microseconds of Unix time.
+    pub(crate) newest: i64,
+    /// The records that were open at its start, or `None` if nothing precedes it.
+    pub(crate) before: Option<DerivedFile>,
+    /// The number of files that had been set aside at its start.
+    pub(crate) aside: u64,
+    /// A file for each table of [`DerivedTable::OF_PARTS`].
+    pub(crate) files: BTreeMap<DerivedTable, DerivedFile>,
+}
+
+impl DerivedPart {
+    /// The lake index after its last record.
+    pub(crate) fn end(&self) -> u64 {
+        self.steps.last().copied().unwrap_or(0)
+    }
+
+    fn all_files(&self) -> impl Iterator<Item = &DerivedFile> {
+        self.files.values().chain(&self.before)
+    }
+}
+
+/// The manifest of all derived tables.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DerivedManifest {
+    /// A hash of the SQL that derived the tables. Tables with a different hash are ignored and
+    /// rebuilt.
+    projection: String,
+    /// The lake index of the first covered record. Retention has deleted earlier ones.
+    pub(crate) begin: u64,
+    /// The number of files ever set aside, including deleted ones.
+    aside: u64,
+    pub(crate) parts: Vec<DerivedPart>,
+    /// The files of open records. Each step reads and replaces the last one; the earlier ones are
+    /// set aside.
+    pub(crate) open: Vec<DerivedFile>,
+}
+
+impl Default for DerivedManifest {
+    fn default() -> Self {
+        Self {
+            projection: tables::projection(),
+            begin: 0,
+            aside: 0,
+            parts: Vec::new(),
+            open: Vec::new(),
+        }
+    }
+}
+
+impl DerivedManifest {
+    /// The lake index after the last record that is in the tables.
+    pub(crate) fn end(&self) -> u64 {
+        self.parts.last().map_or(self.begin, DerivedPart::end)
+    }
+
+    /// Returns a table's files, newest first, because most queries are about recent rows. Skips
+    /// files whose rows all come from records before lake index `least`.
+    pub(crate) fn files(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
+        let parts = self.parts.iter().rev().take_while(|part| part.end() > least);
+        match table {
+            DerivedTable::Open => self.open.iter().rev().collect(),
+            table => parts.filter_map(|part| part.files.get(&table)).collect(),
+        }
+    }
+
+    fn is_sound(&self) -> bool {
+        let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
+        let is_whole = |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
+        std::iter::once(self.begin).chain(ends).is_sorted_by(|one, next| one < next)
+            && self.parts.iter().all(is_whole)
+            && (self.parts.is_empty() || !self.open.is_empty())
+    }
+
+    /// Returns this manifest if it fits records that start at lake index `first`, and an empty one
+    /// otherwise.
+    pub(crate) fn of(self, first: u64) -> Self {
+        // Older records may have been deleted since, but none can have been added before the first.
+        if self.begin <= first { self } else { Self { begin: first, ..Self::default() } }
+    }
+
+    /// Drops the parts derived from deleted records before lake index `first`, and returns their
+    /// files.
+    pub(crate) fn forget(&mut self, first: u64) -> Vec<DerivedFile> {
+        if first <= self.begin {
+            return Vec::new();
+        }
+        let gone = self.parts.partition_point(|part| part.end() <= first);
+        let begin = gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end);
+        if begin != Some(first) {
+            // The deleted range does not end at a part boundary, so rebuild everything.
+            let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
+            let files = all.parts.iter().flat_map(DerivedPart::all_files).chain(&all.open);
+            return files.cloned().collect();
+        }
+        let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
+        let mut files: Vec<DerivedFile> = parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
+        let newer = self.aside - self.parts.first().map_or(self.aside, |part| part.aside);
+        // The last file holds the currently open records.
+        let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
+        files.extend(self.open.drain(..self.open.len().saturating_sub(kept)));
+        self.begin = first;
+        files
+    }
+}
+
+/// The manifest as it is stored.
+#[derive(Serialize, Deserialize)]
+struct SignedDerivedManifest {
+    derived: DerivedManifest,
+    /// The signature by the lake's checkpoint key, in hexadecimal.
+    signature: String,
+}
+
+impl SignedDerivedManifest {
+    /// Returns the bytes to sign.
+    fn bytes(derived: &DerivedManifest) -> serde_json::Result<Vec<u8>> {
+        Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
+    }
+
+    fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
+        let signature = hex::encode(key.sign(&Self::bytes(&derived)?));
+        Ok(Self { derived, signature })
+    }
+
+    fn is_by(&self, keys: &[PublicKey]) -> bool {
+        let (bytes, signature) = (Self::bytes(&self.derived), hex::decode(&self.signature));
+        let (Ok(bytes), Ok(signature)) = (bytes, signature) else { return false };
+        keys.iter().any(|key| key.verifies(&bytes, &signature))
+    }
+}
+
+/// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
+/// trusted. A missing manifest, or one of another version, counts as empty.
+pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
+    let path = lake.join(DIRECTORY).join(LIST);
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
+        read => read.map_err(|error| error.to_string())?,
+    };
+    let said: serde_json::Value =
+        serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
+    let is_other = |said: &serde_json::Value| {
+        said.get("projection").is_some_and(|said| *said != tables::projection())
+    };
+    if is_other(&said) || said.get("derived").is_some_and(is_other) {
+        return Ok(DerivedManifest::default());
+    }
+    let said: SignedDerivedManifest = serde_json::from_value(said).map_err(|error| error.to_string())?;
+    if !said.is_by(keys) {
+        return Err("the lake's key did not sign it".to_owned());
+    }
+    let derived = said.derived;
+    if derived.is_sound() { Ok(derived) } else { Err("its parts are inconsistent or out of order".to_owned()) }
+}
+
+/// Returns the current manifest, or an empty one if it cannot be trusted.
+pub(crate) fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
+    said(lake, &[key]).unwrap_or_else(|reason| {
+        tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
+        DerivedManifest::default()
+    })
+}
+
+/// Returns the end index of the next step, which covers about `bytes` of records. Returns `None` if
+/// there are not enough records yet.
+fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
+    let mut wanted = bytes;
+    for file in files.iter().filter(|file| file.end() > from) {
+        let all = file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(UNPACKED_TIMES));
+        let each = (all / file.count.max(1)).max(1);
+        let first = file.first.max(from);
+        if wanted.div_ceil(each) <= file.end() - first {
+            return Some(first + wanted.div_ceil(each));
+        }
+        wanted = wanted.saturating_sub(each.saturating_mul(file.end() - first)).max(1);
+    }
+    None
+}
+
+/// The current time, and the time since which records have waited if nothing was derived yet. Both
+/// are in microseconds of Unix time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DeriveTimes {
+    pub(crate) begun: i64,
+    pub(crate) now: i64,
+}
+
+/// Runs one step: derives the next part from `bytes` of records, or from fewer if they have waited
+/// too long. Returns true if it derived any.
+///
+/// Only the lake's own process may call this, and never concurrently.
+pub(crate) fn extend(
+    lake: &Path,
+    files: &Arc<Vec<DataFile>>,
+    bytes: u64,
+    patience: Option<DeriveTimes>,
+    key: &SigningKey,
+    derive: Deriver,
+) -> Result<bool, StoreError> {
+    let first = files.first().map_or(0, |file| file.first);
+    let mut derived = read(lake, key.public()).of(first);
+    let directory = lake.join(DIRECTORY);
+    let mut replaced = derived.forget(first);
+    let from = derived.end();
+    let is_late = patience.is_some_and(|DeriveTimes { begun, now }| {
+        derived.parts.last().map_or(begun, |part| part.newest) < now.saturating_sub(WAIT_MAX_US)
+    });
+    let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
+    let Some(end) = next_end(files, from, bytes).or_else(all) else {
+        if !replaced.is_empty() {
+            write_list(&directory, &derived, key)?;
+            remove_old(&directory, &derived, replaced)?;
+        }
+        return Ok(false);
+    };
+    let before = derived.open.pop();
+    let records = match &before {
+        Some(open) => read_open(&directory, open)?,
+        None => Vec::new(),
+    };
+    let open = OpenRecords { records, are_aside: derived.aside > 0 };
+    let DerivedRows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
+    // The clock may have been ahead when the records arrived.
+    let newest = patience.map_or(newest, |patience| newest.min(patience.now));
+    let put = |(table, rows): (DerivedTable, RecordBatch)| Ok((table, put(&directory, table, rows)?));
+    let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
+    derived.parts.push(DerivedPart { steps: vec![end], newest, before, aside: derived.aside, files });
+    let schema = open.schema();
+    derived.open.push(put((DerivedTable::Open, open))?.1);
+    if is_aside {
+        derived.aside += 1;
+        derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
+    }
+    replaced.extend(merging::merge(&directory, &mut derived)?);
+    write_list(&directory, &derived, key)?;
+    remove_old(&directory, &derived, replaced)?;
+    Ok(true)
+}
+
+/// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are
+/// rebuilt, because later parts depend on this file.
+fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>, StoreError> {
+    let (path, list) = (directory.join(&stored.path), directory.join(LIST));
+    let bytes = std::fs::read(&path).map_err(file_error(&path));
+    let bytes = match bytes {
+        Ok(bytes) if crate::delta::log::sha256(&bytes) == stored.sha256 => Bytes::from(bytes),
+        damaged => {
+            std::fs::remove_file(&list).map_err(file_error(&list))?;
+            let altered = || StoreError::State(format!("derived/{} was altered", stored.path));
+            return Err(damaged.err().unwrap_or_else(altered));
+        }
+    };
+    let reader = ParquetRecordBatchReaderBuilder::try_new(bytes)?.build()?;
+    let again = |batch: RecordBatch| {
+        RecordBatch::try_new(columns::schema(), batch.columns().to_vec()).map_err(StoreError::from)
+    };
+    reader.map(|batch| again(batch?)).collect()
+}
+
+fn put(directory: &Path, table: DerivedTable, rows: RecordBatch) -> Result<DerivedFile, StoreError> {
+    let (count, schema) = (rows.num_rows() as u64, rows.schema());
+    write(directory, table, count, schema, [Ok(rows)])
+}
+
+/// Writes `parts`, `rows` rows in total, to a new file of a table. Removes the file on failure.
+fn write(
+    directory: &Path,
+    table: DerivedTable,
+    rows: u64,
+    schema: SchemaRef,
+    parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
+) -> Result<DerivedFile, StoreError> {
+    let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
+    let path = directory.join(&name);
+    match data_files::write_parts(&path, schema, rows, parts) {
+        Ok(WrittenFile { size_bytes, sha256, long, .. }) => {
+            Ok(DerivedFile { path: name, size_bytes, sha256, rows, long })
+        }
+        Err(error) => {
+            // The error that counts is the first one.
+            let _removed = std::fs::remove_file(&path);
+            Err(error)
+        }
+    }
+}
+
+/// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
+/// exist.
+fn write_list(directory: &Path, derived: &DerivedManifest, key: &SigningKey) -> Result<(), StoreError> {
+    let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
+    let signed =
+        SignedDerivedManifest::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
+    let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
+    // Make the files that it refers to durable first.
+    sync(directory)?;
+    std::fs::write(&from, text).map_err(file_error(&from))?;
+    sync(&from)?;
+    std::fs::rename(&from, &to).map_err(file_error(&to))?;
+    sync(directory)
+}
+
+/// Deletes replaced files and leftovers of interrupted writes, once no query can still be reading
+/// them.
+fn remove_old(
+    directory: &Path,
+    derived: &DerivedManifest,
+    replaced: Vec<DerivedFile>,
+) -> Result<(), StoreError> {
+    let written_at = |path: &Path| {
+        std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
+    };
+    let now = written_at(&directory.join(LIST))?;
+    for replaced in replaced {
+        // The file's grace period starts now.
+        let path = directory.join(replaced.path);
+        let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
+        file.set_modified(now).map_err(file_error(&path))?;
+    }
+    let kept = Duration::from_millis(MERGED_KEPT.0);
+    for path in unnamed(directory, derived)? {
+        if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
+            std::fs::remove_file(&path).map_err(file_error(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the files that the manifest does not refer to.
+fn unnamed(directory: &Path, derived: &DerivedManifest) -> Result<Vec<PathBuf>, StoreError> {
+    let files = derived.parts.iter().flat_map(DerivedPart::all_files).chain(&derived.open);
+    let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
+    let mut names = crate::delta::log::names(directory).map_err(file_error(directory))?;
+    names.retain(|name| !named.contains(name.as_str()));
+    Ok(names.iter().map(|name| directory.join(name)).collect())
+}
+
+/// Returns the records that were open where the derived tables begin.
+pub(crate) fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
+    let derived = read(lake, key);
+    let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
+    before.map_or(Ok(Vec::new()), |before| read_open(&lake.join(DIRECTORY), before))
+}
+
+/// Deletes everything derived from the records at lake index `from` and later, including the files.
+/// There must be no concurrent readers.
+pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
+    let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
+    let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
+    match (derived.parts.first(), gone.into_iter().next()) {
+        (None, _) => derived = DerivedManifest { begin: derived.begin, ..Derived::default() },
+        (Some(first), Some(next)) => {
+            // Restore the open files as they were when the next part was built.
+            derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
+            derived.open.extend(next.before);
+            derived.aside = next.aside;
+        }
+        (Some(_), None) => {}
+    }
+    write_list(&directory, &derived, key)?;
+    let remove = |path: &PathBuf| std::fs::remove_file(path).map_err(file_error(path));
+    unnamed(&directory, &derived)?.iter().try_for_each(remove)
+}
+
+/// Runs a step on a low-priority thread, so that ingest and queries take precedence.
+fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
+    let run = || {
+        // On Linux this affects only the current thread. If it fails, the step runs at normal
+        // priority.
+        let _refused = rustix::process::nice(NICENESS);
+        step()
+    };
+    let done = std::thread::scope(|scope| scope.spawn(run).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
+/// records.
+pub(crate) async fn keep_up(
+    lake: Arc<LakeState>,
+    key: Arc<SigningKey>,
+    clock: Clock,
+    derive: Deriver,
+    stop: CancellationToken,
+) {
+    let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
+    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+        let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
+        let patience = DeriveTimes { begun, now: clock().0 };
+        let next = move || {
+            let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
+            lake.derived(read(&lake.directory, key.public()).end());
+            is_more
+        };
+        let error = match tokio::task::spawn_blocking(|| behind_others(next)).await {
+            Ok(Ok(is_more)) => {
+                (bytes, pause) = (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_EVERY });
+                continue;
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        if bytes > STEP_BYTES_MIN {
+            bytes /= 2;
+            tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
+        } else {
+            pause = FAILED_PAUSE;
+            tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Defines the derived tables in SQL. The views over newer records use the same SQL, so the two
+//! always agree. The query engine runs it; see [`Deriver`].
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Field, Schema, SchemaRef};
+
+use super::DerivedTable;
+use crate::records::columns;
+use crate::error::StoreError;
+use crate::delta::log::sha256;
+use crate::delta::table::DataFile;
+use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
+
+/// Computes the derived rows for a range of a lake's records, given the lake's directory, its
+/// files, and the records that were open before the range.
+///
+/// Storage takes this function as an argument so that it does not depend on the query engine.
+pub(crate) type Deriver =
+    fn(&Path, &Arc<Vec<DataFile>>, Range<u64>, OpenRecords) -> Result<DerivedRows, StoreError>;
+
+/// Selects statements or sessions that have ended, or never will because their process is gone.
+pub(crate) const ENDED: &str = r#"
+SELECT s.* FROM ({all}) s
+LEFT JOIN (
+  SELECT source, max(lake_index) AS last FROM records WHERE kind = 'source_started' GROUP BY source
+) b ON b.source = s.source
+WHERE s.ended_at IS NOT NULL OR b.last > s.lake_index
+ORDER BY s."time", s.lake_index"#;
+
+/// Selects the start records that have no matching end record.
+const OPEN: &str = r#"
+SELECT i.* FROM records i WHERE i.kind = '{begin}'
+  AND NOT EXISTS (SELECT 1 FROM records o
+    WHERE o.kind = '{end}' AND o.source = i.source AND o.{id} = i.{id})
+  AND NOT EXISTS (SELECT 1 FROM records b
+    WHERE b.kind = 'source_started' AND b.source = i.source AND b.lake_index > i.lake_index)"#;
+
+/// Selects the end records whose start record was set aside.
+const LATE: &str = r#"
+SELECT o.* FROM records o WHERE o.kind = '{end}'
+  AND NOT EXISTS (SELECT 1 FROM records i
+    WHERE i.kind = '{begin}' AND i.source = o.source AND i.{id} = o.{id})"#;
+
+/// The start record kind, the end record kind, and the id column that links them.
+const PAIRS: [[&str; 3]; 2] =
+    [["intent", "outcome", "statement_id"], ["session_opened", "session_closed", "session_id"]];
+
+/// Selects the latest receive time. Files of earlier versions have none, so it falls back to `at`.
+pub(crate) const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
+
+/// A sort order that clusters the accesses to each column.
+pub(crate) const ACCESS_ORDER: &str = r#"
+ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation, tag, masked"#;
+
+/// Returns a hash of the column version and of all SQL that derives the tables.
+pub(super) fn projection() -> String {
+    let texts = [STATEMENTS, ACCESS, ACCESS_ORDER, SESSIONS, EVENTS, ENDED, OPEN, LATE];
+    sha256(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
+}
+
+/// The records of statements and sessions that were open at some lake index.
+#[derive(Debug, Default)]
+pub(crate) struct OpenRecords {
+    pub(crate) records: Vec<RecordBatch>,
+    /// True if other open records were set aside. Their end records may still arrive.
+    pub(crate) are_aside: bool,
+}
+
+/// The rows that a range of records adds to each table.
+#[derive(Debug)]
+pub(crate) struct DerivedRows {
+    /// For each table of [`DerivedTable::OF_PARTS`].
+    pub(crate) parts: BTreeMap<DerivedTable, RecordBatch>,
+    /// All records that are still open. They replace the previous open records.
+    pub(crate) open: RecordBatch,
+    /// True if `open` is too large to reread in every step. It is then set aside, and the next step
+    /// starts with no open records.
+    pub(crate) is_aside: bool,
+    /// The receive time of the newest record, in microseconds of Unix time.
+    pub(crate) newest: i64,
+}
+
+/// Returns the schema as files store it: names and types only, all nullable.
+pub(crate) fn plain(schema: &Schema) -> SchemaRef {
+    let fields = schema.fields().iter();
+    let fields = fields.map(|field| Field::new(field.name(), field.data_type().clone(), true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+/// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
+/// start is missing.
+pub(crate) fn open_records_sql(are_aside: bool) -> String {
+    let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });
+    let of = |sql: &str, [begin, end, id]: [&str; 3]| {
+        sql.replace("{begin}", begin).replace("{end}", end).replace("{id}", id)
+    };
+    let all = kinds.flat_map(|sql| PAIRS.map(|pair| of(sql, pair)));
+    all.collect::<Vec<_>>().join(" UNION ALL ")
+}

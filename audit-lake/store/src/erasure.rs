@@ -1,0 +1,115 @@
+//! Erases statement text and bind values from records, under an order that the lake signs.
+//!
+//! Hash chains and Merkle trees cover only their digests, so every proof still holds. The order
+//! distinguishes an erasure from tampering (L2).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use writ_audit::record::{RecordBody, Record};
+use writ_audit::keys::{PublicKey, SigningKey};
+use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
+use writ_model::time::Timestamp;
+
+/// The domain-separation prefix of a signed order.
+const CONTEXT: &[u8] = b"writ erasure v1\n";
+
+/// Selects the statements and lake queries to erase. A record must match every field that is set.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ErasureFilter {
+    /// Matches this principal, and any principal that acted on its behalf.
+    pub principal: Option<PrincipalId>,
+    /// Matches statements sent to this environment.
+    pub environment: Option<EnvironmentName>,
+    /// Matches the statement with this id.
+    pub statement: Option<StatementId>,
+    /// Matches records from before this time.
+    pub before: Option<Timestamp>,
+}
+
+impl ErasureFilter {
+    /// Returns true if the record is selected.
+    pub(crate) fn has(&self, record: &Record) -> bool {
+        let (principal, on_behalf_of, environment, statement) = match &record.body {
+            RecordBody::Intent(intent) => {
+                let (session, id) = (&intent.session, Some(&intent.statement));
+                (&session.principal, &session.on_behalf_of, Some(&session.environment), id)
+            }
+            RecordBody::Question(question) => (&question.principal, &question.on_behalf_of, None, None),
+            _ => return false,
+        };
+        self.principal.as_ref().is_none_or(|it| it == principal || on_behalf_of.contains(it))
+            && self.environment.as_ref().is_none_or(|it| Some(it) == environment)
+            && self.statement.as_ref().is_none_or(|it| Some(it) == statement)
+            && self.before.is_none_or(|before| record.at < before)
+    }
+}
+
+/// An order to erase statement text and bind values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ErasureOrder {
+    /// The lake's id.
+    pub(crate) lake: String,
+    /// The lake's record count when the order was made. The order covers no later record.
+    pub(crate) records: u64,
+    pub(crate) of: ErasureFilter,
+    /// The number of selected records that had text or values to erase at that time.
+    pub(crate) found: u64,
+    pub(crate) reason: String,
+    pub(crate) at: Timestamp,
+}
+
+impl ErasureOrder {
+    /// Returns true if the order covers this record, which is at lake index `index`.
+    pub(crate) fn covers(&self, index: u64, record: &Record) -> bool {
+        index < self.records && self.of.has(record)
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        // Serializing strings and numbers cannot fail.
+        [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
+    }
+
+    fn sign(self, key: &SigningKey) -> SignedErasure {
+        SignedErasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
+    }
+}
+
+impl fmt::Display for ErasureOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ErasureFilter { principal, environment, statement, before } = &self.of;
+        f.write_str("texts and values")?;
+        statement.iter().try_for_each(|it| write!(f, " of statement {it}"))?;
+        principal.iter().try_for_each(|it| write!(f, " of {it}"))?;
+        environment.iter().try_for_each(|it| write!(f, " in {it}"))?;
+        let moment = |at: Timestamp| time::UtcDateTime::from_unix_timestamp(at.0 / 1_000_000).ok();
+        if let Some(at) = before.and_then(moment) {
+            write!(f, " from before {} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())?;
+        }
+        write!(f, ", for: {}", self.reason.escape_debug())
+    }
+}
+
+/// An order and its hexadecimal signature by the lake's checkpoint key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SignedErasure {
+    pub(crate) order: ErasureOrder,
+    signature: String,
+}
+
+impl SignedErasure {
+    /// Returns true if one of `keys` signed the order.
+    pub(crate) fn is_by(&self, keys: &[PublicKey]) -> bool {
+        let (bytes, signature) = (self.order.bytes(), hex::decode(&self.signature));
+        signature.is_ok_and(|signature| keys.iter().any(|key| key.verifies(&bytes, &signature)))
+    }
+
+    /// Returns the JSON that the table's log stores.
+    pub(crate) fn to_json(&self) -> Value {
+        serde_json::to_value(self).unwrap_or_default()
+    }
+}

@@ -1,0 +1,118 @@
+//! The writer's in-memory cache of each source's recent records and environments. It lets the
+//! writer check re-shipped records and foreign environments without reading files.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use writ_audit::chain::{ChainHash, ChainState};
+
+use crate::delta::log::SourceEnvironments;
+
+/// The number of recent records per source against which re-shipped ones can be compared. A source
+/// that lost its acknowledgements calls `resume` and continues from there.
+const RECENT_RECORDS_MAX: usize = 2_048;
+
+#[derive(Debug, Default)]
+struct CachedSource {
+    /// The chain states of its most recent records, in order.
+    recent: VecDeque<ChainState>,
+    /// The environments for which it has written records.
+    environments: BTreeSet<String>,
+}
+
+/// The cached state of each source, by name.
+#[derive(Debug, Default)]
+pub(crate) struct SourceCache {
+    sources: HashMap<String, CachedSource>,
+    /// The environments that no commit has recorded yet.
+    unsaid: SourceEnvironments,
+}
+
+impl SourceCache {
+    /// Creates a cache from the environments that the log records for each source.
+    pub(crate) fn new(served: SourceEnvironments) -> Self {
+        let source = |(name, environments)| (name, CachedSource { environments, ..Source::default() });
+        Self { sources: served.into_iter().map(source).collect(), unsaid: SourceEnvironments::new() }
+    }
+
+    /// Creates a cache from environments that no commit has recorded yet.
+    pub(crate) fn unsaid(served: SourceEnvironments) -> Self {
+        Self { unsaid: served.clone(), ..Self::new(served) }
+    }
+
+    /// Returns the environments that the next commit must record.
+    pub(crate) fn to_say(&self) -> &SourceEnvironments {
+        &self.unsaid
+    }
+
+    /// Notes that a commit has recorded the pending environments.
+    pub(crate) fn said(&mut self) {
+        self.unsaid.clear();
+    }
+
+    /// Adds the next record of a source.
+    pub(crate) fn note(&mut self, source: &str, record: ChainState, environment: Option<&str>) {
+        if !self.sources.contains_key(source) {
+            self.sources.insert(source.to_owned(), CachedSource::default());
+        }
+        let Some(known) = self.sources.get_mut(source) else { return };
+        if known.recent.len() >= RECENT_RECORDS_MAX {
+            known.recent.pop_front();
+        }
+        known.recent.push_back(record);
+        if let Some(environment) = environment
+            && !known.environments.contains(environment)
+        {
+            known.environments.insert(environment.to_owned());
+            let unsaid = self.unsaid.entry(source.to_owned()).or_default();
+            unsaid.insert(environment.to_owned());
+        }
+    }
+
+    /// Returns the chain hash of a recent record.
+    pub(crate) fn chain_at(&self, source: &str, seq: u64) -> Option<ChainHash> {
+        let recent = &self.sources.get(source)?.recent;
+        let at = recent.binary_search_by_key(&seq, |record| record.seq).ok()?;
+        recent.get(at).map(|record| record.chain)
+    }
+
+    /// Returns true if the source has written records for this environment.
+    pub(crate) fn has_served(&self, source: &str, environment: &str) -> bool {
+        self.sources.get(source).is_some_and(|known| known.environments.contains(environment))
+    }
+
+    /// Forgets the records after `heads`, whose commit failed.
+    pub(crate) fn back_to(&mut self, heads: &BTreeMap<String, ChainState>) {
+        for (source, known) in &mut self.sources {
+            let last = heads.get(source).map_or(0, |head| head.seq);
+            known.recent.truncate(known.recent.partition_point(|record| record.seq <= last));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(seq: u64) -> ChainState {
+        let mut chain = [0; 32];
+        chain[..8].copy_from_slice(&seq.to_be_bytes());
+        ChainState { seq, chain: ChainHash(chain) }
+    }
+
+    #[test]
+    fn the_last_records_are_known_and_what_failed_is_forgotten() {
+        let served = SourceEnvironments::from([("edge-1".to_owned(), ["prod".to_owned()].into())]);
+        let mut known = SourceCache::new(served);
+        for seq in 1..=5_000 {
+            known.note("edge-1", record(seq), Some("dev"));
+        }
+        let chain = |known: &SourceCache, seq| known.chain_at("edge-1", seq);
+        assert_eq!(chain(&known, 5_000), Some(record(5_000).chain));
+        assert_eq!((chain(&known, 2), chain(&known, 5_001)), (None, None));
+        assert!(["prod", "dev"].iter().all(|served| known.has_served("edge-1", served)));
+        assert!(!known.has_served("edge-1", "test") && !known.has_served("edge-2", "prod"));
+        assert_eq!(known.to_say(), &[("edge-1".to_owned(), ["dev".to_owned()].into())].into());
+        known.back_to(&[("edge-1".to_owned(), record(4_990))].into());
+        assert_eq!((chain(&known, 4_991), chain(&known, 4_990)), (None, Some(record(4_990).chain)));
+    }
+}

@@ -1,0 +1,73 @@
+//! The read interface for SQL: the files and checkpoints that are visible when a scan starts,
+//! whichever process writes them.
+
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+
+use writ_audit::keys::PublicKey;
+use writ_audit::retirement::SignedRetirement;
+
+use crate::derived::{self, DerivedManifest};
+use crate::erasure::SignedErasure;
+use crate::error::StoreError;
+use crate::lake_state::LakeState;
+use crate::delta::table::DataFile;
+
+/// The state of the lake at one point in time.
+#[derive(Debug, Default)]
+pub(crate) struct LakeSnapshot {
+    /// The files of records, in lake order.
+    pub(crate) files: Arc<Vec<DataFile>>,
+    /// The manifest of the derived tables.
+    pub(crate) derived: DerivedManifest,
+}
+
+/// The lake as its readers see it. In the process that writes it this is [`LakeState`]; elsewhere it is
+/// [`LogFollower`](crate::delta::log_follower::LogFollower).
+pub(crate) trait LakeView: Debug + Send + Sync {
+    /// Returns the visible files in lake order. They always reflect whole commits (L3).
+    fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError>;
+
+    /// The lake's directory.
+    fn directory(&self) -> &Path;
+
+    /// Returns the lake's public checkpoint key.
+    fn key(&self) -> PublicKey;
+
+    /// Returns the signed proof for the records that retention has deleted, if any.
+    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError>;
+
+    /// Returns the erasure orders.
+    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError>;
+
+    /// Returns a snapshot of the current state.
+    fn snapshot(&self) -> Result<LakeSnapshot, StoreError> {
+        // Read the manifest first, so that the files cover every derived record.
+        let (derived, files) = (derived::read(self.directory(), self.key()), self.files()?);
+        let derived = derived.of(files.first().map_or(0, |file| file.first));
+        Ok(LakeSnapshot { files, derived })
+    }
+}
+
+impl LakeView for LakeState {
+    fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError> {
+        Ok(Self::files(self))
+    }
+
+    fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    fn key(&self) -> PublicKey {
+        self.key
+    }
+
+    fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
+        Ok(Self::retired(self))
+    }
+
+    fn erased(&self) -> Result<Vec<SignedErasure>, StoreError> {
+        Ok(self.erased.clone())
+    }
+}

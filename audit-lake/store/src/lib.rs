@@ -1,0 +1,20 @@
+//! The audit lake's storage: ingest, the Delta table, signed checkpoints, retention and offline
+//! verification. This crate does not depend on a query engine.
+
+pub mod bucket;
+pub mod checkpoints;
+pub(crate) mod derived;
+pub(crate) mod disk_space;
+pub mod erasure;
+pub mod error;
+pub mod ingest;
+pub(crate) mod atomic_file;
+pub mod lake_state;
+pub mod layout;
+pub mod retention;
+pub mod verify;
+pub mod views;
+pub(crate) mod lake_view;
+pub mod records;
+pub mod delta;
+

@@ -1,0 +1,203 @@
+//! The physical columns of the `records` table. One list defines both the schema and the data.
+
+use std::sync::Arc;
+
+use arrow::array::{
+    ArrayRef, BinaryArray, BooleanArray, BooleanBuilder, Int64Array, ListBuilder, RecordBatch,
+    StringArray, StringBuilder, StructBuilder, TimestampMicrosecondArray,
+};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
+use arrow::error::ArrowError;
+
+use crate::records::row::{ColumnAccessRow, RecordRow};
+
+enum ColumnAccessor {
+    Text(fn(&RecordRow) -> Option<&str>),
+    Integer(fn(&RecordRow) -> Option<i64>),
+    Flag(fn(&RecordRow) -> Option<bool>),
+    Bytes(fn(&RecordRow) -> Option<&[u8]>),
+    Time(fn(&RecordRow) -> Option<i64>),
+}
+
+/// The column version of newly written files.
+pub const VERSION: u32 = 3;
+
+/// Each column's name and accessor. All columns are nullable, which demands the least of Delta
+/// readers.
+const COLUMNS: &[(&str, ColumnAccessor)] = &[
+    ("lake_index", ColumnAccessor::Integer(|r| Some(r.lake_index))),
+    ("source", ColumnAccessor::Text(|r| Some(&r.source))),
+    ("seq", ColumnAccessor::Integer(|r| Some(r.seq))),
+    ("at", ColumnAccessor::Time(|r| Some(r.at))),
+    ("kind", ColumnAccessor::Text(|r| Some(r.kind))),
+    ("chain", ColumnAccessor::Bytes(|r| Some(&r.chain))),
+    (RECORD_COLUMN, ColumnAccessor::Bytes(|r| Some(&r.record))),
+    ("statement_id", ColumnAccessor::Text(|r| r.statement_id.as_deref())),
+    ("session_id", ColumnAccessor::Text(|r| r.session_id.as_deref())),
+    ("principal", ColumnAccessor::Text(|r| r.principal.as_deref())),
+    ("principal_kind", ColumnAccessor::Text(|r| r.principal_kind)),
+    ("on_behalf_of", ColumnAccessor::Text(|r| r.on_behalf_of.as_deref())),
+    ("client_address", ColumnAccessor::Text(|r| r.client_address.as_deref())),
+    ("application_name", ColumnAccessor::Text(|r| r.application_name.as_deref())),
+    ("environment", ColumnAccessor::Text(|r| r.environment.as_deref())),
+    ("database_name", ColumnAccessor::Text(|r| r.database_name.as_deref())),
+    ("database_role", ColumnAccessor::Text(|r| r.database_role.as_deref())),
+    ("statement_text", ColumnAccessor::Text(|r| r.statement_text.as_deref())),
+    ("statement_kinds", ColumnAccessor::Text(|r| r.statement_kinds.as_deref())),
+    ("protocol", ColumnAccessor::Text(|r| r.protocol)),
+    ("decision", ColumnAccessor::Text(|r| r.decision)),
+    ("effect", ColumnAccessor::Text(|r| r.effect)),
+    ("rules", ColumnAccessor::Text(|r| r.rules.as_deref())),
+    ("reason", ColumnAccessor::Text(|r| r.reason.as_deref())),
+    ("epoch", ColumnAccessor::Integer(|r| r.epoch)),
+    ("approval_id", ColumnAccessor::Text(|r| r.approval_id.as_deref())),
+    ("masked_columns", ColumnAccessor::Text(|r| r.masked_columns.as_deref())),
+    ("relations_read", ColumnAccessor::Text(|r| r.relations_read.as_deref())),
+    ("relations_written", ColumnAccessor::Text(|r| r.relations_written.as_deref())),
+    ("functions", ColumnAccessor::Text(|r| r.functions.as_deref())),
+    ("opaque", ColumnAccessor::Text(|r| r.opaque.as_deref())),
+    ("rewritten", ColumnAccessor::Flag(|r| r.rewritten)),
+    ("bind_values", ColumnAccessor::Text(|r| r.bind_values.as_deref())),
+    ("sqlstate", ColumnAccessor::Text(|r| r.sqlstate.as_deref())),
+    ("rows", ColumnAccessor::Integer(|r| r.rows)),
+    ("bytes", ColumnAccessor::Integer(|r| r.bytes)),
+    ("duration_us", ColumnAccessor::Integer(|r| r.duration_us)),
+    ("cancelled", ColumnAccessor::Flag(|r| r.cancelled)),
+    ("command_tag", ColumnAccessor::Text(|r| r.command_tag.as_deref())),
+    ("authentication", ColumnAccessor::Text(|r| r.authentication.as_deref())),
+    ("tls", ColumnAccessor::Flag(|r| r.tls)),
+    ("statements", ColumnAccessor::Integer(|r| r.statements)),
+    ("event_seq", ColumnAccessor::Integer(|r| r.event_seq)),
+    ("event_kind", ColumnAccessor::Text(|r| r.event_kind.as_deref())),
+    ("actor", ColumnAccessor::Text(|r| r.actor.as_deref())),
+    ("payload", ColumnAccessor::Text(|r| r.payload.as_deref())),
+    ("event_hash", ColumnAccessor::Text(|r| r.event_hash.as_deref())),
+];
+
+/// The column that holds the canonical bytes.
+pub const RECORD_COLUMN: &str = "record";
+/// The one nested column: every column of every relation that a statement used.
+pub const ACCESS_COLUMN: &str = "access";
+
+/// The column that holds the time at which the lake committed a record, by the lake's clock.
+pub const RECEIVED_COLUMN: &str = "received_at";
+
+/// Columns that were added later, each with the version that introduced it. Existing files are not
+/// rewritten.
+const LATER: &[(u32, &str, ColumnAccessor)] = &[
+    (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
+    (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
+    (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
+];
+
+fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
+    let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
+    LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
+}
+
+/// Returns the number of columns in files of this version.
+pub(crate) fn count_of(version: u32) -> usize {
+    // The nested column is in neither list.
+    COLUMNS.len() + 1 + later(version).count()
+}
+
+fn access_fields() -> Fields {
+    let text = |name| Field::new(name, DataType::Utf8, true);
+    Fields::from(vec![
+        text("schema_name"),
+        text("relation_name"),
+        text("column_name"),
+        text("operation"),
+        text("tag"),
+        Field::new("masked", DataType::Boolean, true),
+    ])
+}
+
+fn access_item() -> Field {
+    Field::new("element", DataType::Struct(access_fields()), true)
+}
+
+impl ColumnAccessor {
+    fn data_type(&self) -> DataType {
+        match self {
+            Self::Text(_) => DataType::Utf8,
+            Self::Integer(_) => DataType::Int64,
+            Self::Flag(_) => DataType::Boolean,
+            Self::Bytes(_) => DataType::Binary,
+            Self::Time(_) => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        }
+    }
+
+    fn array(&self, rows: &[RecordRow]) -> ArrayRef {
+        match self {
+            Self::Text(get) => Arc::new(rows.iter().map(get).collect::<StringArray>()),
+            Self::Integer(get) => Arc::new(rows.iter().map(get).collect::<Int64Array>()),
+            Self::Flag(get) => Arc::new(rows.iter().map(get).collect::<BooleanArray>()),
+            Self::Bytes(get) => Arc::new(rows.iter().map(get).collect::<BinaryArray>()),
+            Self::Time(get) => {
+                let times: TimestampMicrosecondArray = rows.iter().map(get).collect();
+                Arc::new(times.with_timezone("UTC"))
+            }
+        }
+    }
+}
+
+/// The schema of the `records` table.
+#[must_use]
+pub fn schema() -> SchemaRef {
+    schema_of(VERSION)
+}
+
+/// The schema of files of this version.
+#[must_use]
+pub fn schema_of(version: u32) -> SchemaRef {
+    let field = |name: &str, column: &ColumnAccessor| Field::new(name, column.data_type(), true);
+    let mut fields: Vec<Field> = COLUMNS.iter().map(|(name, column)| field(name, column)).collect();
+    fields.push(Field::new(ACCESS_COLUMN, DataType::List(Arc::new(access_item())), true));
+    fields.extend(later(version).map(|(name, column)| field(name, column)));
+    Arc::new(Schema::new(fields))
+}
+
+/// The rows as one batch of [`schema`].
+pub fn batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
+    batch_of(VERSION, rows)
+}
+
+/// The rows as one batch of [`schema_of`] this version.
+pub fn batch_of(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
+    let mut arrays: Vec<ArrayRef> = COLUMNS.iter().map(|(_, column)| column.array(rows)).collect();
+    arrays.push(access_array(rows));
+    arrays.extend(later(version).map(|(_, column)| column.array(rows)));
+    RecordBatch::try_new(schema_of(version), arrays)
+}
+
+fn access_array(rows: &[RecordRow]) -> ArrayRef {
+    let structs = StructBuilder::from_fields(access_fields(), rows.len());
+    let mut lists = ListBuilder::new(structs).with_field(access_item());
+    for row in rows {
+        for access in row.access.iter().flatten() {
+            append_access(lists.values(), access);
+        }
+        lists.append(row.access.is_some());
+    }
+    Arc::new(lists.finish())
+}
+
+fn append_access(builder: &mut StructBuilder, access: &ColumnAccessRow) {
+    let texts = [
+        Some(access.schema_name.as_str()),
+        Some(access.relation_name.as_str()),
+        Some(access.column_name.as_str()),
+        Some(access.operation),
+        access.tag.as_deref(),
+    ];
+    for (index, text) in texts.into_iter().enumerate() {
+        if let Some(field) = builder.field_builder::<StringBuilder>(index) {
+            field.append_option(text);
+        }
+    }
+    if let Some(field) = builder.field_builder::<BooleanBuilder>(texts.len()) {
+        field.append_value(access.masked);
+    }
+    builder.append(true);
+}

@@ -1,0 +1,180 @@
+//! The compaction policy: chooses which small files to merge.
+//!
+//! Files are appended, and adjacent files of the same level are merged once there are enough of
+//! them. Each record is therefore rewritten only a few times, and the file count stays low however
+//! small commits are.
+
+use std::ops::AddAssign;
+
+use crate::records::columns;
+use crate::delta::table::DataFile;
+
+/// The number of adjacent files of one level that are merged into a file of the next level.
+pub(crate) const MERGE_FILES: usize = 16;
+/// The maximum size of a merged file on disk, in bytes.
+pub(crate) const MERGED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The maximum total size of the records in a merged file, in bytes. A reader may hold all of them
+/// in memory.
+pub(crate) const MERGED_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The fill percentage at which a file is no longer merged.
+const FULL_PERCENT: u64 = 60;
+/// The combined fill percentage at which files are merged. It exceeds `FULL_PERCENT` because the
+/// result loses their footers and must still count as full.
+const DUE_PERCENT: u64 = 75;
+
+/// The combined size of one or more files.
+#[derive(Debug, Clone, Copy, Default)]
+struct FileSizes {
+    bytes: u64,
+    record_bytes: u64,
+}
+
+impl FileSizes {
+    fn of(file: &DataFile) -> Self {
+        // Files of earlier versions stay as they are.
+        let is_of_today = file.schema == columns::VERSION;
+        let record_bytes = file.record_bytes.filter(|_| is_of_today);
+        let record_bytes = record_bytes.unwrap_or(MERGED_RECORD_BYTES_MAX);
+        Self { bytes: file.size_bytes, record_bytes }
+    }
+
+    /// Returns how full a file of this size is, in percent.
+    fn percent(self) -> u64 {
+        let of = |size: u64, max: u64| size.saturating_mul(100) / max;
+        of(self.bytes, MERGED_BYTES_MAX).max(of(self.record_bytes, MERGED_RECORD_BYTES_MAX))
+    }
+}
+
+impl AddAssign for FileSizes {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.record_bytes = self.record_bytes.saturating_add(other.record_bytes);
+    }
+}
+
+/// Returns the trailing `files` to merge next, or `None` if no merge is worthwhile yet.
+pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
+    let open = files.iter().rev().take_while(|file| FileSizes::of(file).percent() < FULL_PERCENT);
+    let levels = open.map(DataFile::level).max()?;
+    (0..=levels).find_map(|level| run(files, level))
+}
+
+/// Returns the trailing files up to `level`, if enough of them are of exactly that level or
+/// together they fill a file.
+fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
+    let (mut size, mut same, mut is_due) = (FileSizes::default(), 0, false);
+    let mut from = files.len();
+    for file in files.iter().rev() {
+        let this = FileSizes::of(file);
+        size += this;
+        if file.level() > level || this.percent() >= FULL_PERCENT || size.percent() > 100 {
+            break;
+        }
+        from -= 1;
+        same += usize::from(file.level() == level);
+        // Include smaller files before them, which would otherwise never be merged.
+        is_due |= same >= MERGE_FILES || size.percent() >= DUE_PERCENT;
+    }
+    files.get(from..).filter(|_| is_due)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a file takes without any record.
+    const FOOTER_BYTES: u64 = 16 * 1024;
+
+    /// Simulates commits, each a record count and a record size, at a compression ratio of
+    /// `packed_times`. Returns the files and the write amplification.
+    fn commits(
+        commits: impl Iterator<Item = (u64, u64)>,
+        packed_times: u64,
+    ) -> (Vec<DataFile>, f64) {
+        let (mut files, mut next, mut taken, mut written): (Vec<DataFile>, u64, u64, u64) =
+            Default::default();
+        for (count, each) in commits {
+            let file = |first: u64, count: u64, bytes: u64| DataFile {
+                first,
+                count,
+                path: String::new(),
+                size_bytes: FOOTER_BYTES + bytes / packed_times,
+                record_bytes: Some(bytes),
+                long: crate::records::value_sizes::LongValueSizes::default(),
+                schema: columns::VERSION,
+            };
+            let bytes = |file: &DataFile| file.record_bytes.expect("known");
+            files.push(file(next, count, count * each));
+            next += count;
+            taken += count * each;
+            written += count * each;
+            while let Some(run) = next_merge(&files) {
+                assert!(run.len() > 1, "{run:?}");
+                let all = run.iter().map(bytes).sum();
+                let merged = file(run[0].first, run.iter().map(|file| file.count).sum(), all);
+                assert!(FileSizes::of(&merged).percent() <= 100, "{merged:?}");
+                written += all;
+                files.truncate(files.len() - run.len());
+                files.push(merged);
+            }
+        }
+        assert_eq!(files.iter().map(|file| file.count).sum::<u64>(), next);
+        (files, written as f64 / taken as f64)
+    }
+
+    /// Numbers that look random and are the same each time.
+    fn any(seed: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(seed), |n| {
+            Some(n.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407))
+        })
+        .skip(1)
+        .map(|n| n >> 33)
+    }
+
+    #[test]
+    fn a_day_is_written_a_few_times_and_is_a_few_files() {
+        // Five statements a second, three commits a second.
+        let day = any(1).take(260_000).map(|n| (1 + n % 6, 300 + n % 500));
+        let (files, times) = commits(day, 5);
+        assert!(times <= 6.0, "each byte was written {times} times");
+        assert!(files.len() <= 60, "{} files", files.len());
+    }
+
+    #[test]
+    fn a_file_that_is_nearly_full_is_not_written_again_for_the_footers_of_small_ones() {
+        let (files, times) = commits(std::iter::repeat_n((2, 250), 1_000_000), 3);
+        assert!(times <= 6.0, "each byte was written {times} times");
+        assert!(files.len() <= 80, "{} files", files.len());
+    }
+
+    #[test]
+    fn statements_of_any_size_make_files_that_fit_into_memory() {
+        // A program writes a megabyte into each of its statements while others go on as usual.
+        let mixed =
+            any(2).take(30_000).map(|n| if n % 7 == 0 { (16, 1_000_000) } else { (2, 400) });
+        let (files, times) = commits(mixed, 5);
+        assert!(times <= 6.0, "each byte was written {times} times");
+        let records: u64 = files.iter().filter_map(|file| file.record_bytes).sum();
+        let least = usize::try_from(records / MERGED_RECORD_BYTES_MAX).expect("small");
+        assert!(files.len() <= 3 * least, "{} files, {least} would do", files.len());
+    }
+
+    #[test]
+    fn files_of_earlier_versions_stay_as_they_are() {
+        let files = |record_bytes, schema| {
+            let file = |first| DataFile {
+                first,
+                count: 1,
+                path: String::new(),
+                size_bytes: 1,
+                record_bytes,
+                long: crate::records::value_sizes::LongValueSizes::default(),
+                schema,
+            };
+            (0..40).map(file).collect::<Vec<_>>()
+        };
+        assert_eq!(next_merge(&files(None, columns::VERSION)), None);
+        assert_eq!(next_merge(&files(Some(1), columns::VERSION - 1)), None);
+        assert!(next_merge(&files(Some(1), columns::VERSION)).is_some(), "the control");
+    }
+}

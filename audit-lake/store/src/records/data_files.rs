@@ -1,0 +1,338 @@
+//! The table's Parquet files. They are written completely or not at all, and read in batches that
+//! fit in memory however long the statements are.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use arrow::array::{Array, BinaryArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
+};
+use parquet::basic::{Compression, Encoding, ZstdLevel};
+use parquet::column::writer::ColumnCloseResult;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use sha2::{Digest, Sha256};
+
+use crate::records::empty_strings::with_addresses;
+use crate::records::columns;
+use crate::records::write_throttle::ThrottledFile;
+use crate::error::StoreError;
+use crate::delta::log::CommittedFile;
+use crate::records::value_sizes::LongValueSizes;
+use crate::delta::table::{DataFile, file_error, sync};
+
+/// The target size of a read batch, in bytes of records.
+const PART_BYTES: u64 = 4 * 1024 * 1024;
+/// The maximum number of records in a read batch.
+const PART_RECORDS_MAX: u64 = 8_192;
+
+/// The maximum size of a row group that is buffered in memory, in bytes.
+const GROUP_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The average size on disk above which row groups are copied unchanged in a merge.
+const GROUP_BYTES_MIN: u64 = 1024 * 1024;
+/// Files with fewer short rows than this are not compressed, because setting up the compressor
+/// would dominate.
+const FEW_ROWS: u64 = 64;
+/// Numeric columns whose consecutive values are close, and so are delta-encoded.
+const RISING: [&str; 5] = ["lake_index", "seq", "at", "time", "ended_at"];
+/// Columns whose min/max statistics help no query.
+const UNORDERED: [&str; 5] =
+    ["chain", columns::RECORD_COLUMN, "statement_text", "bind_values", "payload"];
+
+/// A writer that counts and hashes the bytes of a file.
+struct HashingWriter {
+    file: ThrottledFile,
+    sha256: Sha256,
+    bytes: u64,
+}
+
+impl Write for HashingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(bytes)?;
+        self.sha256.update(&bytes[..written]);
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// Writes the records `first` to `first + count - 1` to a new, uncommitted file in `directory`.
+/// Removes the file on failure.
+pub(crate) fn write(
+    directory: &Path,
+    (first, count): (u64, u64),
+    parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
+) -> Result<CommittedFile, StoreError> {
+    listed(directory, (first, count), |path| write_parts(path, columns::schema(), count, parts))
+}
+
+/// Writes the records of the adjacent files `run` to a new, uncommitted file.
+pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile, StoreError> {
+    let records =
+        (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
+    let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
+    let Some(groups) = CopyableRowGroups::of(&paths)? else {
+        return write(directory, records, read(directory, run));
+    };
+    let long = run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::and);
+    let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
+    listed(directory, records, |path| Ok(WrittenFile { long, record_bytes, ..groups.copy(path)? }))
+}
+
+fn listed(
+    directory: &Path,
+    (first, count): (u64, u64),
+    write: impl FnOnce(&Path) -> Result<WrittenFile, StoreError>,
+) -> Result<CommittedFile, StoreError> {
+    let name = file_name(first, count);
+    let path = directory.join(&name);
+    let written = write(&path).and_then(|written| {
+        sync(directory)?;
+        Ok(written)
+    });
+    match written {
+        Ok(WrittenFile { sha256, size_bytes, record_bytes, long }) => {
+            let record_bytes = Some(record_bytes);
+            let schema = columns::VERSION;
+            let file =
+                DataFile { first, count, path: name, size_bytes, record_bytes, long, schema };
+            Ok(CommittedFile { file, sha256 })
+        }
+        Err(error) => {
+            // Failed attempts must not fill the disk. Report the original error.
+            let _removed = std::fs::remove_file(&path);
+            Err(error)
+        }
+    }
+}
+
+/// The hash and sizes of a newly written file.
+pub(crate) struct WrittenFile {
+    pub(crate) sha256: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) long: LongValueSizes,
+    record_bytes: u64,
+}
+
+/// Returns the Parquet writer properties. They disable encodings and statistics on columns that
+/// cannot benefit.
+fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
+    let mut all = WriterProperties::builder().set_statistics_enabled(EnabledStatistics::Chunk);
+    all = match is_few {
+        true => all.set_dictionary_enabled(false),
+        false => all.set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?)),
+    };
+    for name in RISING {
+        all = all.set_column_dictionary_enabled(name.into(), false);
+        all = all.set_column_encoding(name.into(), Encoding::DELTA_BINARY_PACKED);
+    }
+    for name in ["statement_id", "chain", columns::RECORD_COLUMN] {
+        all = all.set_column_dictionary_enabled(name.into(), false);
+    }
+    for name in UNORDERED {
+        all = all.set_column_statistics_enabled(name.into(), EnabledStatistics::None);
+    }
+    Ok(all.set_column_compression("chain".into(), Compression::UNCOMPRESSED).build())
+}
+
+impl HashingWriter {
+    fn create(path: &Path) -> Result<Self, StoreError> {
+        let file = ThrottledFile::new(File::create_new(path).map_err(file_error(path))?);
+        Ok(Self { file, sha256: Sha256::new(), bytes: 0 })
+    }
+
+    /// Makes the file at `path` durable.
+    fn finish(self, path: &Path) -> Result<WrittenFile, StoreError> {
+        self.file.sync_all().map_err(file_error(path))?;
+        let sha256 = hex::encode(self.sha256.finalize());
+        Ok(WrittenFile { sha256, size_bytes: self.bytes, long: LongValueSizes::default(), record_bytes: 0 })
+    }
+}
+
+/// Writes `parts`, `rows` rows in total, to a new file. An error may leave a partial file.
+pub(crate) fn write_parts(
+    path: &Path,
+    schema: SchemaRef,
+    rows: u64,
+    parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
+) -> Result<WrittenFile, StoreError> {
+    let mut parts = parts.into_iter().peekable();
+    let is_long = |part: &RecordBatch| !LongValueSizes::of(part).is_none();
+    let is_few =
+        rows < FEW_ROWS && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
+    let mut writer =
+        ArrowWriter::try_new(HashingWriter::create(path)?, schema, Some(properties(is_few)?))?;
+    let (mut record_bytes, mut long) = (0, LongValueSizes::default());
+    for part in parts {
+        let part = part?;
+        record_bytes += bytes_of_records(&part);
+        long = long.and(LongValueSizes::of(&part));
+        writer.write(&with_addresses(&part)?)?;
+        if writer.memory_size() > GROUP_BYTES_MAX {
+            writer.flush()?;
+        }
+    }
+    Ok(WrittenFile { long, record_bytes, ..writer.into_inner()?.finish(path)? })
+}
+
+/// The row groups of files with the same schema that are large enough to be copied without
+/// re-encoding.
+struct CopyableRowGroups(Vec<(File, ArrowReaderMetadata)>);
+
+impl CopyableRowGroups {
+    fn of(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
+        let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
+        for path in paths {
+            let file = File::open(path).map_err(file_error(path))?;
+            bytes += file.metadata().map_err(file_error(path))?.len();
+            files.push(file);
+        }
+        if bytes < GROUP_BYTES_MIN * files.len() as u64 {
+            return Ok(None);
+        }
+        let mut all = Vec::new();
+        for file in files {
+            // Encoding statistics are copied only if they are read in full.
+            let options = ArrowReaderOptions::new().with_encoding_stats_as_mask(false);
+            let footer = ArrowReaderMetadata::load(&file, options)?;
+            groups += footer.metadata().num_row_groups() as u64;
+            all.push((file, footer));
+        }
+        Ok((bytes >= GROUP_BYTES_MIN * groups).then_some(Self(all)))
+    }
+
+    /// Copies the row groups into one new file without decoding them.
+    fn copy(&self, path: &Path) -> Result<WrittenFile, StoreError> {
+        let writer = ArrowWriter::try_new(HashingWriter::create(path)?, columns::schema(), None)?;
+        let (mut writer, _) = writer.into_serialized_writer()?;
+        for (file, footer) in &self.0 {
+            for group in footer.metadata().row_groups() {
+                let mut copy = writer.next_row_group()?;
+                for column in group.columns() {
+                    let closed = ColumnCloseResult {
+                        bytes_written: column.compressed_size().unsigned_abs(),
+                        rows_written: group.num_rows().unsigned_abs(),
+                        metadata: column.clone(),
+                        bloom_filter: None,
+                        column_index: None,
+                        offset_index: None,
+                    };
+                    copy.append_column(file, closed)?;
+                }
+                copy.close()?;
+            }
+        }
+        writer.into_inner()?.finish(path)
+    }
+}
+
+/// Returns the total length of the canonical bytes of a batch's records.
+pub(crate) fn bytes_of_records(batch: &RecordBatch) -> u64 {
+    let records = batch.column_by_name(columns::RECORD_COLUMN);
+    let records = records.and_then(|records| records.as_any().downcast_ref::<BinaryArray>());
+    let lengths = |records: &BinaryArray| {
+        let (first, last) = (records.value_offsets().first(), records.value_offsets().last());
+        u64::try_from(last.zip(first).map_or(0, |(last, first)| last - first)).unwrap_or(0)
+    };
+    records.map_or(0, lengths)
+}
+
+/// Reads `files` in the table's `directory` in order, in batches.
+pub(crate) fn read<'a>(
+    directory: &'a Path,
+    files: &'a [DataFile],
+) -> impl Iterator<Item = Result<RecordBatch, StoreError>> + 'a {
+    files.iter().flat_map(|file| {
+        let path = directory.join(&file.path);
+        let parts = File::open(&path).map_err(file_error(&path)).and_then(|opened| {
+            let reader = ParquetRecordBatchReaderBuilder::try_new(opened)?;
+            Ok(reader.with_batch_size(part_records(file)).build()?)
+        });
+        let (parts, error) = match parts {
+            Ok(parts) => (Some(parts), None),
+            Err(error) => (None, Some(Err(error))),
+        };
+        parts.into_iter().flatten().map(|part| Ok(part?)).chain(error)
+    })
+}
+
+/// Returns the batch size for reading a file, in records.
+pub(crate) fn part_records(file: &DataFile) -> usize {
+    let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
+    let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
+    usize::try_from(records).unwrap_or(1).min(file.long.rows_at_once())
+}
+
+/// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
+/// interrupted commit.
+fn file_name(first: u64, count: u64) -> String {
+    format!("records-{first:020}-{count}-{}.parquet", ulid::Ulid::new())
+}
+
+/// Returns the first lake index and the record count in a file name. Returns `None` for a name that
+/// the lake never generates, including any that could escape the table's directory.
+pub(crate) fn parse_name(path: &str) -> Option<(u64, u64)> {
+    let path = Some(path).filter(|path| !path.contains(['/', '\\', '%']))?;
+    let mut parts = path.strip_prefix("records-")?.strip_suffix(".parquet")?.split('-');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::row::RecordRow;
+
+    #[test]
+    fn a_file_that_cannot_be_finished_is_gone() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let rows = [RecordRow { record: vec![7; 100], ..Row::default() }];
+        let part = || Ok(columns::batch(&rows).expect("a batch"));
+        let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
+        let full = || Err(StoreError::State("the disk is full".to_owned()));
+        write(directory.path(), (0, 2), [part(), full()]).expect_err("full");
+        assert_eq!(files(), 0);
+        let listed = write(directory.path(), (0, 2), [part(), part()]).expect("written");
+        assert_eq!((files(), listed.file.record_bytes), (1, Some(200)));
+        let bytes = std::fs::read(directory.path().join(&listed.file.path)).expect("the file");
+        assert_eq!(crate::delta::log::sha256(&bytes), listed.sha256);
+        assert_eq!(bytes.len() as u64, listed.file.size_bytes);
+        let read: Result<Vec<_>, _> = read(directory.path(), &[listed.file]).collect();
+        assert_eq!(read.expect("read").iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
+    }
+
+    #[test]
+    fn large_files_are_merged_as_they_are_and_small_ones_become_one_group() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
+            let row = |lake_index| {
+                let record = (0..record_bytes).map(|_| rand::random()).collect();
+                RecordRow { lake_index, kind: "intent", record, ..Row::default() }
+            };
+            let rows: Vec<RecordRow> = (0..300).map(row).collect();
+            let file = |(number, rows): (u64, &[RecordRow])| {
+                let part = columns::batch(rows).map_err(StoreError::from);
+                write(directory.path(), (number * 100, 100), [part]).expect("written").file
+            };
+            let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
+            let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");
+            let all = columns::batch(&rows).expect("a batch");
+            assert_eq!((file.long, file.record_bytes), (LongValueSizes::of(&all), Some(300 * record_bytes)));
+            let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
+            assert_eq!((crate::delta::log::sha256(&bytes), bytes.len() as u64), (sha256, file.size_bytes));
+            let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes));
+            let reader = reader.expect("a footer");
+            assert_eq!(reader.metadata().num_row_groups(), groups);
+            let kind = reader.metadata().row_group(0).column(4);
+            assert!(kind.page_encoding_stats_mask().is_some() && kind.statistics().is_some());
+            let read: Vec<_> = reader.build().expect("a reader").flatten().collect();
+            assert_eq!(arrow::compute::concat_batches(&all.schema(), &read).expect("one"), all);
+        }
+    }
+}

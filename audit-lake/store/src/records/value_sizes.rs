@@ -1,0 +1,96 @@
+//! Tracks the sizes of the long values in a file.
+//!
+//! DataFusion sizes batches by rows, not bytes, and allocates them outside the memory pool. A batch
+//! of two thousand 1 MB statements would kill the process.
+
+use std::str::FromStr;
+
+use arrow::array::{AsArray, RecordBatch};
+use serde::{Deserialize, Serialize};
+
+/// The size above which a value counts as long, in bytes.
+const SHORT_BYTES_MAX: u64 = 4 * 1024;
+/// The maximum size of the long values in one batch, in bytes.
+const AT_ONCE_BYTES_MAX: u64 = 2 * 1024 * 1024;
+
+/// The sizes of the long values in a set of rows. Files of earlier versions report none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LongValueSizes {
+    /// The total size, in bytes.
+    bytes: u64,
+    /// The size of the longest value, in bytes.
+    most: u64,
+}
+
+impl LongValueSizes {
+    pub(crate) fn of(batch: &RecordBatch) -> Self {
+        let offsets = batch.columns().iter().filter_map(|column| {
+            let texts = column.as_string_opt::<i32>().map(|texts| texts.offsets());
+            texts.or_else(|| column.as_binary_opt::<i32>().map(|bytes| bytes.offsets()))
+        });
+        let lengths = offsets.flat_map(|offsets| offsets.lengths()).map(|bytes| bytes as u64);
+        lengths
+            .filter(|bytes| *bytes > SHORT_BYTES_MAX)
+            .map(|bytes| Self { bytes, most: bytes })
+            .fold(Self::default(), Self::and)
+    }
+
+    /// Combines these sizes with those of other rows.
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
+    }
+
+    /// Returns the total size of the long values, in bytes.
+    pub(crate) fn bytes(self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the largest batch size that is safe for any subset of the rows.
+    pub(crate) fn rows_at_once(self) -> usize {
+        let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
+        rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
+    }
+}
+
+/// Formats both numbers as the tag in the table's log stores them.
+impl std::fmt::Display for LongValueSizes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.bytes, self.most)
+    }
+}
+
+impl FromStr for LongValueSizes {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (bytes, most) = text.split_once(' ').unwrap_or_default();
+        Ok(Self { bytes: bytes.parse()?, most: most.parse()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::row::RecordRow;
+
+    fn of(lengths: &[usize]) -> LongValueSizes {
+        let row = |bytes: &usize| RecordRow { record: vec![7; *bytes], ..Row::default() };
+        LongValueSizes::of(
+            &crate::records::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>()).expect("a batch"),
+        )
+    }
+
+    #[test]
+    fn few_rows_are_taken_at_once_only_where_many_are_long() {
+        const MIB: usize = 1024 * 1024;
+        assert!(of(&[4_096; 3_000]).is_none());
+        assert_eq!(of(&[10, MIB, MIB, 10]).rows_at_once(), usize::MAX, "all of them fit");
+        let many = of(&[MIB; 5]).and(of(&[MIB / 2; 8]));
+        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (2, 1));
+        assert_eq!(many.to_string().parse(), Ok(many));
+    }
+}

@@ -1,0 +1,206 @@
+//! Retention: deletes expired records, oldest first. A legal hold overrides it. Each deletion
+//! leaves a signed proof, from which all later records can still be verified.
+
+pub(crate) mod retention_clock;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{Array, BinaryArray, Int64Array, RecordBatch, StringArray};
+use writ_audit::chain::{ChainHash, ChainState};
+use writ_audit::record::RetentionRule;
+use writ_audit::retirement::Retirement;
+use writ_audit::keys::SigningKey;
+use writ_audit::merkle;
+use writ_model::time::Timestamp;
+
+use crate::checkpoints::checkpoint_bundles;
+use crate::retention::retention_clock::{RetentionClock, Uptime};
+use crate::records::columns;
+use crate::records::columns::RECORD_COLUMN;
+use crate::records::data_files;
+use crate::derived;
+use crate::error::StoreError;
+use crate::delta::table::{TableChange, DataFile, LakePosition};
+
+/// The interval between checks for expired records.
+const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+/// The maximum number of checkpoints to search for proof of the records' age.
+const SEALS_MAX: usize = 10_000;
+const DAY_US: i64 = 24 * 3_600 * 1_000_000;
+
+/// The retention rule for records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RetentionConfig {
+    /// The number of days after receipt at which records are deleted. `None` keeps them forever.
+    pub days: Option<u32>,
+    /// The reason for a legal hold. Nothing is deleted while it is set.
+    pub legal_hold: Option<String>,
+    /// The text of an earlier hold to lift.
+    pub legal_hold_lifted: Option<String>,
+}
+
+impl RetentionConfig {
+    /// Returns the rule as it is written to the audit record.
+    pub(crate) fn as_recorded(&self) -> RetentionRule {
+        RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
+    }
+
+    /// Returns the cutoff time and a description of the rule, given a time `past` that has
+    /// certainly passed. Returns `None` if nothing may be deleted.
+    fn due(&self, past: Timestamp) -> Option<(Timestamp, String)> {
+        let days = self.days.filter(|_| self.legal_hold.is_none())?;
+        let kept_us = i64::from(days).saturating_mul(DAY_US);
+        Some((Timestamp(past.0.saturating_sub(kept_us)), format!("records stay for {days} days")))
+    }
+}
+
+/// Schedules the checks for expired records.
+#[derive(Debug)]
+pub(crate) struct RetentionScheduler {
+    rule: RetentionConfig,
+    calendar: RetentionClock,
+    uptime: Uptime,
+    /// The process uptime at the last check.
+    looked: Option<Duration>,
+}
+
+impl RetentionScheduler {
+    pub(crate) fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
+        Self { rule, calendar, uptime, looked: None }
+    }
+
+    /// Returns the retention clock.
+    pub(crate) fn calendar(&mut self) -> &mut RetentionClock {
+        &mut self.calendar
+    }
+
+    /// Returns the cutoff time and a description of the rule, if a check is due.
+    pub(crate) fn due(&mut self, now: Timestamp) -> Option<(Timestamp, String)> {
+        let uptime = self.uptime.now();
+        if self.looked.is_some_and(|looked| uptime.saturating_sub(looked) < LOOK_EVERY) {
+            return None;
+        }
+        self.looked = Some(uptime);
+        self.rule.due(self.calendar.advance(uptime, now))
+    }
+}
+
+/// The inputs of one retention run.
+pub(crate) struct RetentionJob {
+    /// The table's directory, and its files.
+    pub(crate) table: PathBuf,
+    pub(crate) files: Arc<Vec<DataFile>>,
+    /// The lake's position at its first retained record.
+    pub(crate) begin: LakePosition,
+    /// The cutoff time: earlier records are deleted under `rule`.
+    pub(crate) before: Timestamp,
+    pub(crate) rule: String,
+    pub(crate) lake: String,
+    pub(crate) at: Timestamp,
+    pub(crate) key: Arc<SigningKey>,
+}
+
+impl RetentionJob {
+    /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
+    /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
+    pub(crate) fn retire(self) -> Result<Option<TableChange>, StoreError> {
+        let lake = self.table.parent().unwrap_or(&self.table);
+        let parts = derived::read(lake, self.key.public()).parts;
+        let ends =
+            parts.iter().take_while(|part| part.newest < self.before.0).map(|part| part.end());
+        let is_whole = |end: &u64| {
+            let file = self.files.iter().find(|file| file.first < *end && *end < file.end());
+            // The remainder of a split file is rewritten with the current columns, so older files
+            // are not split.
+            file.is_none_or(|file| file.schema == columns::VERSION)
+        };
+        let Some(end) =
+            ends.filter(is_whole).last().filter(|end| *end > self.begin.frontier.size())
+        else {
+            return Ok(None);
+        };
+        if !self.is_known_to_be_old(lake, end)? {
+            tracing::error!(
+                end,
+                "records appear to be expired, but no checkpoint of that age seals them; keeping them; run `writ audit verify`"
+            );
+            return Ok(None);
+        }
+        let position = position(&self.table, &self.files, self.begin, end)?;
+        let replaced: Vec<DataFile> =
+            self.files.iter().take_while(|file| file.first < end).cloned().collect();
+        let left = match replaced.last() {
+            Some(cut) if cut.end() > end => {
+                let parts = data_files::read(&self.table, std::slice::from_ref(cut));
+                let rest = parts.filter_map(|part| part.map(|part| after(&part, end)).transpose());
+                Some(data_files::write(&self.table, (end, cut.end() - end), rest)?)
+            }
+            _ => None,
+        };
+        let retirement = Retirement {
+            lake: self.lake,
+            frontier: position.frontier.to_bytes(),
+            heads: position.source_heads(),
+            at: self.at,
+            rule: self.rule,
+        };
+        let retirement = retirement.sign(&self.key);
+        Ok(Some(TableChange::Retire { retirement, left, replaced }))
+    }
+
+    /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
+    /// receive times in the files are unsigned, and so do not suffice.
+    fn is_known_to_be_old(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
+        let keys = [self.key.public()];
+        // The first checkpoints may come from a clock that was ahead.
+        for signed in checkpoint_bundles::sealing(lake, end)?.take(SEALS_MAX) {
+            if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.before) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the rows of a batch at lake index `end` and later, if there are any.
+fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
+    let indexes = part.column_by_name("lake_index")?.as_any().downcast_ref::<Int64Array>()?;
+    let is_before = |index: &i64| u64::try_from(*index).is_ok_and(|index| index < end);
+    let before = indexes.values().partition_point(is_before);
+    (before < part.num_rows()).then(|| part.slice(before, part.num_rows() - before))
+}
+
+/// Advances `position` over the records before lake index `end`.
+fn position(
+    table: &Path,
+    files: &[DataFile],
+    mut position: LakePosition,
+    end: u64,
+) -> Result<LakePosition, StoreError> {
+    let gone = files.partition_point(|file| file.first < end);
+    for part in data_files::read(table, files.get(..gone).unwrap_or_default()) {
+        let part = part?;
+        let missing = || StoreError::State("a file has no records".to_owned());
+        let (sources, seqs) = (column::<StringArray>(&part, "source"), column(&part, "seq"));
+        let (sources, seqs): (_, &Int64Array) = sources.zip(seqs).ok_or_else(missing)?;
+        let (records, chains) =
+            (column::<BinaryArray>(&part, RECORD_COLUMN), column::<BinaryArray>(&part, "chain"));
+        let (records, chains) = records.zip(chains).ok_or_else(missing)?;
+        for row in 0..part.num_rows() {
+            if position.frontier.size() == end {
+                break;
+            }
+            position.frontier.push(merkle::leaf(records.value(row)));
+            let chain = ChainHash::from_slice(chains.value(row)).ok_or_else(missing)?;
+            let seq = u64::try_from(seqs.value(row)).unwrap_or(0);
+            position.heads.insert(sources.value(row).to_owned(), ChainState { seq, chain });
+        }
+    }
+    Ok(position)
+}
+
+fn column<'a, T: 'static>(part: &'a RecordBatch, name: &str) -> Option<&'a T> {
+    part.column_by_name(name)?.as_any().downcast_ref::<T>()
+}

@@ -1,0 +1,215 @@
+//! The clock that retention uses.
+//!
+//! The system clock can be wrong for a while, and deleted records cannot be restored. This clock
+//! therefore lags the system clock, moves at a bounded rate, and persists across restarts.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use writ_model::time::Timestamp;
+
+use crate::atomic_file;
+
+/// The state file. It is next to the checkpoint key, so that write access to the tables gives no
+/// control over the date.
+const FILE: &str = "calendar.json";
+const DAY_US: i64 = 24 * 3_600 * 1_000_000;
+/// The lag behind the system clock. A clock error that lasts less than this deletes nothing early.
+pub(crate) const BEHIND_US: i64 = 3 * DAY_US;
+/// The maximum rate, as a multiple of process uptime, at which it catches up after downtime or a
+/// clock change.
+const PACE_MAX: i64 = 2;
+/// The maximum by which the system clock may be ahead of the time that all sources report.
+const AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
+
+/// A monotonic clock that measures how long the process has been running.
+#[derive(Clone)]
+pub struct Uptime(Arc<dyn Fn() -> Duration + Send + Sync>);
+
+impl fmt::Debug for Uptime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Uptime").finish()
+    }
+}
+
+impl Uptime {
+    /// Creates a clock that calls `count`.
+    pub fn new(count: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        Self(Arc::new(count))
+    }
+
+    /// Creates a clock that uses the system's monotonic time.
+    #[must_use]
+    pub fn of_the_machine() -> Self {
+        let begun = Instant::now();
+        Self::new(move || begun.elapsed())
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        (self.0)()
+    }
+}
+
+/// The contents of the state file.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct RetentionClockFile {
+    reached_us: i64,
+}
+
+/// The retention clock: the time up to which this lake trusts the system clock.
+#[derive(Debug)]
+pub(crate) struct RetentionClock {
+    path: PathBuf,
+    reached: Timestamp,
+    /// The process uptime at the last advance.
+    moved: Duration,
+    /// The latest time that a source has reported since the last advance.
+    heard: Option<Timestamp>,
+}
+
+impl RetentionClock {
+    /// Resumes from the state file in the key directory `private`. Without one, starts from `now`
+    /// or the time of the last checkpoint, whichever is earlier.
+    pub(crate) fn open(
+        private: &Path,
+        uptime: Duration,
+        now: Timestamp,
+        sealed: Option<Timestamp>,
+    ) -> Self {
+        let path = private.join(FILE);
+        let kept = std::fs::read(&path).ok();
+        let kept = kept.and_then(|bytes| serde_json::from_slice::<RetentionClockFile>(&bytes).ok());
+        let begin = || behind(now.min(sealed.unwrap_or(now)));
+        let reached = kept.map_or_else(begin, |kept| Timestamp(kept.reached_us));
+        Self { path, reached, moved: uptime, heard: None }
+    }
+
+    /// Returns the receive time for records that arrive at `now`. Corrects for machines without a
+    /// hardware clock, which boot with a time far in the past.
+    pub(crate) fn received(&self, now: Timestamp) -> Timestamp {
+        match self.heard {
+            Some(heard) if heard >= self.reached => now.max(self.reached),
+            _ => now,
+        }
+    }
+
+    /// Notes that a source reported the time `at`.
+    pub(crate) fn hear(&mut self, at: Timestamp) {
+        self.heard = self.heard.max(Some(at));
+    }
+
+    /// Advances towards the system time `now`, and returns a time that has certainly passed.
+    pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
+        let mut clock = behind(now);
+        if let Some(heard) = self.heard.take() {
+            let most = Timestamp(heard.0.saturating_add(AHEAD_MAX_US));
+            if most < now {
+                let days = (now.0 - heard.0) / DAY_US;
+                tracing::warn!(
+                    days,
+                    "the system clock is ahead of all sources; retention ignores it"
+                );
+                // The records may just be late, so this never moves the clock back.
+                clock = clock.min(behind(most).max(self.reached));
+            } else if now.max(heard) < self.reached {
+                // The system clock and all sources are earlier, so the clock was wrong when this
+                // lake started.
+                self.reached = behind(now.max(heard));
+            }
+        }
+        let lived =
+            i64::try_from(uptime.saturating_sub(self.moved).as_micros()).unwrap_or(i64::MAX);
+        let most = lived.saturating_mul(PACE_MAX);
+        let step = clock.0.saturating_sub(self.reached.0).clamp(-most, most);
+        self.reached = Timestamp(self.reached.0.saturating_add(step));
+        self.moved = uptime;
+        if let Err(error) = self.keep() {
+            tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
+        }
+        self.reached.min(clock)
+    }
+
+    fn keep(&self) -> io::Result<()> {
+        let kept = serde_json::to_vec(&RetentionClockFile { reached_us: self.reached.0 })?;
+        atomic_file::replace(&self.path, &kept)
+    }
+}
+
+fn behind(clock: Timestamp) -> Timestamp {
+    Timestamp(clock.0.saturating_sub(BEHIND_US))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR_US: i64 = DAY_US / 24;
+
+    fn days(days: i64) -> Timestamp {
+        Timestamp(NOW.0 + days * DAY_US)
+    }
+
+    fn calendar(directory: &tempfile::TempDir) -> RetentionClock {
+        RetentionClock::open(directory.path(), Duration::ZERO, NOW, None)
+    }
+
+    #[test]
+    fn a_clock_that_is_wrong_for_a_while_changes_nothing() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut calendar = calendar(&directory);
+        for hour in 1..=48 {
+            // Three years ahead for two days, and nobody else says what time it is.
+            let past = calendar.advance(HOUR * hour, days(3 * 365));
+            assert!(past.0 <= NOW.0 + i64::from(hour) * HOUR_US, "{past:?}");
+        }
+        // As far behind, as machines begin that have no clock of their own.
+        let mut calendar = RetentionClock::open(directory.path(), Duration::ZERO, NOW, None);
+        let before = calendar.reached;
+        assert_eq!(calendar.advance(HOUR, Timestamp(0)).0, -BEHIND_US);
+        assert_eq!(calendar.reached.0, before.0 - 2 * HOUR_US, "it is hardly believed");
+        assert_eq!(calendar.received(Timestamp(0)), Timestamp(0), "nobody says another time");
+        calendar.hear(days(3));
+        assert_eq!(calendar.received(Timestamp(0)), calendar.reached);
+    }
+
+    #[test]
+    fn it_catches_up_at_a_bounded_pace_also_after_a_restart() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut calendar = calendar(&directory);
+        assert_eq!(
+            calendar.advance(HOUR, Timestamp(NOW.0 + HOUR_US)).0,
+            NOW.0 + HOUR_US - BEHIND_US
+        );
+        // Off for ten days.
+        for (hour, expected) in [(1, 2), (2, 4), (24 * 10, 24 * 10)] {
+            let mut again = RetentionClock::open(directory.path(), Duration::ZERO, days(10), None);
+            let past = again.advance(HOUR * hour, days(10));
+            assert_eq!((past.0 - NOW.0 + BEHIND_US - HOUR_US) / HOUR_US, expected.min(24 * 10 - 1));
+            calendar.keep().expect("as it was");
+        }
+    }
+
+    #[test]
+    fn sources_that_say_another_time_are_believed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut calendar = calendar(&directory);
+        let before = calendar.reached;
+        calendar.hear(Timestamp(NOW.0 - DAY_US));
+        calendar.hear(NOW);
+        assert_eq!(calendar.advance(HOUR, days(1_000)).0, before.0 + HOUR_US, "to the hour");
+        let past = calendar.advance(HOUR * 2, days(1_000));
+        assert!(past > Timestamp(before.0 + HOUR_US), "the control: nobody says");
+        // A lake that began with a wrong clock.
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut calendar = RetentionClock::open(directory.path(), Duration::ZERO, days(1_000), None);
+        calendar.hear(NOW);
+        calendar.advance(Duration::ZERO, NOW);
+        assert_eq!(calendar.reached, behind(NOW));
+    }
+}

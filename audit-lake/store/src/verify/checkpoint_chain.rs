@@ -1,0 +1,258 @@
+//! Verifies that the checkpoints are complete, signed and linked, and that they match the records.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
+use writ_audit::keys::PublicKey;
+use writ_model::time::Timestamp;
+
+use super::{Finding, VerifyError, names};
+use crate::delta::log::MISSING_NAMED_MAX;
+use crate::delta::table::LakePosition;
+use crate::checkpoints::checkpoint_bundles;
+use crate::checkpoints;
+
+/// The tolerated clock change between a commit and its checkpoint, in microseconds.
+const CLOCK_SET_US: i64 = 3_600_000_000;
+
+/// The checkpoints with a valid signature, by number.
+#[derive(Default)]
+pub(super) struct TrustedCheckpoints {
+    trusted: BTreeMap<u64, Checkpoint>,
+    /// The checkpoint numbers for each tree size.
+    by_size: BTreeMap<u64, Vec<u64>>,
+    /// The highest number in the names of the files that were read.
+    listed: u64,
+    pub(super) findings: Vec<Finding>,
+}
+
+/// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::complete`] before using them.
+pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<TrustedCheckpoints, VerifyError> {
+    let mut seals = TrustedCheckpoints::default();
+    seals.take_files(lake, keys, |_| true)?;
+    Ok(seals)
+}
+
+impl TrustedCheckpoints {
+    /// Adds the checkpoints that a running lake has written since, up to number `known`, and those
+    /// `kept` elsewhere. Then checks the links.
+    pub(super) fn complete(
+        &mut self,
+        (lake, known): (&Path, u64),
+        keys: &[PublicKey],
+        kept: &[SignedCheckpoint],
+    ) -> Result<(), VerifyError> {
+        let new = self.listed.saturating_add(1)..=known;
+        let is_new = |name: &str| checkpoint_bundles::numbers(name).is_some_and(|its| new.contains(its.end()));
+        self.take_files(lake, keys, is_new)?;
+        for signed in kept {
+            self.take_kept(signed, keys);
+        }
+        self.check_links();
+        for checkpoint in self.trusted.values() {
+            self.by_size.entry(checkpoint.tree_size).or_default().push(checkpoint.number);
+        }
+        Ok(())
+    }
+
+    fn take_files(
+        &mut self,
+        lake: &Path,
+        keys: &[PublicKey],
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), VerifyError> {
+        let directory = lake.join(checkpoints::DIRECTORY);
+        for name in names(&directory)? {
+            if !name.ends_with(".tmp") && is_wanted(&name) {
+                self.listed = self.listed.max(checkpoint_bundles::numbers(&name).map_or(0, |its| *its.end()));
+                self.take_file(&directory.join(&name), name, keys)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_file(
+        &mut self,
+        path: &Path,
+        name: String,
+        keys: &[PublicKey],
+    ) -> Result<(), VerifyError> {
+        let file_error = |source| VerifyError::File { path: path.to_owned(), source };
+        let mut expected = checkpoint_bundles::numbers(&name);
+        for signed in checkpoint_bundles::read(path).map_err(file_error)? {
+            let signed = match signed {
+                Ok(signed) => signed,
+                Err(error) => {
+                    let reason = error.to_string();
+                    self.findings.push(Finding::CheckpointDamaged { name, reason });
+                    return Ok(());
+                }
+            };
+            let number = signed.content.number;
+            if expected.as_mut().and_then(Iterator::next) != Some(number) {
+                let reason = format!("it holds checkpoint {number}: it was renamed or copied");
+                self.findings.push(Finding::CheckpointDamaged { name, reason });
+                return Ok(());
+            }
+            match signed.verify(keys) {
+                Ok(checkpoint) => {
+                    self.trusted.insert(number, checkpoint.clone());
+                }
+                Err(error) => self.findings.push(Finding::CheckpointForged { number, error }),
+            }
+        }
+        if let Some(number) = expected.and_then(|mut left| left.next()) {
+            let reason =
+                format!("checkpoint {number} and all later ones were removed from it");
+            self.findings.push(Finding::CheckpointDamaged { name, reason });
+        }
+        Ok(())
+    }
+
+    fn take_kept(&mut self, signed: &SignedCheckpoint, keys: &[PublicKey]) {
+        let number = signed.content.number;
+        let kept = match signed.verify(keys) {
+            Ok(kept) => kept,
+            Err(error) => return self.findings.push(Finding::CheckpointForged { number, error }),
+        };
+        match self.trusted.get(&number) {
+            Some(own) if own == kept => {}
+            Some(_) => {
+                let reason = "the lake's checkpoint differs from the one you kept: \
+                              its history was replaced";
+                self.misplaced(number, reason);
+            }
+            // Missing from the lake: report it, and still check the records that it sealed.
+            None => {
+                self.findings.push(Finding::CheckpointMissing { number });
+                self.trusted.insert(number, kept.clone());
+            }
+        }
+    }
+
+    fn misplaced(&mut self, number: u64, reason: &str) {
+        let reason = reason.to_owned();
+        self.findings.push(Finding::CheckpointMisplaced { number, reason });
+    }
+
+    fn check_links(&mut self) {
+        let mut before: Option<Checkpoint> = None;
+        for (number, checkpoint) in self.trusted.clone() {
+            let expected = before.as_ref().map_or(1, |before| before.number + 1);
+            self.missing(expected, number);
+            let size = before.as_ref().map_or(0, |before| before.tree_size);
+            if number == expected && checkpoint.previous != before.as_ref().map(Checkpoint::hash) {
+                self.misplaced(number, "it does not follow from the one before it");
+            }
+            if checkpoint.tree_size < size {
+                self.misplaced(number, "it seals fewer records than the one before it");
+            }
+            before = Some(checkpoint);
+        }
+    }
+
+    /// Reports the checkpoints `from..to` as missing, except those that another finding already
+    /// covers.
+    fn missing(&mut self, from: u64, to: u64) {
+        for number in (from..to).take(MISSING_NAMED_MAX) {
+            let named = self.findings.iter().any(|finding| match finding {
+                Finding::CheckpointForged { number: n, .. }
+                | Finding::CheckpointMissing { number: n } => *n == number,
+                Finding::CheckpointDamaged { name, .. } => {
+                    checkpoint_bundles::numbers(name).is_some_and(|numbers| numbers.contains(&number))
+                }
+                _ => false,
+            });
+            if !named {
+                self.findings.push(Finding::CheckpointMissing { number });
+            }
+        }
+    }
+
+    /// Returns the number of trusted checkpoints.
+    pub(super) fn count(&self) -> u64 {
+        self.trusted.len() as u64
+    }
+
+    /// Reports checkpoints of another lake, and missing ones up to `known`. Commits record the
+    /// latest checkpoint's number, which reveals the removal of the last ones.
+    pub(super) fn check_known(&mut self, known: u64, lake: &str, findings: &mut Vec<Finding>) {
+        std::mem::swap(&mut self.findings, findings);
+        let last = self.trusted.keys().last().copied().unwrap_or(0);
+        self.missing(last.saturating_add(1), known.saturating_add(1));
+        let foreign = self.trusted.values().filter(|checkpoint| checkpoint.lake != lake);
+        for number in foreign.map(|checkpoint| checkpoint.number).collect::<Vec<_>>() {
+            self.misplaced(number, "it belongs to another lake");
+        }
+        std::mem::swap(&mut self.findings, findings);
+    }
+
+    /// Checks the position `at` against the checkpoints of exactly that tree size.
+    pub(super) fn check(&self, at: &LakePosition, sealed: &mut u64, findings: &mut Vec<Finding>) {
+        let size = at.frontier.size();
+        let numbers = self.by_size.get(&size).into_iter().flatten();
+        for checkpoint in numbers.filter_map(|number| self.trusted.get(number)) {
+            let number = checkpoint.number;
+            if checkpoint.root != at.frontier.root() {
+                let last = size.saturating_sub(1);
+                findings.push(Finding::Root { number, first: *sealed, last });
+                continue;
+            }
+            let heads = at.source_heads();
+            let differing = checkpoint
+                .heads
+                .iter()
+                .filter(|head| !heads.contains(head))
+                .chain(heads.iter().filter(|head| !checkpoint.heads.contains(head)));
+            let mut sources: Vec<String> = differing.map(|head| head.source.clone()).collect();
+            sources.dedup();
+            for source_name in sources {
+                findings.push(Finding::Head { number, source_name });
+            }
+            *sealed = size;
+        }
+    }
+
+    /// Returns true if a checkpoint matches the position `at`.
+    pub(super) fn holds(&self, at: &LakePosition) -> bool {
+        let numbers = self.by_size.get(&at.frontier.size()).into_iter().flatten();
+        let mut sealed = numbers.filter_map(|number| self.trusted.get(number));
+        sealed.any(|seal| seal.root == at.frontier.root() && seal.heads == at.source_heads())
+    }
+
+    /// Returns the number of records that the checkpoints had sealed at this time.
+    pub(super) fn records_at(&self, at: Timestamp) -> u64 {
+        let before = self.trusted.values().take_while(|checkpoint| checkpoint.at <= at);
+        before.last().map_or(0, |checkpoint| checkpoint.tree_size)
+    }
+
+    /// Returns the plausible receive times of record `index`, from the checkpoints around it,
+    /// allowing for clock changes. An unsealed record may have any time.
+    pub(super) fn received(&self, index: u64) -> RangeInclusive<i64> {
+        let time = |(_, numbers): (&u64, &Vec<u64>)| {
+            let checkpoint = self.trusted.get(numbers.first()?)?;
+            Some(checkpoint.at.0)
+        };
+        let before = self.by_size.range(..=index).next_back().and_then(time);
+        let Some(after) = self.by_size.range(index.saturating_add(1)..).next().and_then(time)
+        else {
+            return i64::MIN..=i64::MAX;
+        };
+        let first =
+            before.map_or(i64::MIN, |before| before.min(after).saturating_sub(CLOCK_SET_US));
+        first..=before.map_or(after, |before| before.max(after)).saturating_add(CLOCK_SET_US)
+    }
+
+    /// Checks the table's final record count against the checkpoints.
+    pub(super) fn check_end(&self, found: u64, findings: &mut Vec<Finding>) {
+        if self.trusted.is_empty() && found > 0 {
+            findings.push(Finding::Unsealed { records: found });
+        }
+        for checkpoint in self.trusted.values().filter(|checkpoint| checkpoint.tree_size > found) {
+            let (number, sealed) = (checkpoint.number, checkpoint.tree_size);
+            findings.push(Finding::RolledBack { number, sealed, found });
+        }
+    }
+}

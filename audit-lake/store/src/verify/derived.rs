@@ -1,0 +1,198 @@
+//! Verifies the derived tables against their records, because auditors query them instead of the
+//! records.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::datatypes::Schema;
+use bytes::Bytes;
+use writ_audit::keys::PublicKey;
+
+use super::{Finding, records};
+use crate::records::columns;
+use crate::derived::{self, DIRECTORY, DerivedManifest, Deriver, LIST, OpenRecords, DerivedPart, DerivedRows, DerivedFile, DerivedTable};
+use crate::delta::log::{DeltaLog, sha256};
+use crate::delta::table::DataFile;
+
+/// Derives the tables again and compares them, starting with the first part that has records after
+/// `begun`. `said` is the manifest, which must be read before `log` because the lake may be
+/// running.
+pub(crate) fn check(
+    lake: &Path,
+    (said, keys): (Result<DerivedManifest, String>, &[PublicKey]),
+    (log, begun): (&DeltaLog, u64),
+    derive: Deriver,
+    findings: &mut Vec<Finding>,
+) {
+    let mut altered = |name: &str, reason| {
+        findings.push(Finding::DerivedAltered { path: format!("{DIRECTORY}/{name}"), reason });
+    };
+    let mut said = match said {
+        Ok(said) => said,
+        Err(reason) => return altered(LIST, reason),
+    };
+    let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
+    if said.end() > files.last().map_or(0, DataFile::end) {
+        return altered(LIST, format!("it covers {} records, more than the lake has", said.end()));
+    }
+    let first = files.first().map_or(0, |file| file.first);
+    if said.begin > first {
+        return altered(LIST, format!("it begins at record {}, the lake at {first}", said.begin));
+    }
+    // Retention deletes the records first, and their derived parts later.
+    said.forget(first);
+    let older = said.parts.iter().map(DerivedPart::end).take_while(|end| *end <= begun).last();
+    said.forget(older.unwrap_or(0));
+    let mut again = match DerivedVerifier::begin(lake, Arc::new(files), &said) {
+        Ok(again) => again,
+        Err((path, reason)) => return altered(&path, reason),
+    };
+    for part in &said.parts {
+        if let Err(error) = again.part(part, derive, &mut altered) {
+            return altered(LIST, format!("it cannot be compared with the records: {error}"));
+        }
+    }
+    if said.open.len() != again.open.len() {
+        let text = format!("it has an unexpected number of files of open records: {}", said.open.len());
+        return altered(LIST, text);
+    }
+    for (stored, expected) in said.open.iter().zip(&again.open) {
+        if let Err(reason) = compare(lake, stored, expected)
+            // A running lake may have replaced and removed the file in the meantime.
+            && derived::said(lake, keys).is_ok_and(|now| now.open.contains(stored))
+        {
+            altered(&stored.path, reason);
+        }
+    }
+}
+
+/// The state of the verifier's own derivation of the tables.
+struct DerivedVerifier<'a> {
+    lake: &'a Path,
+    files: Arc<Vec<DataFile>>,
+    /// The lake index after the last record that was read.
+    from: u64,
+    /// The records that were open at that index, one batch per file.
+    open: Vec<RecordBatch>,
+    /// True if any open records have been set aside.
+    are_aside: bool,
+}
+
+impl<'a> DerivedVerifier<'a> {
+    /// Starts where the derived tables start. The open records there are trusted, because their
+    /// originals are gone. The error is a file name and its problem.
+    fn begin(
+        lake: &'a Path,
+        files: Arc<Vec<DataFile>>,
+        said: &DerivedManifest,
+    ) -> Result<Self, (String, String)> {
+        let first = said.parts.first();
+        let before = match first {
+            Some(part) => part.before.as_ref(),
+            None => said.open.last(),
+        };
+        let open = before.map(|stored| {
+            found(lake, stored, &columns::schema()).map_err(|reason| (stored.path.clone(), reason))
+        });
+        let open = open.transpose()?.into_iter().collect();
+        let are_aside = first.is_some_and(|part| part.aside > 0);
+        Ok(Self { lake, files, from: said.begin, open, are_aside })
+    }
+
+    /// Compares a part, step by step. Fails only if it cannot be derived again.
+    fn part(
+        &mut self,
+        part: &DerivedPart,
+        derive: Deriver,
+        altered: &mut impl FnMut(&str, String),
+    ) -> Result<(), crate::error::StoreError> {
+        // A later verification starts from this file, once the earlier records are deleted.
+        if let (Some(before), Some(expected)) = (&part.before, self.open.last())
+            && let Err(reason) = compare(self.lake, before, expected)
+        {
+            altered(&before.path, reason);
+        }
+        let mut stored: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
+        for end in &part.steps {
+            let records = self.open.pop().into_iter().collect();
+            let open = OpenRecords { records, are_aside: self.are_aside };
+            let DerivedRows { parts, open, is_aside, .. } =
+                derive(self.lake, &self.files, self.from..*end, open)?;
+            self.from = *end;
+            let none = RecordBatch::new_empty(open.schema());
+            self.open.push(open);
+            self.open.extend(is_aside.then_some(none));
+            self.are_aside |= is_aside;
+            for (table, expected) in parts {
+                let Some(file) = part.files.get(&table) else { continue };
+                let read =
+                    || FileComparison { rows: found(self.lake, file, &expected.schema()), checked: 0 };
+                stored.entry(table).or_insert_with(read).check(&expected);
+            }
+        }
+        for (table, found) in stored {
+            if let (Some(file), Err(reason)) = (part.files.get(&table), found.end()) {
+                altered(&file.path, reason);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rows of a derived file, and the number of them verified so far.
+struct FileComparison {
+    rows: Result<RecordBatch, String>,
+    checked: usize,
+}
+
+impl FileComparison {
+    /// Compares the next rows.
+    fn check(&mut self, expected: &RecordBatch) {
+        let Ok(rows) = &self.rows else { return };
+        let next = expected.num_rows();
+        let is_right = rows.num_rows() - self.checked >= next
+            && rows.slice(self.checked, next).columns() == expected.columns();
+        self.checked += next;
+        if !is_right {
+            self.rows = Err("its rows differ from those derived from the records".to_owned());
+        }
+    }
+
+    fn end(self) -> Result<(), String> {
+        let rows = self.rows?.num_rows();
+        if rows == self.checked {
+            Ok(())
+        } else {
+            Err(format!("it has {rows} rows, but the records yield {}", self.checked))
+        }
+    }
+}
+
+/// Compares a file with the expected rows. The error describes the difference.
+fn compare(lake: &Path, stored: &DerivedFile, expected: &RecordBatch) -> Result<(), String> {
+    let mut found = FileComparison { rows: found(lake, stored, &expected.schema()), checked: 0 };
+    found.check(expected);
+    found.end()
+}
+
+/// Reads all rows of a file, and checks the file against its manifest entry.
+fn found(lake: &Path, stored: &DerivedFile, schema: &Arc<Schema>) -> Result<RecordBatch, String> {
+    let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
+    let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
+    if bytes.len() as u64 != stored.size_bytes {
+        return Err(format!("it has {} bytes, {LIST} says {}", bytes.len(), stored.size_bytes));
+    }
+    if sha256(&bytes) != stored.sha256 {
+        return Err(format!("its SHA-256 is not the one that {LIST} says"));
+    }
+    let (batches, claims) = records::decode(bytes, schema)?;
+    claims?;
+    let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
+    if found.num_rows() as u64 != stored.rows {
+        return Err(format!("it has {} rows, {LIST} says {}", found.num_rows(), stored.rows));
+    }
+    Ok(found)
+}

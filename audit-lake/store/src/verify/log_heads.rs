@@ -1,0 +1,93 @@
+//! Verifies the signed heads of the control plane's logs. A restored control plane accepts only the
+//! events that a head proves, so the heads must match the stored events.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use prost::Message;
+use writ_audit::record::ControlEvent;
+use writ_proto::v1;
+
+use super::{Finding, VerifyError, names};
+use crate::{atomic_file, layout};
+
+/// The log heads whose events have not been reached yet.
+#[derive(Default)]
+pub(super) struct LogHeadVerifier {
+    by_source: BTreeMap<String, PendingLogHead>,
+    pub(super) findings: Vec<Finding>,
+}
+
+struct PendingLogHead {
+    event: u64,
+    hash: Vec<u8>,
+    /// The last event of its log that was read so far.
+    read: Option<u64>,
+}
+
+/// Reads the heads that the lake in `lake` keeps.
+pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
+    let directory = lake.join(layout::HEADS);
+    let names = match names(&directory) {
+        Ok(names) => names,
+        // No control plane has shipped to it yet.
+        Err(VerifyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {
+            return Ok(LogHeadVerifier::default());
+        }
+        Err(error) => return Err(error),
+    };
+    let mut heads = LogHeadVerifier::default();
+    for name in names.into_iter().filter(|name| !name.ends_with(atomic_file::UNFINISHED)) {
+        let path = directory.join(&name);
+        let bytes = std::fs::read(&path).map_err(|source| VerifyError::File { path, source })?;
+        match v1::LogHead::decode(bytes.as_slice()) {
+            Ok(v1::LogHead { source, event, hash, .. }) if source == name => {
+                heads.by_source.insert(name, PendingLogHead { event, hash, read: None });
+            }
+            _ => heads.is_wrong(name, "it is not what the control plane sent".to_owned()),
+        }
+    }
+    Ok(heads)
+}
+
+impl LogHeadVerifier {
+    fn is_wrong(&mut self, source_name: String, reason: String) {
+        self.findings.push(Finding::LogHead { source_name, reason });
+    }
+
+    /// Checks the next event of a log against its head.
+    pub(super) fn meet(&mut self, source: &str, event: &ControlEvent) {
+        let Some(head) = self.by_source.get_mut(source) else { return };
+        head.read = Some(event.event_seq);
+        if event.event_seq != head.event {
+            return;
+        }
+        let is_same = head.hash == event.hash;
+        self.by_source.remove(source);
+        if !is_same {
+            let reason = format!("event {} has a different hash in it", event.event_seq);
+            self.is_wrong(source.to_owned(), reason);
+        }
+    }
+
+    /// Reports the remaining heads, whose events are missing. Unless `all` records were read, a
+    /// head with no events read may just be older.
+    pub(super) fn end(mut self, all: bool) -> Vec<Finding> {
+        for (source, PendingLogHead { event, read, .. }) in std::mem::take(&mut self.by_source) {
+            match read {
+                Some(read) if read < event => {
+                    self.is_wrong(
+                        source,
+                        format!("it proves event {event}, but the last event in the lake is {read}"),
+                    );
+                }
+                None if all => {
+                    self.is_wrong(source, format!("it proves event {event}, but the lake has no event of that log"));
+                }
+                _ => {}
+            }
+        }
+        self.findings
+    }
+}

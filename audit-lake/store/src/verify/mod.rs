@@ -1,0 +1,287 @@
+//! Offline verification (L2). It reads the log, the Parquet files and the checkpoints, trusts only
+//! the checkpoint keys, and reports every alteration. It needs no service and changes nothing.
+
+mod parquet_metadata;
+mod derived;
+mod finding;
+mod log_heads;
+mod checkpoint_chain;
+mod records;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use writ_audit::keys::PublicKey;
+use writ_audit::checkpoint::SignedCheckpoint;
+use writ_model::time::Timestamp;
+
+#[cfg(test)]
+pub(crate) use derived::check as check_derived;
+pub use finding::Finding;
+
+use crate::delta::{delta_checkpoints, log, snapshots, table};
+
+/// The maximum number of attempts to read a directory whose files are being removed concurrently.
+const READS_MAX: usize = 5;
+
+/// An error that prevents verification. Tampering is never an error: it is a [`Finding`].
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    /// A file or directory cannot be read.
+    #[error("{path}: {source}; name the directory that holds records/ and checkpoints/")]
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+    /// Without keys, anyone could have signed.
+    #[error("no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust")]
+    NoKeys,
+}
+
+/// The result of a verification.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VerifyReport {
+    /// The lake's id.
+    pub lake: String,
+    /// Records read.
+    pub records: u64,
+    /// Data files in the log.
+    pub files: u64,
+    /// Checkpoints with a valid signature.
+    pub checkpoints: u64,
+    /// Records that a checkpoint seals; the others are too new.
+    pub sealed: u64,
+    /// Every source and its last record's number.
+    pub sources: BTreeMap<String, u64>,
+    /// The number of older records that were not read. A checkpoint seals them, and later records
+    /// are verified from it.
+    pub skipped: u64,
+    /// The records that retention deleted with a valid proof.
+    pub retired: Option<String>,
+    /// The valid erasure orders.
+    pub erased: Vec<String>,
+    /// Gaps that the sources themselves recorded (L1). These are lost records, not tampering.
+    pub gaps: Vec<String>,
+    /// Control-plane events that were too large for a record, which holds their length and SHA-256
+    /// instead.
+    pub left_out: Vec<String>,
+    /// Files of interrupted writes that no commit refers to. No reader sees them.
+    pub leftovers: Vec<String>,
+    /// Files that are newer than the last commit: a running lake is about to commit them.
+    pub uncommitted: Vec<String>,
+    /// The problems found. Empty if the lake is intact.
+    pub findings: Vec<Finding>,
+}
+
+impl VerifyReport {
+    /// Returns true if no problems were found.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.findings.is_empty()
+    }
+}
+
+impl fmt::Display for VerifyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "lake {}: {} records in {} files from {} sources; {} checkpoints, {} records sealed",
+            self.lake,
+            self.records,
+            self.files,
+            self.sources.len(),
+            self.checkpoints,
+            self.sealed
+        )?;
+        if self.skipped > 0 {
+            writeln!(
+                f,
+                "not read, because they are older than requested: the first {} records",
+                self.skipped
+            )?;
+        }
+        if let Some(retired) = &self.retired {
+            writeln!(f, "removed by rule, with the lake's proof: {retired}")?;
+        }
+        for order in &self.erased {
+            writeln!(f, "erased, by the lake's signed order: {order}")?;
+        }
+        for gap in &self.gaps {
+            writeln!(f, "gap: {gap}")?;
+        }
+        for event in &self.left_out {
+            writeln!(f, "recorded without its content: {event}")?;
+        }
+        for name in &self.leftovers {
+            writeln!(f, "left over from an interrupted write, read by nobody: {name}")?;
+        }
+        for name in &self.uncommitted {
+            writeln!(f, "not committed yet, so read by nobody: {name}")?;
+        }
+        for finding in &self.findings {
+            writeln!(f, "TAMPERED: {finding}")?;
+        }
+        let verdict = if self.is_intact() { "intact" } else { "NOT intact" };
+        write!(f, "the lake is {verdict}")
+    }
+}
+
+/// A callback that receives the number of records verified so far, and the total.
+pub type ProgressCallback<'a> = &'a dyn Fn(u64, u64);
+
+/// Options for a verification.
+#[derive(Clone, Copy)]
+pub struct VerifyOptions<'a> {
+    /// Checkpoints that were stored elsewhere. Only these can reveal that the lake was rolled back
+    /// together with its own checkpoints.
+    pub kept: &'a [SignedCheckpoint],
+    /// Skips records received before this time, which the checkpoint of that time seals. `None`
+    /// reads all records.
+    pub since: Option<Timestamp>,
+    /// The progress callback.
+    pub progress: ProgressCallback<'a>,
+}
+
+const QUIET: ProgressCallback<'static> = &|_, _| ();
+
+impl Default for VerifyOptions<'_> {
+    fn default() -> Self {
+        Self { kept: &[], since: None, progress: QUIET }
+    }
+}
+
+
+/// Verifies the lake in `lake` with the given options.
+pub fn verify_lake(
+    lake: &Path,
+    keys: &[PublicKey],
+    VerifyOptions { kept, since, progress }: VerifyOptions<'_>,
+    derive: crate::derived::Deriver,
+) -> Result<VerifyReport, VerifyError> {
+    if keys.is_empty() {
+        return Err(VerifyError::NoKeys);
+    }
+    let table = lake.join(table::DIRECTORY);
+    // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
+    let mut seals = while_running(|| checkpoint_chain::read(lake, keys))?;
+    let said = crate::derived::said(lake, keys);
+    let heads = while_running(|| log_heads::read(lake))?;
+    let snapshots = snapshots::versions(&table).unwrap_or_default();
+    let mut log = while_running(|| {
+        let log = log::read(&table, |log| check_copies(&table, log));
+        log.map_err(|(path, source)| VerifyError::File { path, source })
+    })?;
+    for version in snapshots.into_iter().filter(|version| *version > log.version) {
+        let reason = "the log has no such commit, but a lake would start from this snapshot".to_owned();
+        log.findings.push(Finding::SnapshotDamaged { version, reason });
+    }
+    seals.complete((lake, log.checkpoint), keys, kept)?;
+    let mut report = VerifyReport {
+        lake: std::mem::take(&mut log.lake),
+        leftovers: std::mem::take(&mut log.leftovers),
+        findings: std::mem::take(&mut log.findings),
+        files: log.files.len() as u64,
+        checkpoints: seals.count(),
+        ..Report::default()
+    };
+    report.findings.append(&mut seals.findings);
+    seals.check_known(log.checkpoint, &report.lake, &mut report.findings);
+    check_retired(&log, keys, &mut report);
+    check_erased(&mut log, keys, &mut report);
+    let from = since.map_or(0, |since| seals.records_at(since));
+    let begun = records::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
+    report.skipped = begun - log.begin().frontier.size();
+    derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
+    report.leftovers.extend(unlisted(&table, &log)?);
+    // Commits are sequential, so a file that is being written is newer than the last commit.
+    let committed =
+        written_at(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));
+    let is_new = |name: &String| written_at(&table, name).is_none_or(|at| Some(at) >= committed);
+    (report.uncommitted, report.leftovers) = report.leftovers.into_iter().partition(is_new);
+    Ok(report)
+}
+
+/// Checks that deleted records have a retention proof signed by this lake.
+fn check_retired(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+    let Some(signed) = &log.retired else { return };
+    let records = log.begin().frontier.size();
+    match signed.verify(keys) {
+        Ok(retirement) if retirement.lake == report.lake => {
+            let last = records.saturating_sub(1);
+            let on = time::OffsetDateTime::from_unix_timestamp(retirement.at.0 / 1_000_000);
+            let on = on.map(|at| format!("on {}, ", at.date())).unwrap_or_default();
+            report.retired = Some(format!("records 0 to {last}, {on}as {}", retirement.rule));
+        }
+        Ok(_) => {
+            let reason = "its proof belongs to another lake".to_owned();
+            report.findings.push(Finding::Removed { records, reason });
+        }
+        Err(error) => {
+            let reason = error.to_string();
+            report.findings.push(Finding::Removed { records, reason });
+        }
+    }
+}
+
+/// Checks the signatures of the erasure orders. An invalid order is dropped, so every record that
+/// it erased is reported.
+fn check_erased(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+    for erasure in std::mem::take(&mut log.erased) {
+        let order = erasure.order.to_string();
+        if erasure.is_by(keys) && erasure.order.lake == report.lake {
+            report.erased.push(order);
+            log.erased.push(erasure);
+        } else {
+            report.findings.push(Finding::Erased { order });
+        }
+    }
+}
+
+/// Retries `read` if files disappear, because a running lake bundles and removes old files.
+fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, VerifyError> {
+    for _ in 1..READS_MAX {
+        match read() {
+            Err(VerifyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {}
+            done => return done,
+        }
+    }
+    read()
+}
+
+/// Checks that the snapshot and Delta checkpoint of this commit agree with the log, because readers
+/// start from them.
+fn check_copies(table: &Path, log: &mut log::DeltaLog) {
+    if let Err(name) = delta_checkpoints::check(table, log) {
+        log.findings.push(Finding::LogForeign { name });
+    }
+    if let Err(reason) = snapshots::check(table, log) {
+        log.findings.push(Finding::SnapshotDamaged { version: log.version, reason });
+    }
+}
+
+/// Returns a file's modification time, or `None` if it is gone.
+fn written_at(table: &Path, name: &str) -> Option<SystemTime> {
+    std::fs::metadata(table.join(name)).and_then(|file| file.modified()).ok()
+}
+
+fn names(directory: &Path) -> Result<Vec<String>, VerifyError> {
+    log::names(directory).map_err(|source| VerifyError::File { path: directory.to_owned(), source })
+}
+
+/// Returns the files that are neither in the log nor replaced by a merge.
+fn unlisted(table: &Path, log: &log::DeltaLog) -> Result<Vec<String>, VerifyError> {
+    let listed: BTreeSet<&str> = log
+        .files
+        .values()
+        .map(|listed| listed.file.path.as_str())
+        .chain(log.merged.iter().map(String::as_str))
+        .collect();
+    let mut names = names(table)?;
+    names.retain(|name| name != log::DIRECTORY && !listed.contains(name.as_str()));
+    Ok(names)
+}

@@ -1,0 +1,437 @@
+//! Verifies the records, file by file in commit order: file bytes, hash chains, columns and the
+//! Merkle tree.
+
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
+use arrow::datatypes::Schema;
+use bytes::Bytes;
+use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+use parquet::file::metadata::PageIndexPolicy;
+use sha2::{Digest, Sha256};
+use writ_audit::record::{RecordBody, ControlEvent, LEFT_OUT_FIELD, Record};
+use writ_audit::chain::{ChainError, ChainHash, ChainState, ChainedRecordRef};
+use writ_audit::{detachable, merkle};
+
+use super::log_heads::LogHeadVerifier;
+use super::checkpoint_chain::TrustedCheckpoints;
+use super::{Finding, ProgressCallback, VerifyReport, parquet_metadata};
+use crate::records::columns;
+use crate::records::data_files::bytes_of_records;
+use crate::delta::log::{CommittedFile, DeltaLog};
+use crate::ingest::peer::CONTROL_PLANE_PREFIX;
+use crate::records::row::RecordRow;
+use crate::delta::table::{DataFile, LakePosition};
+
+/// The maximum number of record findings per file. A replaced file would have thousands.
+const FINDINGS_PER_FILE_MAX: usize = 16;
+/// An upper bound on the size of the placeholder for an omitted event payload, in bytes.
+const LEFT_OUT_PAYLOAD_BYTES_MAX: usize = 1_024;
+
+struct RecordVerifier<'a> {
+    log: &'a DeltaLog,
+    seals: &'a TrustedCheckpoints,
+    position: LakePosition,
+    /// The position at the end of this file, according to the commits.
+    said: LakePosition,
+    /// The number of records sealed by a verified checkpoint.
+    sealed: u64,
+    /// The divergences that nodes reported. They are kept apart from the findings that locate
+    /// altered files.
+    diverged: Vec<Finding>,
+    heads: LogHeadVerifier,
+    report: &'a mut VerifyReport,
+}
+
+/// Verifies the visible files from about record `from` onwards, and adds the results to `report`.
+/// Returns the first lake index that it read. Earlier records are taken from a checkpoint or from
+/// the log.
+pub(super) fn walk(
+    table: &Path,
+    log: &DeltaLog,
+    (seals, heads): (&TrustedCheckpoints, LogHeadVerifier),
+    (from, progress): (u64, ProgressCallback<'_>),
+    report: &mut VerifyReport,
+) -> u64 {
+    let files: Vec<&CommittedFile> = log.files.values().collect();
+    let (skipped, position) = begin(log, seals, &files, from);
+    let (begun, said, diverged) = (position.frontier.size(), position.clone(), Vec::new());
+    let mut walk = RecordVerifier { log, seals, position, said, sealed: 0, diverged, heads, report };
+    walk.check_seals();
+    let files = files.get(skipped..).unwrap_or_default();
+    in_order(
+        files,
+        |listed| read(table, listed),
+        |listed, read| {
+            walk.file(listed, read);
+            progress(listed.file.end(), log.position.frontier.size());
+        },
+    );
+    let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
+    seals.check_end(position.frontier.size(), &mut report.findings);
+    report.findings.extend(diverged);
+    report.findings.extend(heads.end(begun == 0));
+    report.sealed = sealed;
+    report.sources = position.heads.into_iter().map(|(source, head)| (source, head.seq)).collect();
+    begun
+}
+
+/// Returns the number of files to skip and the position after them: the last sealed file boundary
+/// before record `from`.
+fn begin(log: &DeltaLog, seals: &TrustedCheckpoints, files: &[&CommittedFile], from: u64) -> (usize, LakePosition) {
+    let mut said = log.begin();
+    let mut begin = (0, said.clone());
+    for (place, listed) in files.iter().enumerate() {
+        let (first, end) = (listed.file.first, listed.file.end());
+        if end > from {
+            break;
+        }
+        let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
+        steps.for_each(|(_, step)| said.advance(step));
+        if said.frontier.size() == end && seals.holds(&said) {
+            begin = (place + 1, said.clone());
+        }
+    }
+    begin
+}
+
+/// Runs `make` on all items in parallel with bounded lookahead, and passes the results to `take` in
+/// order.
+fn in_order<T: Sync, R: Send>(
+    items: &[T],
+    make: impl Fn(&T) -> R + Sync,
+    mut take: impl FnMut(&T, R),
+) {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let make = &make;
+    std::thread::scope(|scope| {
+        let begin = |first: usize| {
+            let (done, next) = mpsc::sync_channel(1);
+            scope.spawn(move || {
+                for item in items.iter().skip(first).step_by(cores) {
+                    if done.send(make(item)).is_err() {
+                        return;
+                    }
+                }
+            });
+            next
+        };
+        let workers: Vec<mpsc::Receiver<R>> = (0..cores).map(begin).collect();
+        for (item, worker) in items.iter().zip(workers.iter().cycle()) {
+            // If a worker panicked, the scope propagates the panic.
+            let Ok(made) = worker.recv() else { return };
+            take(item, made);
+        }
+    });
+}
+
+/// A file's rows, if it is readable, and its findings.
+type FileReadResult = (Option<Vec<RecordBatch>>, Vec<Finding>);
+
+fn read(table: &Path, CommittedFile { file, sha256 }: &CommittedFile) -> FileReadResult {
+    let mut findings = Vec::new();
+    let mut altered = |reason| findings.push(altered(file, reason));
+    let bytes = match std::fs::read(table.join(&file.path)) {
+        Ok(bytes) => Bytes::from(bytes),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let (path, first, last) = (file.path.clone(), file.first, last(file));
+            return (None, vec![Finding::FileMissing { path, first, last }]);
+        }
+        Err(error) => {
+            altered(error.to_string());
+            return (None, findings);
+        }
+    };
+    if bytes.len() as u64 != file.size_bytes {
+        let now = bytes.len();
+        altered(format!("it has {now} bytes, {} were committed", file.size_bytes));
+    }
+    let found = hex::encode(Sha256::digest(&bytes));
+    if found != *sha256 {
+        altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
+    }
+    let rows = match decode(bytes, &columns::schema_of(file.schema)) {
+        Ok((rows, Ok(()))) => Some(rows),
+        Ok((rows, Err(reason))) => {
+            altered(reason);
+            Some(rows)
+        }
+        Err(reason) => {
+            altered(reason);
+            None
+        }
+    };
+    (rows, findings)
+}
+
+fn altered(file: &DataFile, reason: String) -> Finding {
+    let (path, first, last) = (file.path.clone(), file.first, last(file));
+    Finding::FileAltered { path, first, last, reason }
+}
+
+impl RecordVerifier<'_> {
+    /// Verifies one file. If its records disagree with the log, reports that and continues from the
+    /// log's position, so that one alteration is reported only once.
+    fn file(&mut self, CommittedFile { file, .. }: &CommittedFile, (rows, findings): FileReadResult) {
+        let before = self.report.findings.len();
+        self.report.findings.extend(findings);
+        if let Some(batches) = rows {
+            self.records(file, &batches);
+        }
+        let steps =
+            self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end())));
+        steps.for_each(|(_, step)| self.said.advance(step));
+        if self.log.steps.contains_key(&file.end()) && self.position != self.said {
+            // Skip this if a record, a column or the file itself was already reported.
+            if self.report.findings.len() == before {
+                self.report.findings.push(Finding::Commit {
+                    path: file.path.clone(),
+                    first: file.first,
+                    last: last(file),
+                });
+            }
+            self.position.clone_from(&self.said);
+        }
+        self.check_seals();
+    }
+
+    fn check_seals(&mut self) {
+        self.seals.check(&self.position, &mut self.sealed, &mut self.report.findings);
+    }
+
+    fn altered(&mut self, file: &DataFile, reason: String) {
+        self.report.findings.push(altered(file, reason));
+    }
+
+    fn records(&mut self, file: &DataFile, batches: &[RecordBatch]) {
+        let before = self.report.findings.len();
+        let rows: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
+        if rows != file.count {
+            let reason = format!("it has {rows} records, {} were committed", file.count);
+            self.altered(file, reason);
+        }
+        let bytes: u64 = batches.iter().map(bytes_of_records).sum();
+        if let Some(said) = file.record_bytes.filter(|said| *said != bytes) {
+            let reason = format!("its records have {bytes} bytes, the log says {said}");
+            self.altered(file, reason);
+        }
+        for batch in batches {
+            self.batch(file, batch);
+        }
+        self.report.records += rows;
+        let new = self.report.findings.len() - before;
+        if new > FINDINGS_PER_FILE_MAX {
+            self.report.findings.truncate(before + FINDINGS_PER_FILE_MAX);
+            self.altered(file, format!("{} more findings in it", new - FINDINGS_PER_FILE_MAX));
+        }
+    }
+
+    fn batch(&mut self, file: &DataFile, batch: &RecordBatch) {
+        let (Some(sources), Some(chains), Some(records)) = (
+            column::<StringArray>(batch, "source"),
+            binary(batch, "chain"),
+            binary(batch, "record"),
+        ) else {
+            return self.altered(file, "it lacks the columns source, chain or record".to_owned());
+        };
+        let received = column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
+        let mut rows = Vec::with_capacity(batch.num_rows());
+        for row in 0..batch.num_rows() {
+            let index = self.position.frontier.size();
+            // A merged file has checkpoints inside; the one at its end is checked after it.
+            if index > file.first {
+                self.check_seals();
+            }
+            let place = RecordLocation { file, index };
+            let (bytes, chain) = (records.value(row), chains.value(row));
+            self.position.frontier.push(merkle::leaf(bytes));
+            let Some(chain) = ChainHash::from_slice(chain) else {
+                self.record(&place, sources.value(row), 0, "its chain hash was edited".to_owned());
+                continue;
+            };
+            match Record::decode(bytes) {
+                Ok(record) => {
+                    let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
+                    if detachable::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
+                        let what = "its text and values were removed without an erasure order".to_owned();
+                        self.record(&place, &record.source, record.seq, what);
+                    }
+                    self.follow(&place, &record, bytes, chain);
+                    let mut new = RecordRow::new(place.index, &record, bytes.to_vec(), &chain.0);
+                    new.received_at = received.map(|times| self.received(index, times, row));
+                    rows.push(new);
+                }
+                Err(error) => self.record(&place, sources.value(row), 0, error.to_string()),
+            }
+        }
+        if rows.len() == batch.num_rows() {
+            self.columns(file, batch, &rows);
+        }
+    }
+
+    /// Returns a record's receive time if the checkpoints make it plausible, and `i64::MIN`
+    /// otherwise. It is the only column that the record's bytes do not determine.
+    fn received(&self, index: u64, times: &TimestampMicrosecondArray, row: usize) -> i64 {
+        let said = times.is_valid(row).then(|| times.value(row));
+        said.filter(|at| self.seals.received(index).contains(at)).unwrap_or(i64::MIN)
+    }
+
+    fn record(&mut self, place: &RecordLocation<'_>, source: &str, seq: u64, reason: String) {
+        self.report.findings.push(Finding::Record {
+            path: place.file.path.clone(),
+            index: place.index,
+            source_name: source.to_owned(),
+            seq,
+            reason,
+        });
+    }
+
+    /// Checks the record's chain link, then continues from the stored hash so that each break is
+    /// reported once.
+    fn follow(&mut self, place: &RecordLocation<'_>, record: &Record, bytes: &[u8], chain: ChainHash) {
+        let (source, seq) = (&record.source, record.seq);
+        let mut head = self.position.heads.get(source).copied().unwrap_or_default();
+        if let Err(error) = head.accept(ChainedRecordRef { seq, bytes, chain }) {
+            self.record(place, source, seq, broken(&error));
+            head = ChainState { seq, chain };
+        }
+        self.position.heads.insert(source.clone(), head);
+        if let RecordBody::Gap(gap) = &record.body {
+            self.report.gaps.push(format!("{source}: {gap}"));
+        }
+        if let RecordBody::ControlEvent(event) = &record.body
+            && source.starts_with(CONTROL_PLANE_PREFIX)
+        {
+            self.diverged.extend(diverged(event));
+            self.heads.meet(source, event);
+            self.report.left_out.extend(left_out(source, event));
+        }
+    }
+
+    /// Checks that every column agrees with the canonical bytes.
+    fn columns(&mut self, file: &DataFile, batch: &RecordBatch, rows: &[RecordRow]) {
+        let expected = match columns::batch_of(file.schema, rows) {
+            Ok(expected) => expected,
+            Err(error) => return self.altered(file, error.to_string()),
+        };
+        let names = |batch: &RecordBatch| -> Vec<String> {
+            batch.schema().fields().iter().map(|field| field.name().clone()).collect()
+        };
+        if names(batch) != names(&expected) {
+            return self.altered(file, "its columns are not those of the lake".to_owned());
+        }
+        let earlier = || {
+            let rows: Vec<RecordRow> = rows.iter().map(RecordRow::unbounded).collect();
+            columns::batch_of(file.schema, &rows).ok()
+        };
+        for ((position, found), name) in batch.columns().iter().enumerate().zip(names(&expected)) {
+            let expected = expected.column(position);
+            if found == expected {
+                continue;
+            }
+            let earlier = earlier();
+            let is = |expected: &ArrayRef, row| found.slice(row, 1) == expected.slice(row, 1);
+            let differs = |row: &usize| {
+                !is(expected, *row)
+                    && !earlier.as_ref().is_some_and(|earlier| is(earlier.column(position), *row))
+            };
+            for row in (0..rows.len()).filter(differs) {
+                if let Some(row) = rows.get(row) {
+                    self.report.findings.push(Finding::Column {
+                        path: file.path.clone(),
+                        index: u64::try_from(row.lake_index).unwrap_or(0),
+                        source_name: row.source.clone(),
+                        seq: u64::try_from(row.seq).unwrap_or(0),
+                        column: name.clone(),
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Returns a finding if the event is a node's report of diverged records.
+fn diverged(event: &ControlEvent) -> Option<Finding> {
+    if event.kind != "records_diverged" {
+        return None;
+    }
+    let payload: serde_json::Value = serde_json::from_str(&event.payload).unwrap_or_default();
+    let text = |key: &str| payload.get(key).and_then(|v| v.as_str()).unwrap_or("?").to_owned();
+    let (source_name, reason) = (text("name"), text("reason"));
+    Some(Finding::Diverged { source_name, event: event.event_seq, reason })
+}
+
+/// Describes the event if it was recorded without its content.
+fn left_out(source: &str, event: &ControlEvent) -> Option<String> {
+    // Avoid parsing real payloads, which may be long.
+    if event.payload.len() > LEFT_OUT_PAYLOAD_BYTES_MAX || !event.payload.contains(LEFT_OUT_FIELD) {
+        return None;
+    }
+    let payload: serde_json::Value = serde_json::from_str(&event.payload).ok()?;
+    let said = payload.get(LEFT_OUT_FIELD)?;
+    let (bytes, sha256) = (said.get("bytes")?.as_u64()?, said.get("sha256")?.as_str()?);
+    let (number, kind) = (event.event_seq, &event.kind);
+    Some(format!(
+        "event {number} of {source}, {kind}, with {bytes} bytes; see `writ cluster events --from {number}`, its SHA-256 is {sha256}"
+    ))
+}
+
+struct RecordLocation<'a> {
+    file: &'a DataFile,
+    index: u64,
+}
+
+fn last(file: &DataFile) -> u64 {
+    file.end().saturating_sub(1)
+}
+
+fn broken(error: &ChainError) -> String {
+    match error {
+        ChainError::Hole { expected, found } if found > expected => {
+            format!(
+                "expected number {expected} here: records {expected} to {} were removed",
+                found - 1
+            )
+        }
+        ChainError::Hole { expected, .. } => {
+            format!("expected number {expected} here: it was inserted, repeated or moved")
+        }
+        ChainError::Broken { expected, found, .. } => {
+            format!("it was edited: its chain hash is {found}, its bytes give {expected}")
+        }
+    }
+}
+
+/// A file's rows, and the result of checking its metadata against them.
+pub(super) type DecodedFile = (Vec<RecordBatch>, Result<(), String>);
+
+/// Reads a file that should have the schema `expected`.
+pub(super) fn decode(bytes: Bytes, expected: &Schema) -> Result<DecodedFile, String> {
+    let text = |error: &dyn std::fmt::Display| format!("it cannot be read: {error}");
+    let read = || {
+        // Read it as queries do, locating pages by the page index.
+        let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Optional);
+        let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes.clone(), options)
+            .map_err(|error| text(&error))?;
+        let (metadata, schema) = (Arc::clone(reader.metadata()), Arc::clone(reader.schema()));
+        let reader = reader.build().map_err(|error| text(&error))?;
+        let batches = reader.collect::<Result<Vec<_>, _>>().map_err(|error| text(&error))?;
+        let claims = parquet_metadata::check(&bytes, &metadata, &schema, &batches, expected);
+        Ok((batches, claims))
+    };
+    // The Parquet reader panics on some damaged files. Report that as a finding.
+    catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(text(&"its structure is damaged")))
+}
+
+fn column<'a, T: 'static>(batch: &'a RecordBatch, name: &str) -> Option<&'a T> {
+    batch.column_by_name(name)?.as_any().downcast_ref()
+}
+
+fn binary<'a>(batch: &'a RecordBatch, name: &str) -> Option<&'a BinaryArray> {
+    column::<BinaryArray>(batch, name).filter(|array| array.null_count() == 0)
+}

@@ -1,0 +1,76 @@
+//! Sessions in which nothing passes end like any other: with their token (C6), and with the lake.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::{Client, Error, NoTls};
+use writ_audit_lake::app::{self, LakePorts};
+use writ_lake_pg_server::SESSIONS_PER_PERSON_MAX;
+use writ_model::Timestamp;
+
+use crate::sql::cancellation::{IN_TIME, at_work, code, erin, idle};
+use crate::support::files::NOW;
+use crate::support::node::Authority;
+use crate::storage::retention::until;
+use crate::service::{Service, config};
+use crate::sql::sql_port::{own_process, process_of};
+
+/// A session that asks nothing, and how it ends.
+async fn silent(service: &Service) -> (Client, JoinHandle<Result<(), Error>>) {
+    let mut config = tokio_postgres::Config::new();
+    config
+        .user("erin")
+        .password(service.authority.token("user:erin", 60))
+        .ssl_mode(SslMode::Disable);
+    let (client, connection) = config.connect_raw(service.tls().await, NoTls).await.expect("in");
+    (client, tokio::spawn(connection))
+}
+
+async fn ends_with<T>(waits: JoinHandle<Result<T, Error>>, state: &str) {
+    let ended = timeout(IN_TIME, waits).await.expect("it ends").expect("no panic").err();
+    assert_eq!(ended.as_ref().and_then(code), Some(state), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_end_with_their_token_whatever_they_do() {
+    let (authority, dir) = (Authority::new(), tempfile::tempdir().expect("dir"));
+    authority.enrol_lake(dir.path());
+    let now = Arc::new(AtomicI64::new(NOW.0));
+    let read = Arc::clone(&now);
+    let clock = Arc::new(move || Timestamp(read.load(Ordering::Relaxed)));
+    let running = app::start(config(dir.path().to_owned()), LakePorts { clock, sql: own_process() });
+    let service = Service { authority, running: running.await.expect("started"), dir };
+    let longer = service.authority.token("user:erin", 600);
+    let mut lasting = vec![service.driver("erin", &longer).await.expect("connected")];
+    let ((_asks_nothing, end), waits, deaf) =
+        (silent(&service).await, erin(&service).await, erin(&service).await);
+    let sessions = process_of(service.dir.path(), "sql-spill").expect("it runs");
+    let many = "FROM generate_series(1, 1000000000000) n";
+    let _unread =
+        deaf.simple_query_raw(&format!("SELECT repeat('x', 1000) {many}")).await.expect("sent");
+    let answer =
+        tokio::spawn(async move { waits.simple_query(&format!("SELECT max(n % 7) {many}")).await });
+    timeout(IN_TIME, at_work(sessions)).await.expect("it computes");
+
+    now.fetch_add(300_000_000, Ordering::Relaxed);
+    ends_with(end, "28000").await;
+    ends_with(answer, "28000").await;
+    timeout(IN_TIME, idle(sessions)).await.expect("nothing goes on for nobody");
+    until("all their places are free", async || {
+        lasting.extend(service.driver("erin", &longer).await);
+        lasting.len() == SESSIONS_PER_PERSON_MAX
+    })
+    .await;
+    lasting[0].simple_query("SELECT 1").await.expect("the control");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_are_told_that_the_lake_stops() {
+    let service = Service::start_with(own_process()).await;
+    let (_asks_nothing, end) = silent(&service).await;
+    service.running.shutdown().await.expect("stopped");
+    ends_with(end, "57P01").await;
+}

@@ -1,0 +1,114 @@
+//! Messages that are long, cut short or refused: the session stays in step with its client.
+
+use futures::TryStreamExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_postgres::NoTls;
+
+use crate::sql::query_audit::{Client, message, parse, run};
+use crate::sql::cancellation::{IN_TIME, code, erin, filled};
+use crate::service::Service;
+
+/// So many long messages of one person have room.
+const LONG_AT_ONCE: usize = 4;
+
+fn long(sql: &str) -> String {
+    format!("{sql} /* {} */", "x".repeat(1_000_000))
+}
+
+fn query(sql: &str) -> Vec<u8> {
+    message(b'Q', format!("{sql}\0").as_bytes())
+}
+
+/// Sessions of Erin's whose answers are not read.
+async fn take_all_room(service: &Service) -> Vec<(tokio_postgres::Client, impl Sized)> {
+    let mut holders = Vec::new();
+    for _ in 0..LONG_AT_ONCE {
+        let (client, sql) = (erin(service).await, "SELECT * FROM generate_series(1, 1000000000)");
+        let mut rows = Box::pin(client.simple_query_raw(&long(sql)).await.expect("sent"));
+        rows.try_next().await.expect("it has begun");
+        holders.push((client, rows));
+    }
+    holders
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_message_ends_while_it_waits_for_room() {
+    let service = filled().await;
+    let mut holders = take_all_room(&service).await;
+    let (client, one) = (erin(&service).await, long("SELECT 1"));
+    client.simple_query("SET statement_timeout = '2 s'").await.expect("short ones pass");
+    let simple = timeout(IN_TIME, client.simple_query(&one)).await.expect("ended");
+    assert_eq!(code(&simple.expect_err("no room")), Some("57014"));
+    let extended = timeout(IN_TIME, client.query(&one, &[])).await.expect("ended");
+    assert_eq!(code(&extended.expect_err("no room")), Some("57014"));
+    client.simple_query("RESET statement_timeout").await.expect("the session goes on");
+    let (holder, _) = holders.remove(0);
+    let socket = TcpStream::connect(service.running.sql_address()).await.expect("connected");
+    holder.cancel_token().cancel_query_raw(socket, NoTls).await.expect("asked");
+    let answer = timeout(IN_TIME, client.query(&one, &[])).await.expect("room");
+    assert_eq!(answer.expect("the control").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_skipped_needs_no_room() {
+    let service = filled().await;
+    let (_holders, mut client) = (take_all_room(&service).await, Client::log_in(&service).await);
+    let said = [parse("", "SELECT ((("), parse("", &long("SELECT 1")), query(&long("SELECT 1"))];
+    assert_eq!(timeout(IN_TIME, client.say(&said)).await.expect("no wait"), "EZ");
+    assert_eq!(client.say(&[parse("", "SELECT 1"), run("")]).await, "12DCZ");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_are_sent_before_the_next_message_waits() {
+    let service = filled().await;
+    let (_holders, mut client) = (take_all_room(&service).await, Client::log_in(&service).await);
+    let both = [query("SELECT 1"), query(&long("SELECT 2"))].concat();
+    client.0.write_all(&both[..1_000]).await.expect("begun");
+    assert_eq!(timeout(IN_TIME, client.answers()).await.expect("the first"), "TDCZ");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn half_a_message_has_its_room_no_longer_than_a_statement() {
+    let (service, mut halves) = (filled().await, Vec::new());
+    let both = [query("SET statement_timeout = '2 s'"), query(&long("SELECT 1"))].concat();
+    let (first, rest) = both.split_at(1_000);
+    for _ in 0..LONG_AT_ONCE {
+        let mut client = Client::log_in(&service).await;
+        client.0.write_all(first).await.expect("begun");
+        assert_eq!(client.answers().await, "CZ");
+        halves.push(client);
+    }
+    let _holders = timeout(IN_TIME, take_all_room(&service)).await.expect("room");
+    for mut client in halves {
+        client.0.write_all(rest).await.expect("the rest");
+        assert_eq!(client.answers().await, "EZ");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sync_with_a_long_body_ends_the_session() {
+    let service = filled().await;
+    let (_holders, mut client) = (take_all_room(&service).await, Client::log_in(&service).await);
+    client.0.write_all(&message(b'S', &vec![0; 1_000_000])[..1_000]).await.expect("begun");
+    let mut said = Vec::new();
+    let _closed = timeout(IN_TIME, client.0.read_to_end(&mut said)).await.expect("no wait");
+    assert!(String::from_utf8_lossy(&said).contains("FATAL\0C08P01"), "{said:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_earlier_statement_runs_in_the_place_of_one_that_failed() {
+    let service = filled().await;
+    let (_holders, mut client) = (take_all_room(&service).await, Client::log_in(&service).await);
+    let give = |time| [parse("s", time), run("s"), message(b'C', b"Ss\0")];
+    for sql in ["SELECT (((", "SELECT 1; SELECT 2", &long("SELECT 1")] {
+        for (name, then) in [("", "EZ"), ("another", "2DCZ")] {
+            assert_eq!(client.say(&[parse("", "SELECT 41")]).await, "1Z");
+            client.say(&give("SET statement_timeout = '2 s'")).await;
+            assert_eq!(client.say(&[parse(name, sql)]).await, "EZ");
+            client.say(&give("RESET statement_timeout")).await;
+            assert_eq!(client.say(&[run("")]).await, then, "{name:?}: {sql:.20}");
+        }
+    }
+}

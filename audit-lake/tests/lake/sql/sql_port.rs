@@ -1,0 +1,158 @@
+//! The auditors' port under people who want it gone: silent connections, statements without end, a process that dies.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use writ_audit_lake::{SqlHost, SqlProgram};
+use writ_lake_pg_server::sql_process;
+
+use crate::sql::cancellation::code;
+use crate::service::{Service, batch, ship};
+use crate::support::source::Source;
+
+/// A lake whose auditors' SQL runs in a process of its own.
+pub async fn with_process() -> Service {
+    Service::start_with(own_process()).await
+}
+
+/// This program again, with one test to run.
+pub fn own_process() -> SqlHost {
+    let program = std::env::current_exe().expect("this program");
+    let test = "sql_port::the_process_for_sql".to_owned();
+    let arguments = vec!["--exact".to_owned(), "--nocapture".to_owned(), test];
+    SqlHost::Process(SqlProgram { program, arguments })
+}
+
+/// Serves SQL where [`with_process`] started this program, and does nothing in a run of all tests.
+#[test]
+fn the_process_for_sql() {
+    let last = std::env::args().next_back().unwrap_or_default();
+    let tables = Path::new(&last);
+    if !tables.join("records").is_dir() {
+        return;
+    }
+    // A test that fails shows why a worker or a runner was given up.
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let runtime = sql_process::prepare(&mut tokio::runtime::Builder::new_multi_thread())
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    runtime.block_on(sql_process::serve(tables)).expect("served");
+}
+
+/// The process that serves the lake in `dir`, by the directory that it spills into.
+pub fn process_of(dir: &Path, spill: &str) -> Option<i32> {
+    let spill = format!("TMPDIR={}\0", dir.join(spill).display());
+    let ours = |pid: &i32| {
+        let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        String::from_utf8_lossy(&variables).contains(&spill)
+    };
+    let entries = std::fs::read_dir("/proc").expect("processes").flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(ours)
+}
+
+fn sum(terms: usize) -> String {
+    format!("SELECT 1{}", "+1".repeat(terms - 1))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_statement_ends_the_lake() {
+    let service = with_process().await;
+    let people = vec!["actor_user = 'user:dana'"; 300].join(" OR ");
+    let generated = format!("SELECT count(*) FROM statements WHERE {people}");
+    assert_eq!(service.psql_ok(&[&generated]).await.trim(), "0", "what tools write");
+    let token = service.authority.token("user:erin", 60);
+    let driver = service.driver("erin", &token).await.expect("connected");
+    // A sum of 3,000 terms ended it once.
+    for text in [sum(3_000), sum(100_000), format!("SELECT '{}'", "x".repeat(2_000_000))] {
+        for refused in [driver.simple_query(&text).await.err(), driver.prepare(&text).await.err()] {
+            let refused = refused.expect("too large");
+            let code = refused.as_db_error().map(|error| error.code().code().to_owned());
+            assert_eq!(code.as_deref(), Some("54000"), "{refused}");
+        }
+    }
+    // Nor does one whose answer would be longer than the memory, and it is short.
+    for text in [
+        "SELECT cardinality(ARRAY(SELECT generate_series(1, 2000000000)))",
+        "SELECT sum(length(repeat('x', 100000000 + value))) FROM generate_series(1, 100) value",
+        "SELECT length(repeat('x', 2000000000))",
+    ] {
+        let refused = driver.simple_query(text).await.expect_err("it has no room");
+        let code = refused.as_db_error().map(|error| error.code().code().to_owned());
+        assert_eq!(code.as_deref(), Some("53200"), "{refused}");
+    }
+    let constant = "x".repeat(900_000);
+    let each =
+        format!("SELECT sum(length('{constant}' || value)) FROM generate_series(1, 2000) value");
+    driver.simple_query(&each).await.expect("a few rows at once");
+    for setting in ["memory_limit = '100G'", "temp_directory = '/tmp'"] {
+        let changed = driver.simple_query(&format!("SET datafusion.runtime.{setting}")).await;
+        assert_eq!(code(&changed.expect_err("the limits are for all")), Some("42501"));
+    }
+    driver.simple_query("SET extra_float_digits = 3").await.expect("what drivers do");
+    driver.simple_query("SELECT 1").await.expect("the same session goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_process_for_sql_may_die() {
+    let service = with_process().await;
+    let mut client = service.edge("edge-1").await;
+    let mut edge = Source::new("edge-1");
+    let count = ["SELECT count(*) FROM records WHERE source = 'edge-1'"];
+    assert_eq!(service.psql_ok(&count).await.trim(), "0");
+    let token = service.authority.token("user:erin", 60);
+    for round in 1..=2 {
+        let (acks, error) = ship(&mut client, vec![batch("edge-1", &edge.statements(2))]).await;
+        assert_eq!((acks.last(), error.is_none()), (Some(&(round * 4)), true));
+        // Acknowledged is found at once, also by another process.
+        assert_eq!(service.psql_ok(&count).await.trim(), (round * 4).to_string());
+        let driver = service.driver("erin", &token).await.expect("connected");
+        let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
+        let pid = rustix::process::Pid::from_raw(pid).expect("an id");
+        rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("killed");
+        driver.simple_query("SELECT 1").await.expect_err("that session is gone");
+    }
+    // The next connection waits for the next process.
+    assert_eq!(service.psql_ok(&count).await.trim(), "8");
+    let dir = service.dir.path().to_owned();
+    service.running.shutdown().await.expect("stopped");
+    assert_eq!(process_of(&dir, "sql-spill"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silence_costs_nothing_and_keeps_nobody_out() {
+    let service = Service::start().await;
+    assert_eq!(service.psql_ok(&["SELECT 1"]).await.trim(), "1");
+    let before = resident_bytes();
+    let mut silent = Vec::new();
+    for _ in 0..pg::LOGINS_MAX + 20 {
+        silent.push(TcpStream::connect(service.running.sql_address()).await.expect("connected"));
+    }
+    let in_time = tokio::time::timeout(Duration::from_secs(10), service.psql_ok(&["SELECT 1"]));
+    assert_eq!(in_time.await.expect("nobody is in the way").trim(), "1");
+    // A session for each took 4 to 6 MB, for ever.
+    let grown = resident_bytes().saturating_sub(before);
+    assert!(grown < 200 * 1024 * 1024, "{grown} bytes for {} connections", silent.len());
+}
+
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/statm").expect("a status");
+    let pages: usize = status.split(' ').nth(1).expect("pages").parse().expect("a number");
+    pages * rustix::param::page_size()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn others_on_the_machine_cannot_look_in() {
+    let service = Service::start().await;
+    let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
+    let dir = service.dir.path().to_owned();
+    assert_eq!(mode(&dir), 0o700);
+    let (authority, dir) = (service.authority, service.dir);
+    service.running.shutdown().await.expect("stopped");
+    // One from before this was so.
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("opened");
+    let again = Service::start_in(authority, dir, SqlHost::InProcess).await;
+    assert_eq!(mode(again.dir.path()), 0o700);
+}

@@ -1,0 +1,308 @@
+//! Workers give the answers of a lake without them, are missed by nobody, and work for enrolled lakes alone (C6).
+
+use std::path::{Path, PathBuf};
+
+use datafusion_distributed::GetWorkerInfoRequest;
+use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
+use futures::{StreamExt, TryStreamExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+use writ_audit::DecisionKind;
+use writ_audit_lake::SqlHost;
+use writ_audit_lake::app::{self, LakeConfig, LakePorts};
+use writ_audit_lake::worker;
+use writ_lake_query::workers::WorkerPoolConfig;
+use writ_node::NodeConfig;
+use writ_proto::v1;
+
+use crate::sql::cancellation::{IN_TIME, erin};
+use crate::support::files::{Files, append, clock, files_of, parquet_files};
+use crate::support::node::{Authority, Certified};
+use crate::storage::retention::{Clocks, open, until};
+use crate::service::{Service, channel_to, config};
+use crate::support::source::{Source, intent, outcome};
+use crate::sql::sql_port::own_process;
+
+/// A worker, behind a way that is cut when this is dropped: as if its machine were gone.
+struct Worker {
+    running: worker::RunningWorker,
+    address: String,
+    _way: AbortOnDropHandle<()>,
+}
+
+impl Worker {
+    async fn start(
+        authority: &Authority,
+        own: Certified,
+        (data_dir, tables): (PathBuf, &Path),
+    ) -> Self {
+        authority.settle(&data_dir, own);
+        let LakeConfig { name, host_names, control_plane, ca_file, ingest_listen: listen, .. } =
+            config(data_dir.clone());
+        let (kind, environment, join_token) = (v1::NodeKind::Lake, None, None);
+        let node = NodeConfig {
+            kind,
+            name,
+            environment,
+            host_names,
+            control_plane,
+            ca_file,
+            join_token,
+            data_dir,
+        };
+        let config = worker::WorkerConfig { node, listen, tables: tables.to_owned() };
+        let running = worker::start(config, clock()).await.expect("started");
+        let (way, behind) = (TcpListener::bind(listen).await.expect("bound"), running.address());
+        let address = way.local_addr().expect("an address").to_string();
+        let relay = tokio::spawn(async move {
+            let mut open = JoinSet::new();
+            while let Ok((mut one, _)) = way.accept().await {
+                let mut other = TcpStream::connect(behind).await.expect("the worker");
+                one.set_nodelay(true).and(other.set_nodelay(true)).expect("set");
+                open.spawn(
+                    async move { tokio::io::copy_bidirectional(&mut one, &mut other).await },
+                );
+            }
+        });
+        Self { running, address, _way: AbortOnDropHandle::new(relay) }
+    }
+}
+
+/// A lake with three workers, and one with the same records and none.
+struct Cluster {
+    spread: Service,
+    alone: Service,
+    workers: Vec<Worker>,
+    /// What the workers read.
+    mounted: Files,
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp").arg("-r").arg(from.join(".")).arg(to).status();
+    assert!(copied.expect("cp").success());
+}
+
+/// Records of the ready questions and some thousand more, derived, and a few newer ones.
+pub async fn records() -> Files {
+    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
+    let lake = open(&files, &clocks, None).await;
+    crate::sql::questions::fill(&lake).await;
+    for day in 1..=3 {
+        append(&lake, "edge-9", edge.statements(700)).await.expect("appended");
+        clocks.on(10 * day);
+        until("derived", async || lake.status().underived_records == 0).await;
+    }
+    append(&lake, "edge-9", edge.statements(10)).await.expect("appended");
+    lake.close().await.expect("closed");
+    files
+}
+
+impl Cluster {
+    /// So many of the workers are `enrolled`.
+    async fn start(enrolled: usize, sql: SqlHost) -> Self {
+        Self::over(records().await, enrolled, sql).await
+    }
+
+    async fn over(mounted: Files, enrolled: usize, sql: SqlHost) -> Self {
+        let mut authority = Authority::new();
+        let (dir, other) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
+        [&dir, &other].iter().for_each(|to| copy(mounted.dir.path(), to.path()));
+        let names = ["lake-1", "worker-1", "worker-2", "worker-3"];
+        let all = names.map(|name| authority.certify(&[&format!("writ://lake/{name}")]));
+        names
+            .iter()
+            .zip(&all)
+            .take(1 + enrolled)
+            .for_each(|(name, its)| authority.enrol(name, its, ""));
+        let mut workers = Vec::new();
+        for (name, own) in names.iter().zip(all.clone()).skip(1) {
+            let places = (dir.path().join(name), &*mounted.lake());
+            workers.push(Worker::start(&authority, own, places).await);
+        }
+        authority.settle(dir.path(), all[0].clone());
+        let addresses = workers.iter().map(|worker| worker.address.clone()).collect();
+        let config =
+            LakeConfig { workers: WorkerPoolConfig { addresses, share_bytes: 1 }, ..config(dir.path().to_owned()) };
+        let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
+        let second = Authority::new();
+        second.enrol_lake(other.path());
+        let alone = Service::start_in(second, other, SqlHost::InProcess).await;
+        Self { spread: Service { authority, dir, running }, alone, workers, mounted }
+    }
+
+    /// From now on the lake cannot read its derived tables: whatever it answers of them comes from workers.
+    fn blind(&self) {
+        for file in files_of(&self.spread.dir.path().join("tables/derived"), "parquet") {
+            std::fs::remove_file(file).expect("removed");
+        }
+    }
+
+    /// Workers see what the lake has recorded meanwhile, as they do where its directory is mounted.
+    fn mount(&self) {
+        let records = self.mounted.lake().join("records");
+        assert!(!parquet_files(&self.mounted.lake()).is_empty());
+        std::fs::remove_dir_all(&records).expect("removed");
+        let own = self.spread.dir.path().join("tables/records");
+        std::os::unix::fs::symlink(own, records).expect("linked");
+    }
+
+    async fn answers_alike(&self, who: &str, sql: &str) -> Vec<String> {
+        let (spread, alone) =
+            tokio::join!(self.spread.answer(who, sql), self.alone.answer(who, sql));
+        let sorted = |answer: Result<Vec<String>, String>| {
+            let mut rows = answer.unwrap_or_else(|error| panic!("{sql}: {error}"));
+            if !sql.contains("ORDER BY seq DESC") {
+                rows.sort();
+            }
+            rows
+        };
+        let spread = sorted(spread);
+        assert_eq!(spread, sorted(alone), "{sql}");
+        spread
+    }
+}
+
+const BY_PERSON: &str = "SELECT actor_user, count(*), sum(\"rows\") FROM statements GROUP BY 1";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_workers_give_the_answers_of_one_lake() {
+    let cluster = Cluster::start(3, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    for (name, sql, _) in crate::sql::questions::known() {
+        assert!(!cluster.answers_alike("user:erin", &sql).await.is_empty(), "{name}");
+    }
+    for sql in [
+        BY_PERSON,
+        "SELECT seq, statement_text || '!' FROM statements WHERE source = 'edge-9' ORDER BY seq DESC LIMIT 900",
+        "SELECT s.actor_user, count(DISTINCT a.column_name) FROM statements s JOIN access a USING (source, statement_id) GROUP BY 1",
+        "SELECT count(*) FROM statements WHERE statement_id NOT IN (SELECT statement_id FROM access WHERE tag IS NOT NULL)",
+        "SELECT count(*) FROM statements WHERE \"rows\" > (SELECT avg(\"rows\") FROM statements)",
+        "SELECT bind_values ->> 0, max(rank) FROM (SELECT *, rank() OVER (PARTITION BY actor_user ORDER BY seq) AS rank FROM statements) s GROUP BY 1",
+        "SET TIME ZONE 'Asia/Tokyo'; SELECT to_char(\"time\", 'YYYY-MM-DD HH24'), date_trunc('day', \"time\"), count(*) FROM access GROUP BY 1, 2",
+    ] {
+        assert!(!cluster.answers_alike("user:erin", sql).await.is_empty(), "{sql}");
+    }
+    assert!(!cluster.answers_alike("user:paula", BY_PERSON).await.is_empty(), "of one environment");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_statement_has_the_same_limits_and_errors_there() {
+    let cluster = Cluster::start(3, own_process()).await;
+    // Also where workers do not find its newest files.
+    cluster.answers_alike("user:erin", BY_PERSON).await;
+    cluster.mount();
+    for sql in [
+        "SELECT sum(length(repeat(statement_text, 100000000))) FROM statements",
+        "SELECT sum(seq / (seq - seq)) FROM statements",
+        "SELECT count(*) FROM sessions WHERE actor_user = (SELECT actor_user FROM statements)",
+    ] {
+        let state = async |lake: &Service| {
+            lake.answer("user:erin", sql).await.expect_err(sql)[..5].to_owned()
+        };
+        assert_eq!(state(&cluster.spread).await, state(&cluster.alone).await, "{sql}");
+    }
+    // What workers do not have the lake answers itself.
+    cluster.answers_alike("user:erin", "SELECT count(*) FROM pg_catalog.pg_class, sessions").await;
+    cluster.blind();
+    cluster.answers_alike("user:erin", BY_PERSON).await;
+    cluster.spread.answer("user:dana", BY_PERSON).await.expect_err("workers are for auditors");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_work_of_a_lost_worker_is_done_by_the_others() {
+    let mut cluster = Cluster::start(3, SqlHost::InProcess).await;
+    cluster.mount();
+    let all = cluster.answers_alike("user:erin", BY_PERSON).await;
+    cluster.blind();
+    drop(cluster.workers.pop());
+    assert_eq!(cluster.answers_alike("user:erin", BY_PERSON).await, all);
+
+    // More than all buffers on the way hold.
+    let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
+    let token = cluster.spread.authority.token("user:erin", 60);
+    let client = cluster.spread.driver("erin", &token).await.expect("connected");
+    let mut rows = Box::pin(client.simple_query_raw(long).await.expect("begun"));
+    assert_eq!(rows.by_ref().take(10).try_collect::<Vec<_>>().await.expect("the first").len(), 10);
+    cluster.workers.clear();
+    let error = rows.try_for_each(async |_| Ok(())).await.expect_err("it is not complete");
+    let said = error.as_db_error().expect("an error of the lake").message();
+    assert!(said.contains("worker 127.0.0.1:") && said.contains("was lost"), "{said}");
+
+    cluster.spread.answer("user:erin", BY_PERSON).await.expect_err("the control: it is blind");
+    copy(
+        &cluster.mounted.lake().join("derived"),
+        &cluster.spread.dir.path().join("tables/derived"),
+    );
+    assert_eq!(cluster.answers_alike("user:erin", BY_PERSON).await, all, "the lake alone");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_nobody_takes_hold_up_no_other_question() {
+    let cluster = Cluster::start(2, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    let client = erin(&cluster.spread).await;
+    let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
+    client
+        .batch_execute(&format!("BEGIN; DECLARE c CURSOR FOR {long}; FETCH c"))
+        .await
+        .expect("begun");
+    // The workers send on meanwhile, until there is no room.
+    for _ in 0..10 {
+        let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:root", BY_PERSON));
+        assert!(!answered.await.expect("it has a way of its own").is_empty());
+    }
+    client.batch_execute("MOVE 20000 c").await.expect("and that one goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_gets_the_rows_that_it_waits_for() {
+    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
+    let lake = open(&files, &clocks, None).await;
+    // It does not get smaller on the way. Each file has rows of its own time, so all but one wait with more than a buffer holds.
+    let noise: String = (0..25_000).map(|_| hex::encode(rand::random::<[u8; 16]>())).collect();
+    for day in 1..=4 {
+        let ran = (0..30).map(|n| format!("s-{day}-{n}")).flat_map(|id| {
+            [intent(&id, &format!("{id}{noise}"), DecisionKind::Allow), outcome(&id, None)]
+        });
+        append(&lake, "edge-9", edge.all(ran)).await.expect("appended");
+        clocks.on(10 * day);
+        until("derived", async || lake.status().underived_records == 0).await;
+    }
+    lake.close().await.expect("closed");
+    let cluster = Cluster::over(files, 2, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    let sorted = "SELECT seq, statement_text FROM statements ORDER BY seq DESC";
+    let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:erin", sorted));
+    assert_eq!(answered.await.expect("nobody waits for ever").len(), 120);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_who_is_enrolled_gives_work_or_gets_it() {
+    let cluster = Cluster::start(0, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    cluster.spread.answer("user:erin", BY_PERSON).await.expect_err("none of them is asked");
+
+    let mut authority = Authority::new();
+    let [own, lake, edge, same_name, unknown, node] =
+        ["lake/w", "lake/l", "edge/e", "lake/l", "lake/x", "control-plane/l"]
+            .map(|who| authority.certify(&[&format!("writ://{who}")]));
+    authority.enrol("l", &lake, "");
+    authority.enrol("e", &edge, "prod");
+    let places = (cluster.spread.dir.path().join("w"), &*cluster.mounted.lake());
+    let worker = Worker::start(&authority, own, places).await;
+    let ask = async |who| {
+        let channel = channel_to(&authority, worker.running.address(), who);
+        let mut client = create_worker_client(BoxCloneSyncChannel::new(channel));
+        client.get_worker_info(GetWorkerInfoRequest {}).await.map_err(|error| error.to_string())
+    };
+    ask(Some(lake)).await.expect("the control");
+    for stranger in [edge, same_name, unknown, node] {
+        assert!(ask(Some(stranger)).await.is_err_and(|said| said.contains("is not an enrolled lake")));
+    }
+    assert!(ask(None).await.is_err());
+}

@@ -1,0 +1,314 @@
+//! A lake in a bucket: what was acknowledged is there, once, whatever becomes of requests, machines and other lakes (L1, L3).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
+use writ_lake_store::bucket::{Bucket, fetch};
+use writ_audit_lake::storage::{Lake, StorageConfig};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
+use writ_audit_lake::{CommitIntervals, LakeError, StoreError};
+
+use crate::storage::erasure;
+use crate::support::files::{Files, QUICK, append, clock, count, filled, parquet_files};
+use crate::support::source::Source;
+use crate::support::faulty_bucket::{Fault, Unreliable};
+
+/// Seals when it is closed, and not before.
+const SEALS_LAST: CommitIntervals = CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
+
+#[derive(Default)]
+struct Place(Arc<Unreliable>);
+
+impl Place {
+    fn bucket(&self) -> Bucket {
+        Bucket::of("s3://audit", Arc::<Unreliable>::clone(&self.0)).expect("a bucket")
+    }
+
+    async fn try_open(&self, files: &Files, cadence: CommitIntervals) -> Result<Lake, LakeError> {
+        let bucket = Some(Arc::new(self.bucket()));
+        Lake::open(&StorageConfig { bucket, ..files.config(cadence) }, clock()).await
+    }
+
+    async fn open(&self, files: &Files) -> Lake {
+        self.try_open(files, QUICK).await.expect("opened")
+    }
+
+    async fn refusal(&self, files: &Files) -> String {
+        self.try_open(files, QUICK).await.expect_err("refused").to_string()
+    }
+
+    /// What the verifier says of the bucket alone.
+    fn verified(&self, files: &Files) -> VerifyReport {
+        let copy = Files::new();
+        let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
+        let mut report = verify(&copy.lake(), &[files.public()]).expect("verified");
+        report.findings.extend(unsigned);
+        report
+    }
+
+    fn has_sealed(&self, files: &Files, records: u64) {
+        let report = self.verified(files);
+        assert!(report.is_intact(), "{report}");
+        assert_eq!((report.records, report.sealed), (records, records));
+    }
+
+    async fn names(&self, part: &str) -> Vec<Path> {
+        let names = self.0.list(None).map_ok(|object| object.location);
+        let all: Vec<Path> = names.try_collect().await.expect("listed");
+        all.into_iter().filter(|name| name.as_ref().contains(part)).collect()
+    }
+}
+
+async fn sealed(lake: &Lake) {
+    while lake.status().unsealed_records > 0 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// An empty machine that has the key of `files`.
+fn another_machine(files: &Files) -> Files {
+    let other = Files::new();
+    std::fs::create_dir(other.dir.path().join("keys")).expect("made");
+    std::fs::copy(files.key(), other.key()).expect("copied");
+    other
+}
+
+#[tokio::test]
+async fn another_machine_goes_on_with_all_that_was_acknowledged() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let lake = place.open(&files).await;
+    assert_eq!(append(&lake, "edge-1", edge.statements(3)).await, Ok(6));
+    lake.abort().await;
+
+    let without = another_machine(&files);
+    assert_eq!(count(&without.open().await).await, "0", "it is the bucket that has them");
+    let other = another_machine(&files);
+    let lake = place.open(&other).await;
+    assert_eq!(append(&lake, "edge-1", edge.statements(1)).await, Ok(8));
+    assert_eq!(count(&lake).await, "8");
+    lake.close().await.expect("closed");
+    place.has_sealed(&files, 8);
+
+    let lake = place.open(&files).await;
+    assert_eq!(count(&lake).await, "8", "the first one catches up");
+}
+
+#[tokio::test]
+async fn whatever_becomes_of_a_write_nothing_is_lost_or_there_twice() {
+    for part in ["records-", "_delta_log", "checkpoints"] {
+        for fault in [Fault::Refused, Fault::AnswerLost, Fault::Twice, Fault::Late] {
+            let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+            let lake = place.open(&files).await;
+            place.0.fail(Some((part, fault)));
+            let first = edge.statements(1);
+            let answer = append(&lake, "edge-1", first.clone()).await;
+            let is_told = fault != Fault::Refused && fault != Fault::Late;
+            assert!(is_told || part == "checkpoints" || answer.is_err(), "{part} {fault:?}");
+            assert!(fault != Fault::Twice || answer.is_ok(), "{part}: {answer:?}");
+            while *place.0.faults.lock() == 0 {
+                tokio::task::yield_now().await;
+            }
+            place.0.fail(None);
+            // Others come first, so that what is tried next is not the same by chance.
+            let others = append(&lake, "edge-2", Source::new("edge-2").statements(2)).await;
+            assert_eq!(others, Ok(4), "{part} {fault:?}");
+            let again = [first, edge.statements(1)].concat();
+            assert_eq!(append(&lake, "edge-1", again).await, Ok(4), "{part} {fault:?}");
+            lake.close().await.expect("closed");
+            place.has_sealed(&files, 8);
+        }
+    }
+}
+
+#[tokio::test]
+async fn of_two_lakes_on_one_bucket_the_slower_one_ends() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let first = place.try_open(&files, SEALS_LAST).await.expect("opened");
+    append(&first, "edge-1", edge.statements(1)).await.expect("appended");
+    let (other, third) = (another_machine(&files), another_machine(&files));
+    let idle = place.try_open(&third, SEALS_LAST).await.expect("opened");
+    // It seals what it finds; the next one has nothing of that to do.
+    sealed(&idle).await;
+    let second = place.open(&other).await;
+    append(&second, "edge-1", edge.statements(1)).await.expect("appended");
+
+    let late = append(&first, "edge-2", Source::new("edge-2").statements(1)).await;
+    assert!(late.expect_err("too late").to_string().contains("another lake has written"));
+    assert!(matches!(first.superseded().await, StoreError::Superseded(_)));
+    for lake in [first, idle] {
+        let ended = lake.close().await.expect_err("superseded");
+        assert!(matches!(ended, LakeError::Store(StoreError::Superseded(_))), "{ended}");
+    }
+    second.close().await.expect("closed");
+    place.has_sealed(&files, 4);
+}
+
+#[tokio::test]
+async fn a_lake_that_slept_until_its_next_commit_was_removed_acknowledges_nothing() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let stale = place.try_open(&files, SEALS_LAST).await.expect("opened");
+    assert_eq!(append(&stale, "edge-1", edge.statements(1)).await, Ok(2), "the control");
+    // What another lake leaves after 500 commits: this, and no commit 2.
+    let snapshot = Path::from("snapshots/00000000000000000500.json");
+    place.0.put(&snapshot, "".into()).await.expect("written");
+    let late = append(&stale, "edge-1", edge.statements(1)).await;
+    assert!(late.expect_err("too late").to_string().contains("another lake has written"));
+    stale.close().await.expect_err("superseded");
+    assert!(place.names("checkpoints").await.is_empty(), "it seals nothing either");
+}
+
+#[tokio::test]
+async fn a_lake_on_a_disk_moves_into_an_empty_bucket_and_into_no_other() {
+    let place = Place::default();
+    let files = filled(vec![("edge-1", Source::new("edge-1").statements(2))]).await;
+    place.open(&files).await.close().await.expect("closed");
+    place.has_sealed(&files, 4);
+
+    assert!(place.refusal(&Files::new()).await.contains("another checkpoint key"));
+    let forked = another_machine(&files);
+    forked.open().await.close().await.expect("closed");
+    assert!(place.refusal(&forked).await.contains("move that directory away"));
+    place.has_sealed(&files, 4);
+
+    // Slips: the line is left out, or on a new machine the prefix is mistyped.
+    let without = Lake::open(&files.config(QUICK), clock()).await.expect_err("it lies there");
+    assert!(without.to_string().contains("no `bucket` is configured"), "{without}");
+    let mistyped = Place::default();
+    assert!(mistyped.refusal(&another_machine(&files)).await.contains("name and prefix"));
+    assert!(mistyped.names("").await.is_empty());
+
+    let careless = Place::default();
+    careless.0.fail(Some(("", Fault::Unconditional)));
+    assert!(careless.refusal(&files).await.contains("conditional writes"));
+}
+
+#[tokio::test]
+async fn what_is_changed_in_the_bucket_is_found() {
+    let place = Place::default();
+    let mut edge = Source::new("edge-1");
+    let files = filled(vec![("edge-1", edge.statements(1)), ("edge-1", edge.statements(1))]).await;
+    place.open(&files).await.close().await.expect("closed");
+    for part in ["records-", "_delta_log/00000000000000000002", "checkpoints/00000000000000000001"]
+    {
+        let name = place.names(part).await.remove(0);
+        let object = place.0.get(&name).await.expect("there");
+        let as_it_was = PutOptions::from(object.attributes.clone());
+        let bytes = object.bytes().await.expect("read");
+        place.0.put(&name, bytes.slice(..bytes.len() / 2).into()).await.expect("cut");
+        assert!(!place.verified(&files).is_intact(), "{name}");
+        place.0.delete(&name).await.expect("removed");
+        assert!(!place.verified(&files).is_intact(), "{name}");
+        if part != "checkpoints/00000000000000000001" {
+            assert!(place.refusal(&another_machine(&files)).await.contains("writ audit verify"));
+        }
+        place.0.put_opts(&name, bytes.into(), as_it_was).await.expect("restored");
+    }
+    place.has_sealed(&files, 4);
+}
+
+#[tokio::test]
+async fn who_can_write_to_the_bucket_has_the_lake_sign_nothing() {
+    let place = Place::default();
+    let files = filled(vec![("edge-1", Source::new("edge-1").statements(1))]).await;
+    place.open(&files).await.close().await.expect("closed");
+    // A commit that goes on from the bucket's last one, made without the key.
+    let forger = Files::new();
+    fetch(&place.bucket(), forger.dir.path(), &|_, _| ()).expect("fetched");
+    let forging = forger.open_with(SEALS_LAST).await;
+    append(&forging, "edge-9", Source::new("edge-9").statements(1)).await.expect("appended");
+    forging.abort().await;
+    let commit = "records/_delta_log/00000000000000000002.json";
+    let made_up = parquet_files(&forger.lake()).pop().expect("a file");
+    let made_up = format!("records/{}", made_up.file_name().expect("a name").display());
+    let own = Path::from("records/_delta_log/00000000000000000001.json");
+    let signed = place.0.get(&own).await.expect("there").attributes;
+    for attributes in [Default::default(), signed] {
+        for name in [commit, &made_up] {
+            let bytes = std::fs::read(forger.lake().join(name)).expect("read");
+            let put = place.0.put_opts(&name.into(), bytes.into(), attributes.clone().into()).await;
+            put.expect("written");
+        }
+        let VerifyReport { records, findings, .. } = place.verified(&files);
+        assert_eq!((records, findings), (4, vec![Finding::Unsigned { name: commit.into() }]));
+        for machine in [&files, &another_machine(&files)] {
+            let refusal = place.refusal(machine).await;
+            assert!(refusal.contains(commit) && refusal.contains("signed"), "{refusal}");
+        }
+    }
+    place.0.delete(&commit.into()).await.expect("removed");
+    place.open(&files).await.close().await.expect("closed");
+    place.has_sealed(&files, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_lake_leaves_little_in_its_bucket_and_a_lost_disk_takes_nothing_out() {
+    const COMMITS: u64 = 760;
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    for commits in [COMMITS - 1, 1] {
+        let lake = place.open(&files).await;
+        for _ in 0..commits {
+            append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+        }
+        lake.close().await.expect("closed");
+    }
+    for (part, most) in [("_delta_log", 520), ("records-", 60), ("checkpoints", 400)] {
+        let objects = place.names(part).await.len();
+        assert!(objects <= most, "{objects} of {part}");
+    }
+    assert_eq!(place.names("_last_checkpoint").await.len(), 1);
+    place.has_sealed(&files, 2 * COMMITS);
+
+    let other = another_machine(&files);
+    let lake = place.open(&other).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    sealed(&lake).await;
+    std::fs::rename(other.lake(), other.dir.path().join("lost")).expect("moved");
+    let _whatever = lake.close().await;
+    place.has_sealed(&files, 2 * COMMITS + 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lake_that_runs_gives_no_false_alarm() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let lake = place.open(&files).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    sealed(&lake).await;
+    std::thread::scope(|threads| {
+        let writing = threads.spawn(|| {
+            // Fewer than a snapshot is made of.
+            for _ in 0..150 {
+                let appended = append(&lake, "edge-1", edge.statements(1));
+                futures::executor::block_on(appended).expect("appended");
+            }
+        });
+        while !writing.is_finished() {
+            let on_disk = verify(&files.lake(), &[files.public()]).expect("verified");
+            for report in [on_disk, place.verified(&files)] {
+                assert!(report.is_intact(), "{report}");
+            }
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erased_texts_leave_the_bucket() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    edge.is_apart = true;
+    let lake = place.open(&files).await;
+    append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");
+    lake.close().await.expect("closed");
+    let with_secret = || {
+        let copy = Files::new();
+        fetch(&place.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
+        std::fs::create_dir_all(copy.lake().join("derived")).expect("made");
+        erasure::with_secret(&copy.lake())
+    };
+    assert_eq!(with_secret(), 1, "the control");
+    let config = StorageConfig { bucket: Some(Arc::new(place.bucket())), ..files.config(QUICK) };
+    erasure::erase(&config, erasure::of_lee()).await.expect("erased");
+    assert_eq!((with_secret(), place.names("records-").await.len()), (0, 1));
+    place.has_sealed(&files, 5);
+}

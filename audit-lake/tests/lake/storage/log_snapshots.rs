@@ -1,0 +1,108 @@
+//! Age costs nothing: old commits go, their snapshots stand for them, and everything is found and proven as before.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
+
+use crate::support::files::{Files, append, count, files_of, query};
+use crate::support::source::Source;
+
+/// More commits than three snapshots are made of.
+const COMMITS: usize = 760;
+
+fn log(files: &Files) -> PathBuf {
+    files.lake().join("records/_delta_log")
+}
+
+fn check(files: &Files) -> VerifyReport {
+    verify(&files.lake(), &[files.public()]).expect("verified")
+}
+
+fn total(directory: &Path) -> usize {
+    let entries = std::fs::read_dir(directory).expect("a directory").flatten();
+    entries.map(|entry| if entry.path().is_dir() { total(&entry.path()) } else { 1 }).sum()
+}
+
+/// What is wrong with the lake while `path` has another content.
+fn with(files: &Files, path: &Path, content: &[u8]) -> Vec<Finding> {
+    let before = std::fs::read(path).expect("a file");
+    std::fs::write(path, content).expect("written");
+    let findings = check(files).findings;
+    std::fs::write(path, before).expect("restored");
+    findings
+}
+
+/// With a hash that fits: one that would have the lake remove its key, and one that comes before its commit.
+fn forged_snapshots_are_found(files: &Files, snapshot: &Path) {
+    let newest = std::fs::read_to_string(snapshot).expect("a snapshot");
+    let mut said: Value =
+        serde_json::from_str(newest.lines().next().expect("a line")).expect("JSON");
+    let forged =
+        |said: &Value| format!("{said}\n{}\n", hex::encode(Sha256::digest(said.to_string())));
+    assert_eq!(forged(&said), newest, "the control");
+    said["merged"] = json!(["../../keys/checkpoint.key"]);
+    let findings = with(files, snapshot, forged(&said).as_bytes());
+    assert!(matches!(&findings[..], [Finding::SnapshotDamaged { .. }]), "{findings:?}");
+    let ahead = files.lake().join("snapshots/00000000000000009000.json");
+    std::fs::write(&ahead, &newest).expect("written");
+    assert!(matches!(
+        &check(files).findings[..],
+        [Finding::SnapshotDamaged { version: 9_000, .. }]
+    ));
+    std::fs::remove_file(ahead).expect("removed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_lake_is_small_opens_and_is_proven() {
+    let files = Files::new();
+    let (mut edge, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
+    let lake = files.open().await;
+    append(&lake, "edge-2", other.statements(1)).await.expect("appended");
+    for _ in 0..COMMITS {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    }
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(report.is_intact(), "{report}");
+    assert_eq!((report.records, report.sources["edge-2"]), (COMMITS as u64 * 2 + 2, 2));
+    let commits = files_of(&log(&files), "json");
+    assert!(commits.len() <= 2 * 250 + 10, "{} commits", commits.len());
+    assert!(!log(&files).join("00000000000000000000.json").exists());
+
+    // Both sources go on where they were, and other programs read all of it.
+    let lake = files.open().await;
+    append(&lake, "edge-2", other.statements(1)).await.expect("appended");
+    assert_eq!(count(&lake).await, (COMMITS * 2 + 4).to_string());
+    let sealed =
+        query(&lake, "SELECT count(*), min(number), max(tree_size) FROM checkpoints").await;
+    let parts: Vec<usize> = sealed[0].split('|').map(|n| n.parse().expect("a number")).collect();
+    assert!(parts[0] > 100 && parts[1] == 1 && parts[2] >= COMMITS * 2, "{parts:?}");
+    lake.close().await.expect("closed");
+    assert_eq!(crate::support::delta_reader::read_with_delta_rs(&files.lake()).rows, COMMITS * 2 + 4);
+    assert!(total(&files.lake()) < 1_500, "{} files", total(&files.lake()));
+
+    let snapshots = files_of(&files.lake().join("snapshots"), "json");
+    assert_eq!(snapshots.len(), 2);
+    for path in &snapshots {
+        let mut flipped = std::fs::read(path).expect("a snapshot");
+        flipped[300] ^= 1;
+        let findings = with(&files, path, &flipped);
+        let named = |finding: &Finding| matches!(finding, Finding::SnapshotDamaged { .. });
+        assert!(findings.iter().any(named), "{findings:?}");
+    }
+    forged_snapshots_are_found(&files, &snapshots[1]);
+    // What other programs would begin with says something else than the commits.
+    let copies = files_of(&log(&files), "parquet");
+    let older = std::fs::read(&copies[0]).expect("a checkpoint");
+    let findings = with(&files, &copies[1], &older);
+    assert!(matches!(&findings[..], [Finding::LogForeign { .. }]), "{findings:?}");
+    let commit = &files_of(&log(&files), "json")[30];
+    let bytes = std::fs::read(commit).expect("a commit");
+    std::fs::remove_file(commit).expect("removed");
+    let findings = check(&files).findings;
+    assert!(findings.iter().any(|f| matches!(f, Finding::CommitMissing { .. })), "{findings:?}");
+    std::fs::write(commit, bytes).expect("restored");
+    assert!(check(&files).is_intact());
+}

@@ -1,0 +1,243 @@
+//! Small files become large ones, commits fail, disks are full: nobody who ships waits for it, and nothing is left behind.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use peak_alloc::PeakAlloc;
+use writ_audit::DecisionKind;
+use writ_audit_lake::storage::Lake;
+use writ_lake_store::delta::table::RecordsTable;
+use writ_audit_lake::verify;
+use writ_audit_lake::verify::Finding;
+
+use crate::support::files::{Files, append, count, parquet_files, query};
+use crate::support::source::{Source, intent, outcome};
+
+/// Far longer than a merge takes.
+const IN_TIME: Duration = Duration::from_secs(60);
+
+/// Waits until there are fewer files than this.
+async fn fewer_files(lake: &Lake, most: u64) {
+    let merged = async {
+        while lake.status().files >= most {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(IN_TIME, merged).await.unwrap_or_else(|_| panic!("{:?}", lake.status()));
+}
+
+fn check(files: &Files) -> verify::VerifyReport {
+    verify::verify(&files.lake(), &[files.public()]).expect("verified")
+}
+
+#[tokio::test]
+async fn small_files_are_merged_and_every_proof_still_holds() {
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
+    let lake = files.open().await;
+    for _ in 0..40 {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    }
+    fewer_files(&lake, 16).await;
+    assert_eq!(count(&lake).await, "80");
+    let sql = "SELECT count(*), min(lake_index), max(lake_index), count(DISTINCT seq) FROM records";
+    assert_eq!(query(&lake, sql).await, ["80|0|79|80"]);
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(report.is_intact(), "{report}");
+    assert_eq!((report.records, report.sealed, report.leftovers.len()), (80, 80, 0));
+    // What was merged is removed at the latest with the next start.
+    let lake = files.open().await;
+    assert_eq!(count(&lake).await, "80");
+    assert_eq!(parquet_files(&files.lake()).len() as u64, lake.status().files);
+    lake.close().await.expect("closed");
+    // The negative control: a merged file is protected like any other.
+    let path = &parquet_files(&files.lake())[0];
+    let mut bytes = std::fs::read(path).expect("file");
+    bytes[200] ^= 1;
+    std::fs::write(path, bytes).expect("written");
+    assert!(!check(&files).is_intact());
+}
+
+#[tokio::test]
+async fn a_merge_that_fails_stops_nothing_and_leaves_nothing() {
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
+    let lake = files.open().await;
+    for _ in 0..3 {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    }
+    std::fs::remove_file(&parquet_files(&files.lake())[1]).expect("removed");
+    for _ in 0..40 {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended all the same");
+    }
+    // The first sixteen stay as they are, and those after them are merged.
+    fewer_files(&lake, 16 + 16).await;
+    assert_eq!(lake.status().failed_commits, 0);
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(matches!(report.findings[..], [Finding::FileMissing { first: 2, .. }]), "{report}");
+    assert_eq!(report.leftovers, Vec::<String>::new());
+}
+
+/// Does this while a file is a pipe that nobody writes: whoever opens it waits until then.
+async fn while_it_hangs(file: &Path, work: impl Future<Output = ()>) {
+    let (aside, pipe) = (file.with_extension("aside"), file.with_extension("pipe"));
+    std::fs::rename(file, &aside).expect("set aside");
+    rustix::fs::mkfifoat(rustix::fs::CWD, file, rustix::fs::Mode::RWXU).expect("a pipe");
+    let done = tokio::time::timeout(IN_TIME, work).await;
+    std::fs::rename(file, &pipe).and_then(|()| std::fs::rename(aside, file)).expect("put back");
+    drop(std::fs::OpenOptions::new().read(true).write(true).open(&pipe).expect("opened"));
+    std::fs::remove_file(pipe).expect("removed");
+    done.expect("nobody who ships waits for that file");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_that_lasts_holds_up_no_commit() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    while_it_hangs(&parquet_files(&files.lake())[0], async {
+        for _ in 0..40 {
+            append(&lake, "edge-1", edge.statements(1)).await.expect("appended all the same");
+        }
+        assert_eq!(lake.status().files, 41, "the control: the merge has not ended");
+    })
+    .await;
+    lake.close().await.expect("closed");
+    assert!(check(&files).is_intact());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_fails_reads_no_history() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    let early = next_commit(&files);
+    for _ in 0..3 {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    }
+    let (framed, in_the_way) = (edge.statements(1), next_commit(&files).with_extension("json.tmp"));
+    std::fs::create_dir(&in_the_way).expect("made");
+    while_it_hangs(&early, async {
+        append(&lake, "edge-1", framed.clone()).await.expect_err("not committed");
+        std::fs::remove_dir(&in_the_way).expect("removed");
+        assert_eq!(append(&lake, "edge-1", framed).await, Ok(8));
+    })
+    .await;
+    lake.close().await.expect("closed");
+}
+
+/// The file of the commit that comes next.
+fn next_commit(files: &Files) -> PathBuf {
+    let log = files.lake().join("records/_delta_log");
+    let version = crate::support::files::files_of(&log, "json").len();
+    log.join(format!("{version:020}.json"))
+}
+
+#[tokio::test]
+async fn a_commit_that_fails_is_refused_and_the_next_one_is_not() {
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    let framed = edge.statements(1);
+    // Its file cannot be written, as on a full disk.
+    let in_the_way = next_commit(&files).with_extension("json.tmp");
+    std::fs::create_dir(&in_the_way).expect("made");
+    append(&lake, "edge-1", framed.clone()).await.expect_err("not committed");
+    assert_eq!((count(&lake).await, lake.status().failed_commits), ("2".to_owned(), 1));
+    assert_eq!(parquet_files(&files.lake()).len(), 1, "nothing is left of it");
+    std::fs::remove_dir(&in_the_way).expect("removed");
+    assert_eq!(append(&lake, "edge-1", framed).await, Ok(4));
+
+    // Somebody else writes the table.
+    let foreign = next_commit(&files);
+    std::fs::write(&foreign, "{}").expect("written");
+    let framed = edge.statements(1);
+    for _ in 0..2 {
+        let refused = append(&lake, "edge-1", framed.clone()).await.expect_err("not ours");
+        let name = foreign.file_name().expect("a name").to_string_lossy().into_owned();
+        assert!(refused.to_string().contains(&name), "{refused}");
+    }
+    assert_eq!(std::fs::read(&foreign).expect("still there"), b"{}");
+    std::fs::remove_file(&foreign).expect("removed");
+    assert_eq!(append(&lake, "edge-1", framed).await, Ok(6));
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(report.is_intact(), "{report}");
+    assert_eq!((report.records, report.leftovers.len()), (6, 0));
+}
+
+#[tokio::test]
+async fn what_an_interrupted_write_left_is_removed_once_its_records_are_elsewhere() {
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    lake.close().await.expect("closed");
+    let left = |first: u64| {
+        let name = format!("records-{first:020}-2-01AN4Z07BY79KA1307SR9X4MV3.parquet");
+        files.lake().join("records").join(name)
+    };
+    let (merged, unseen) = (left(0), left(2));
+    for path in [&merged, &unseen] {
+        std::fs::write(path, "half of it").expect("written");
+    }
+    files.open().await.close().await.expect("closed");
+    assert_eq!((merged.exists(), unseen.exists()), (false, true));
+    assert_eq!(RecordsTable::open(&files.lake()).await.expect("opened").files.len(), 1);
+}
+
+/// Counts what is held, which does not depend on how busy the machine is as the size of the process does.
+#[global_allocator]
+static HELD: PeakAlloc = PeakAlloc;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statements_of_a_megabyte_pass_through_little_memory() {
+    const MIB: usize = 1024 * 1024;
+    let files = Files::new();
+    let mut edge = Source::new("edge-1");
+    let lake = files.open().await;
+    HELD.reset_peak_usage();
+    let before = HELD.current_usage();
+    for round in 0..40 {
+        let statement = |n: usize| {
+            let text =
+                format!("SELECT {}", char::from(b'a' + (n % 20) as u8).to_string().repeat(MIB));
+            intent(&format!("st-{round}-{n}"), &text, DecisionKind::Allow)
+        };
+        let framed = edge.all((0..8).map(statement));
+        append(&lake, "edge-1", framed).await.expect("appended");
+    }
+    fewer_files(&lake, 12).await;
+    assert_eq!(
+        query(&lake, "SELECT count(*) FROM records WHERE length(statement_text) > 1000000").await,
+        ["320"]
+    );
+    let grown = (HELD.peak_usage() - before) / MIB;
+    // The same sixteen files at once took more than a gigabyte.
+    assert!(grown < 400, "{grown} MiB");
+    lake.close().await.expect("closed");
+    assert!(check(&files).is_intact());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_texts_are_not_gathered_to_find_how_their_statements_ended() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(2)).await.expect("appended");
+    let text = "x".repeat(1024 * 1024);
+    let long = |id| [intent(id, &text, DecisionKind::Allow), outcome(id, None)];
+    let framed = edge.all(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
+    append(&lake, "edge-1", framed).await.expect("appended");
+    let session = lake.engine().session().await.expect("a session");
+    let plan = session
+        .sql("EXPLAIN SELECT statement_text, ended_at FROM statements")
+        .await
+        .expect("planned");
+    let plan = crate::support::files::rows(&plan.collect().await.expect("explained")).join("");
+    let (_, sides) = plan.split_once("HashJoinExec").expect("a join");
+    let (gathered, _) = sides.split_once("PacedExec").expect("two sides");
+    assert!(gathered.contains("= outcome") && !gathered.contains("= intent"), "{plan}");
+    lake.close().await.expect("closed");
+}

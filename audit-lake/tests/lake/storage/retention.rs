@@ -1,0 +1,225 @@
+//! Records go by rule, with a proof; what goes without one is found.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use writ_audit::{RecordBody, RetentionRule, SignedRetirement};
+use writ_lake_store::retention::RetentionConfig;
+use writ_audit_lake::storage::{Lake, StorageConfig};
+use writ_audit_lake::verify::{Finding, VerifyReport, verify};
+use writ_audit_lake::{CommitIntervals, Uptime};
+use writ_model::Timestamp;
+
+use crate::support::files::{Files, NOW, QUICK, append, count, parquet_files, query};
+use crate::support::source::{Source, intent};
+
+/// Far longer than it takes.
+const IN_TIME: Duration = Duration::from_secs(60);
+pub const DAY_US: i64 = 24 * 3_600 * 1_000_000;
+
+/// The clocks of a machine: the one that shows the time, and the one that nobody sets. Both in microseconds since a test began.
+#[derive(Clone, Default)]
+pub struct Clocks {
+    shown: Arc<AtomicI64>,
+    lived: Arc<AtomicI64>,
+}
+
+impl Clocks {
+    /// It is so many days later.
+    pub fn on(&self, days: i64) {
+        self.lived.store(days * DAY_US, Ordering::SeqCst);
+        self.set(days);
+    }
+
+    /// The clock is set to so many days later.
+    pub fn set(&self, days: i64) {
+        self.shown.store(days * DAY_US, Ordering::SeqCst);
+    }
+}
+
+pub async fn open(files: &Files, clocks: &Clocks, hold: Option<&str>) -> Lake {
+    open_with(files, clocks, hold, QUICK).await
+}
+
+pub async fn open_with(
+    files: &Files,
+    clocks: &Clocks,
+    hold: Option<&str>,
+    cadence: CommitIntervals,
+) -> Lake {
+    let retention = RetentionConfig {
+        days: Some(400),
+        legal_hold: hold.map(str::to_owned),
+        legal_hold_lifted: hold.is_none().then(|| "case 17".to_owned()),
+    };
+    let Clocks { shown, lived } = clocks.clone();
+    let lived = move || Duration::from_micros(lived.load(Ordering::SeqCst).unsigned_abs());
+    let uptime = Uptime::new(lived);
+    let config = StorageConfig { retention, uptime, ..files.config(cadence) };
+    let clock = move || Timestamp(NOW.0 + shown.load(Ordering::SeqCst));
+    Lake::open(&config, Arc::new(clock)).await.expect("opened")
+}
+
+pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let waited = async {
+        while !is_so().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(IN_TIME, waited).await.unwrap_or_else(|_| panic!("{what}"));
+}
+
+pub fn check(files: &Files) -> VerifyReport {
+    verify(&files.lake(), &[files.public()]).expect("verified")
+}
+
+/// A lake with 10 records from day 0, of which one statement ran past them, and 5 from day 300; it is day 420.
+async fn aged(files: &Files, clock: &Clocks) -> (Lake, Source) {
+    let lake = open(files, clock, Some("case 17")).await;
+    let mut edge = Source::new("edge-1");
+    append(&lake, "edge-1", edge.statements(4)).await.expect("appended");
+    let framed = [
+        edge.statements(0),
+        edge.all([
+            intent("st-long", "SELECT pg_sleep(9)", writ_audit::DecisionKind::Allow),
+            intent("st-lost", "SELECT 1", writ_audit::DecisionKind::Allow),
+        ]),
+    ];
+    append(&lake, "edge-1", framed.concat()).await.expect("appended");
+    // They are derived although they are few.
+    clock.on(2);
+    until("derived", async || lake.status().underived_records == 0).await;
+    clock.on(300);
+    edge.later_us = 300 * DAY_US;
+    let end = edge.all([crate::support::source::outcome("st-long", None)]);
+    append(&lake, "edge-1", [end, edge.statements(2)].concat()).await.expect("appended");
+    until("derived", async || lake.status().underived_records == 0).await;
+    clock.on(420);
+    edge.later_us = 420 * DAY_US;
+    (lake, edge)
+}
+
+/// How many records the table `retirement` proves, and by which rule they went.
+async fn proven(lake: &Lake, files: &Files) -> Vec<String> {
+    let proof = query(lake, "SELECT proof FROM retirement").await.concat();
+    let signed = SignedRetirement::decode(&hex::decode(proof).expect("hex")).expect("a proof");
+    signed.verify(&[files.public()]).expect("signed by the lake");
+    query(lake, "SELECT records, rule FROM retirement").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_records_go_with_a_proof_and_a_legal_hold_is_above_the_rule() {
+    let files = Files::new();
+    let clock = Clocks::default();
+    let (lake, mut edge) = aged(&files, &clock).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(report.is_intact() && report.retired.is_none(), "{report}");
+    assert_eq!(report.records, 17, "the hold");
+
+    let lake = open(&files, &clock, None).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    until("gone", async || count(&lake).await == "9").await;
+    let first = "SELECT min(lake_index), min(seq) FROM records";
+    assert_eq!(query(&lake, first).await, ["10|11"]);
+    let statements = "SELECT count(*), count(ended_at) FROM statements";
+    let rule = "10|records stay for 400 days";
+    assert_eq!(proven(&lake, &files).await, [rule]);
+    until("gone from the tables", async || query(&lake, statements).await == ["6|5"]).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("the chain goes on");
+    lake.close().await.expect("closed");
+    let report = check(&files);
+    assert!(report.is_intact(), "{report}");
+    let expected = "records 0 to 9, on 2025-01-07, as records stay for 400 days";
+    assert_eq!(report.retired.as_deref(), Some(expected));
+    let lake = open(&files, &clock, None).await;
+    assert_eq!(count(&lake).await, "11", "also after a start");
+    assert_eq!(proven(&lake, &files).await, [rule]);
+    lake.close().await.expect("closed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_stays_until_it_is_lifted_by_its_text() {
+    let (files, clock) = (Files::new(), Clocks::default());
+    let (mut lake, mut edge) = aged(&files, &clock).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    let rule = RetentionRule { days: None, legal_hold: Some("case 17; case 18".into()) };
+    append(&lake, "lake:one", Source::new("lake:one").all([RecordBody::Retention(rule)]))
+        .await
+        .expect("appended");
+    let mut config = files.config(QUICK);
+    // A start without a hold lifts case 17 alone.
+    for (said, is_kept, holds) in [
+        (Some("case 18"), true, "case 17; case 18"),
+        (None, true, "case 18"),
+        (None, false, "case 18"),
+    ] {
+        lake.close().await.expect("closed");
+        if !is_kept {
+            std::fs::remove_file(config.key_file.with_file_name("legal_hold.txt"))
+                .expect("removed");
+        }
+        lake = open(&files, &clock, said).await;
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+        assert_eq!(lake.retention().legal_hold.as_deref(), Some(holds));
+    }
+    lake.close().await.expect("closed");
+    assert_eq!(check(&files).retired, None);
+    config.retention.legal_hold_lifted = Some("case 18".into());
+    let now = Timestamp(NOW.0 + clock.shown.load(Ordering::SeqCst));
+    Lake::open(&config, Arc::new(move || now))
+        .await
+        .expect("lifted")
+        .close()
+        .await
+        .expect("closed");
+    let lake = open(&files, &clock, None).await;
+    until("the control", async || count(&lake).await == "14").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_goes_without_a_proof_is_found() {
+    let files = Files::new();
+    let clock = Clocks::default();
+    let (lake, mut edge) = aged(&files, &clock).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    lake.close().await.expect("closed");
+    let lake = open(&files, &clock, None).await;
+    until("gone", async || count(&lake).await == "7").await;
+    lake.close().await.expect("closed");
+    assert!(check(&files).is_intact(), "the control");
+    // Somebody who has another key says that the lake did it.
+    let stranger = writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public();
+    let report = verify(&files.lake(), &[stranger]).expect("verified");
+    let is_named = |finding: &Finding| matches!(finding, Finding::Removed { records: 10, .. });
+    assert!(report.findings.iter().any(is_named), "{report}");
+    // Somebody removes a file.
+    let file = parquet_files(&files.lake()).pop().expect("a file");
+    std::fs::remove_file(file).expect("removed");
+    let report = check(&files);
+    let is_missing = |finding: &Finding| matches!(finding, Finding::FileMissing { .. });
+    assert!(report.findings.iter().any(is_missing), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_week_of_a_small_lake_goes_at_once_and_not_more() {
+    let (files, clock) = (Files::new(), Clocks::default());
+    let (lake, mut edge) = (open(&files, &clock, None).await, Source::new("edge-1"));
+    for day in 0..20 {
+        clock.on(day * 2);
+        edge.later_us = day * 2 * DAY_US;
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+        clock.on(day * 2 + 2);
+        until("derived", async || lake.status().underived_records == 0).await;
+    }
+    // The rule, what makes sure of the clock, and the days of one part.
+    clock.on(400 + 3 + 8);
+    edge.later_us = 411 * DAY_US;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    let first = "SELECT min(lake_index) FROM records";
+    until("gone", async || query(&lake, first).await == ["8"]).await;
+    lake.close().await.expect("closed");
+    assert!(check(&files).is_intact());
+}

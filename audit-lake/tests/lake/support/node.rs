@@ -1,0 +1,163 @@
+//! What a control plane would have given: a CA, certificates, a signed configuration and tokens.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use prost::Message;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use writ_model::{Actor, Epoch, Principal, Timestamp};
+use writ_node::token::{Audience, TokenClaims};
+use writ_node::{config_store, token};
+use writ_proto::v1;
+
+use crate::support::files::NOW;
+
+const HOUR_US: i64 = 3_600_000_000;
+
+/// Signs everything.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    pub ca_pem: String,
+    config_key: Ed25519KeyPair,
+    token_key: Ed25519KeyPair,
+    /// Who is enrolled; nobody: it is a control plane that tells nothing of nodes.
+    nodes: Vec<v1::EnrolledNode>,
+}
+
+/// A certificate and its key, PEM.
+#[derive(Clone)]
+pub struct Certified {
+    pub certificate: String,
+    pub key: String,
+}
+
+fn signing_key(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("seed")
+}
+
+fn principal(id: &str, groups: &[&str], on_behalf_of: &str) -> v1::resource::Kind {
+    v1::resource::Kind::Principal(v1::Principal {
+        id: id.into(),
+        display_name: id.into(),
+        groups: groups.iter().map(|group| (*group).to_owned()).collect(),
+        on_behalf_of: on_behalf_of.into(),
+        disabled: false,
+        token_generation: 0,
+    })
+}
+
+impl Authority {
+    pub fn new() -> Self {
+        let key = KeyPair::generate().expect("key");
+        let mut params = CertificateParams::new(vec![]).expect("params");
+        // Not the leaves' name: OpenSSL would take them for self-signed.
+        params.distinguished_name.push(DnType::CommonName, "Test CA");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca_pem = params.self_signed(&key).expect("signed").pem();
+        let issuer = Issuer::new(params, key);
+        let (config_key, token_key) = (signing_key(1), signing_key(2));
+        Self { issuer, ca_pem, config_key, token_key, nodes: Vec::new() }
+    }
+
+    /// Binds `name` to the key of a certificate, for an environment.
+    pub fn enrol(&mut self, name: &str, certified: &Certified, environment: &str) {
+        let certificate = CertificateDer::from_pem_slice(certified.certificate.as_bytes());
+        let key = writ_node::peer::key_digest(&certificate.expect("pem")).expect("a key").to_vec();
+        let (name, environment) = (name.to_owned(), environment.to_owned());
+        self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
+    }
+
+    /// A certificate for localhost with these identities.
+    pub fn certify(&self, uris: &[&str]) -> Certified {
+        let key = KeyPair::generate().expect("key");
+        let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+        let mut params = CertificateParams::new(names).expect("params");
+        for uri in uris {
+            params.subject_alt_names.push(SanType::URI((*uri).try_into().expect("ASCII")));
+        }
+        let certificate = params.signed_by(&key, &self.issuer).expect("signed").pem();
+        Certified { certificate, key: key.serialize_pem() }
+    }
+
+    /// Makes `data_dir` that of an enrolled lake with a last known good configuration.
+    pub fn enrol_lake(&self, data_dir: &Path) {
+        self.settle(data_dir, self.certify(&["writ://lake/lake-1"]));
+    }
+
+    /// The same for the node of this certificate.
+    pub fn settle(&self, data_dir: &Path, Certified { certificate, key }: Certified) {
+        let certificate = v1::Certificate {
+            certificate_pem: certificate,
+            ca_pem: self.ca_pem.clone(),
+            expires_at_micros: NOW.0 + HOUR_US,
+            config_key_id: "k1".into(),
+            config_key: self.config_key.public_key().as_ref().to_vec(),
+            event: 1,
+        };
+        let mut identity = certificate.encode_length_delimited_to_vec();
+        identity.extend(key.encode_length_delimited_to_vec());
+        std::fs::create_dir_all(data_dir).expect("directory");
+        std::fs::write(data_dir.join("identity.pb"), identity).expect("identity");
+        std::fs::write(data_dir.join("last-known-good.pb"), self.snapshot().encode_to_vec())
+            .expect("configuration");
+    }
+
+    fn snapshot(&self) -> v1::Snapshot {
+        let token_key = v1::TokenKey {
+            id: "t1".into(),
+            ed25519_public: self.token_key.public_key().as_ref().to_vec(),
+        };
+        let kinds = [
+            principal("user:erin", &["auditors"], ""),
+            principal("user:root", &["admins"], ""),
+            principal("user:pat", &["auditors-test"], ""),
+            principal("user:dana", &["developers"], ""),
+            principal("agent:helper", &["auditors"], "user:dana"),
+            principal("user:paula", &["auditors-prod"], ""),
+            principal("user:olga", &["shop-team"], ""),
+            principal("service:billing", &["developers"], ""),
+            principal("agent:copilot", &[], "user:dana"),
+            v1::resource::Kind::Group(v1::Group {
+                name: "shop-team".into(),
+                owns: vec!["shop".into()],
+            }),
+            v1::resource::Kind::TokenKey(token_key),
+        ];
+        let resources: BTreeMap<String, Vec<u8>> = kinds
+            .into_iter()
+            .chain(self.nodes.iter().cloned().map(v1::resource::Kind::Node))
+            .enumerate()
+            .map(|(n, kind)| (format!("r/{n}"), v1::Resource { kind: Some(kind) }.encode_to_vec()))
+            .collect();
+        let signed = config_store::sign("", Epoch(3), NOW.0, &resources, "k1", &self.config_key);
+        let resources =
+            resources.into_iter().map(|(key, resource)| v1::KeyedResource { key, resource });
+        v1::Snapshot { signed: Some(signed), resources: resources.collect() }
+    }
+
+    /// A token for the lake that ends `lasts_s` seconds after now.
+    pub fn token(&self, principal: &str, lasts_s: i64) -> String {
+        self.token_for(principal, lasts_s, Audience::Lake)
+    }
+
+    /// A token for `audience`, also of somebody who is not there.
+    pub fn token_for(&self, principal: &str, lasts_s: i64, audience: Audience) -> String {
+        let principal = Principal {
+            id: principal.parse().expect("id"),
+            display_name: String::new(),
+            groups: [].into(),
+            on_behalf_of: None,
+            disabled: false,
+            token_generation: 0,
+        };
+        let actor = Actor { principal, chain: Vec::new() };
+        let pkcs8 = self.token_key.to_pkcs8().expect("pkcs8");
+        let issued = Timestamp(NOW.0 - HOUR_US);
+        let ends = Timestamp(NOW.0 + lasts_s * 1_000_000);
+        let claims = TokenClaims::new(&actor, None, audience, (issued, ends), "j1".into());
+        token::issue(&claims, "t1", pkcs8.as_ref()).expect("token")
+    }
+}
