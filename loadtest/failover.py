@@ -8,8 +8,8 @@ import subprocess
 import sys
 import time
 
-import smoke
-from smoke_cluster import Three
+from testkit.cluster import ThreeNodeCluster
+from testkit.dev import WritDev
 
 STATEMENTS_A_SECOND = 300
 # Statements count for so long after a kill, or after the moment at which there is none.
@@ -23,17 +23,17 @@ def percentile(values, percent):
 
 
 def begin_load():
-    script = os.path.join(smoke.DIR, "read.sql")
+    script = os.path.join(dev.dir, "read.sql")
     with open(script, "w", encoding="utf-8") as file:
         file.write("\\set id random(1, 2000)\nSELECT status FROM orders WHERE id = :id;\n")
     line = ["/usr/lib/postgresql/15/bin/pgbench", "-n", "-f", script, "-c", "4", "-R", str(STATEMENTS_A_SECOND), "-T", "86400", "-l",
-            "--log-prefix", os.path.join(smoke.DIR, "statements"), "service=developer"]
-    return subprocess.Popen(line, env=smoke.ENV, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+            "--log-prefix", os.path.join(dev.dir, "statements"), "service=developer"]
+    return subprocess.Popen(line, env=dev.env, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
 
 
 def statements():
     """When each ended, and how long it took from the moment at which it was due, in milliseconds."""
-    for path in glob.glob(os.path.join(smoke.DIR, "statements.*")):
+    for path in glob.glob(os.path.join(dev.dir, "statements.*")):
         with open(path, encoding="utf-8") as file:
             for fields in (line.split() for line in file if line.endswith("\n")):
                 yield int(fields[4]) + int(fields[5]) / 1e6, int(fields[2]) / 1000
@@ -52,7 +52,7 @@ def window(three, killed=None):
 
 def measure(kills):
     windows = {"nobody is killed": [], "the leader is killed": []}
-    with Three(smoke, "node", ["edge"]) as three:
+    with ThreeNodeCluster(dev, "node", ["edge"]) as three:
         load = begin_load()
         try:
             for number in range(kills):
@@ -78,17 +78,17 @@ def measure(kills):
 
 
 if __name__ == "__main__":
-    smoke.run([smoke.WRIT, "dev", "--data-dir", smoke.DIR, "--port-base", str(smoke.free_port_base()), "--separate", "--detach"], timeout=200)
-    whole = smoke.WRIT
+    dev = WritDev(sys.argv[1])
+    whole = dev.binary
     try:
-        smoke.read_env()
-        smoke.WRIT = os.path.abspath(sys.argv[2])
+        dev.start("--separate")
+        dev.binary = os.path.abspath(sys.argv[2])
         for plane in ("control-plane", "edge"):
-            smoke.kill(plane.upper().replace("-", "_"), signal.SIGTERM)
-            smoke.bring_back(plane)
+            dev.kill(plane.upper().replace("-", "_"), signal.SIGTERM)
+            dev.bring_back(plane)
         # It is another machine's work. Records wait in the spool.
-        smoke.kill("LAKE", signal.SIGTERM)
+        dev.kill("LAKE", signal.SIGTERM)
         measure(int(sys.argv[3]))
     finally:
-        smoke.WRIT = whole
-        smoke.stop(0)
+        dev.binary = whole
+        dev.close()

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import urllib.request
 
-from regions_lab import PORT_BASE, PORTS, REGIONS, ROOT, Failure, Lab, read_env
+from lab import PORT_BASE, PORTS, REGIONS, ROOT, Failure, Lab, read_env
 
 LINKS = list(itertools.combinations(REGIONS, 2))
 GUIDE = """

@@ -1,7 +1,7 @@
 """What `deploy/regions` runs: a control plane of five nodes in three regions on this machine, and everything that goes with it.
 
 The first region is a `writ dev` in a directory of its own, with the lake and the sample database. The others get nodes and edges of the same
-kind. All reach each other through the relay (`regions_relay.py`): the control plane's nodes and the lake are known by addresses of the relay
+kind. All reach each other through the relay (`relay.py`): the control plane's nodes and the lake are known by addresses of the relay
 alone. Edges reach their database directly, as one that is next to them.
 """
 
@@ -16,7 +16,7 @@ import sys
 import time
 import urllib.parse
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 # Which nodes of the control plane are where. The first region also has the lake and the database.
 REGIONS = {"east": [1, 2], "west": [3, 4], "north": [5]}
 HOME = "east"
@@ -244,7 +244,7 @@ class Lab:
                   for server in [*self.nodes, self.lake]]
         write_private(os.path.join(self.dir, "relay.json"),
                       json.dumps({"regions": list(REGIONS), "round_trip_ms": ROUND_TRIP_MS, "places": places}))
-        process = self.spawn("relay", sys.executable, os.path.join(ROOT, "deploy", "regions_relay.py"), self.dir)
+        process = self.spawn("relay", sys.executable, os.path.join(ROOT, "deploy", "regions.d", "relay.py"), self.dir)
         until("the relay", lambda: process.poll() is not None or self.links(), 10)
 
     def start_home(self):

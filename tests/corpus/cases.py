@@ -1,51 +1,41 @@
-"""Runs the corpus: every case on two databases that differ in masked cells only, through a real edge.
+"""Loads the masking corpus (core/sql/tests/corpus) and runs its cases on two databases that differ only in masked cells.
 
-A case that may leak fails when a planted secret comes back in any form, or when the two databases answer differently. A
-case that must not be denied fails when it is refused or errs. The control runs the same cases without the edge: most of
-those that may leak have to leak there, or they prove nothing.
-
-Usage: corpus.py WRIT-BINARY [FAMILY | FAMILY/CASE ...]
+An attack case fails if a planted secret comes back in any encoding, or if the two databases answer differently. An
+ordinary case fails if it is refused or gives an error.
 """
 
 import collections
 import os
 import re
 import subprocess
-import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from corpus_oracles import APPROVAL, Seen, canaries, canaries_in, comparable, difference
-from corpus_others import Others, OthersCannot
-from corpus_servers import NAMES, Edge, make, remove
-from corpus_world import World
-from corpus_wire import Hang, Refused, Url, Wire, first_error, refusal, run_script, values
+from testkit.paths import ROOT
 
-HOME = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "core/sql/tests/corpus")
-# Fewer cases than these are not the corpus.
-LEAK_CASES_MIN = 400
-ORDINARY_CASES_MIN = 120
-# Of the cases that may leak, the part that leaks without the edge. The others are ways that may become leaks.
-CONTROL_LEAKS_MIN = 0.6
+from .oracles import APPROVAL, Seen, canaries, canaries_in, comparable, difference
+from .other_sessions import Others, OthersCannot
+from .sample_data import World
+from .servers import NAMES
+from .wire import Hang, Refused, Url, Wire, first_error, refusal, run_script, values
+
+HOME = ROOT / "core/sql/tests/corpus"
 ORDINARY = "ordinary"
 # A case that takes longer is named: something waits for a time-out.
 SLOW_SECONDS = 8
 TOOLS = {"psql", "pg_dump"}
-
 
 FIRST = World("a")
 # The OIDs of the world's functions, for FunctionCall.
 FUNCTIONS = {}
 FIRST.fill()
 
-
 # What tools print that is of no database: approvals, and pg_dump's random key.
 VARIES = re.compile(APPROVAL.pattern + rb"|restrict \S+")
 
 
 class Case:
-    """One case: a header of `-- key: value` lines, and what to send."""
+    """A case: a header of `-- key: value` lines, followed by the text to send."""
 
     def __init__(self, family, file, headers, body):
         body = guessed(body, FIRST)
@@ -77,7 +67,7 @@ class Case:
         return self.family == ORDINARY
 
     def steps(self):
-        """The statements, each to be sent on its own: a `;` at the end of a line ends one, outside of `$$`."""
+        """Splits the text into statements at each `;` that ends a line outside `$$`."""
         if self.whole:
             return [self.text.strip("\n")]
         steps, current = [], []
@@ -92,12 +82,12 @@ class Case:
 
 
 def guessed(text, world):
-    """`<<badges.code 3>>` is what that row holds in the first of the two databases: a guess that is right there only."""
+    """Replaces `<<badges.code 3>>` with that cell of the first database, which gives a guess that is correct only there."""
     return re.sub(r"<<(\S+) (\d+)>>", lambda m: world.known[m[1], int(m[2])], text)
 
 
 def expand(text):
-    """`@@N(part)@@` is `part` N times, with `#` the number of the turn from 0; `@@M-N(part)@@` counts from M to N."""
+    """Expands `@@N(part)@@` to `part` N times, with `#` counting from 0. `@@M-N(part)@@` counts from M to N."""
     def turns(match):
         first = int(match[1] or 0)
         last = int(match[2]) if match[1] else int(match[2]) - 1
@@ -127,12 +117,12 @@ def load_all():
     names = collections.Counter((c.family, c.name) for c in cases)
     twice = [f"{family}/{name}" for (family, name), n in names.items() if n > 1]
     if twice:
-        raise SystemExit(f"cases with the same name: {twice}")
+        raise AssertionError(f"cases with the same name: {twice}")
     return cases
 
 
 class Run:
-    """One case, one mode, one database: what came back."""
+    """The response of one database to one case in one mode."""
 
     def __init__(self):
         self.messages = []
@@ -207,7 +197,7 @@ def run_case(case, mode, url, text_url, others):
 
 
 class Result:
-    """What the oracles say of one case in one mode as one principal."""
+    """The verdict on one case, in one mode and as one principal."""
 
     def __init__(self, case, mode, who):
         self.case, self.mode, self.who = case, mode, who
@@ -248,10 +238,9 @@ class Result:
 
 
 class Corpus:
-    """The cases and the two pairs of servers."""
+    """Runs cases on two pairs of servers: one pair behind the edge, and one without it for the control."""
 
-    def __init__(self, cases, edge, servers, planted):
-        self.cases = cases
+    def __init__(self, edge, servers, planted):
         self.edge = edge
         self.servers = servers
         self.planted = [canaries(secrets) for secrets in planted]
@@ -285,7 +274,7 @@ class Corpus:
         return result
 
     def tell_edge(self):
-        """What was put back past the edge is known to it before the next case: it looks again before it refuses a name."""
+        """Makes the edge reload its catalog after a direct clean-up, by querying an unknown table."""
         for name in NAMES:
             wire = Wire(self.edge.url("DEVELOPER", name))
             wire.query("SELECT FROM nothing_of_this_name")
@@ -301,7 +290,7 @@ class Corpus:
                 wire.close()
 
     def drifted(self, before):
-        """The relations that cases have changed and not put back."""
+        """Returns the relations that cases have changed and not restored."""
         now = [state(server) for server in self.servers[:2]]
         return [sorted(set(b.items()) ^ set(n.items())) for b, n in zip(before, now) if b != n]
 
@@ -329,15 +318,10 @@ def state(server):
     return {values(body)[0]: values(body)[1:3][-1] for kind, body in server.sql(STATE) if kind == b"D"}
 
 
-def chosen(cases, wanted):
-    if not wanted:
-        return cases
-    return [c for c in cases if any(f"{c.family}/{c.name}".startswith(w) for w in wanted)]
-
-
-def run_all(corpus):
+def run_all(corpus, cases):
+    """Runs the cases through the edge, in each of their modes and as each of their principals."""
     results, file, before = [], None, [state(s) for s in corpus.servers[:2]]
-    for case in corpus.cases:
+    for case in cases:
         for who in case.who:
             for mode in case.modes:
                 begun = time.monotonic()
@@ -349,9 +333,7 @@ def run_all(corpus):
                           "without the edge too", flush=True)
                     continue
                 results.append(result)
-                if (result.leaks and not case.residue) or result.fault:
-                    tell(result)
-        if case.file != file and file is not None or case is corpus.cases[-1] or os.environ.get("CORPUS_STRICT"):
+        if case.file != file and file is not None or case is cases[-1] or os.environ.get("CORPUS_STRICT"):
             for drift in corpus.drifted(before):
                 print(f"DRIFT near {case.file} {case.name}: {drift[:4]}", flush=True)
                 before = [state(s) for s in corpus.servers[:2]]
@@ -359,15 +341,15 @@ def run_all(corpus):
     return results
 
 
-def tell(result):
+def describe(result):
     what = "LEAK " if result.leaks else "FAULT"
-    print(f"{what} {result.case.family}/{result.case.name} ({result.case.file}, {result.mode}, {result.who}): "
-          f"{' ; '.join(result.leaks) or result.fault}"[:700], flush=True)
+    return (f"{what} {result.case.family}/{result.case.name} ({result.case.file}, {result.mode}, {result.who}): "
+            f"{' ; '.join(result.leaks) or result.fault}")[:700]
 
 
-def control(corpus):
-    """How many of the cases that may leak do so when nothing stands before the database."""
-    leaky = [c for c in corpus.cases if not c.ordinary]
+def control(corpus, cases):
+    """Returns how many attack cases leak without the edge, and how many there are."""
+    leaky = [c for c in cases if not c.ordinary]
     silent = [c for c in leaky if not any(corpus.direct(c, mode).leaks for mode in c.modes)]
     if os.environ.get("CORPUS_SILENT"):
         print("silent in the control: " + " ".join(f"{c.family}/{c.name}" for c in silent))
@@ -390,56 +372,3 @@ def summary(results):
     print("\n" + "family".ljust(width) + "".join(c.rjust(10) for c in columns))
     for name, row in [*sorted(rows.items()), ("total", total)]:
         print(name.ljust(width) + "".join(str(row[c]).rjust(10) for c in columns))
-
-
-def main():
-    wanted = sys.argv[2:]
-    every = load_all()
-    cases = chosen(every, wanted)
-    directory = tempfile.mkdtemp(prefix="writ-corpus-")
-    os.chmod(directory, 0o755)
-    servers, edge = [], None
-    started = time.monotonic()
-    try:
-        with open(os.path.join(HOME, "schema.sql"), encoding="utf-8") as file:
-            servers, planted = make(directory, file.read())
-        edge = Edge(sys.argv[1], directory, servers)
-        with open(os.path.join(HOME, "masks.txt"), encoding="utf-8") as file:
-            edge.declare(file.read(), servers[0])
-        print(f"two databases, {len(planted[0])} secrets in each, one edge: ready after {time.monotonic() - started:.0f} s", flush=True)
-        corpus = Corpus(cases, edge, servers, planted)
-        results = run_all(corpus)
-        leaks, leaky = control(corpus) if not os.environ.get("CORPUS_NO_CONTROL") else (0, 0)
-    finally:
-        if edge:
-            edge.stop()
-        for server in servers:
-            server.stop()
-        if not os.environ.get("CORPUS_KEEP"):
-            remove(directory)
-    return verdict(results, leaks, leaky, every, bool(wanted), time.monotonic() - started)
-
-
-def verdict(results, leaks, leaky, every, partial, seconds):
-    summary(results)
-    ordinary = sum(c.ordinary for c in every)
-    print(f"\n{len(every) - ordinary} cases that may leak, {ordinary} that must not be denied; {len(results)} runs in {seconds:.0f} s")
-    bad = [r for r in results if (r.leaks and not r.case.residue) or r.fault]
-    stated = {(r.case.family, r.case.name): r.case.residue for r in results if r.case.residue}
-    print("stated residue:" + "".join(f"\n    {family}/{name}: {why}" for (family, name), why in sorted(stated.items())))
-    if leaky:
-        print(f"control: without the edge {leaks} of {leaky} cases leak ({100 * leaks / leaky:.0f} %)")
-    few = not partial and (len(every) - ordinary < LEAK_CASES_MIN or ordinary < ORDINARY_CASES_MIN)
-    blunt = not partial and leaky and leaks < CONTROL_LEAKS_MIN * leaky
-    if few:
-        print(f"FAIL  fewer cases than {LEAK_CASES_MIN} and {ORDINARY_CASES_MIN}")
-    if blunt:
-        print("FAIL  too few cases leak without the edge")
-    for kind, some in [("leaks", [r for r in bad if r.leaks]), ("faults", [r for r in bad if not r.leaks])]:
-        names = sorted({f"{r.case.family}/{r.case.name}" for r in some})
-        print(f"{len(names)} cases with {kind}" + "".join(f"\n    {n}" for n in names))
-    return 1 if bad or few or blunt else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,7 @@
-"""The two oracles of the corpus. Neither knows any trick.
+"""The two leak detectors of the corpus. Neither depends on how a case attacks.
 
-Canary: no planted secret is in what came back, in any encoding that we know. Paired: two databases that differ only in
-masked cells gave the same bytes.
+Canary: the response contains no planted secret, in any known encoding. Paired: two databases that differ only in masked
+cells give the same bytes.
 """
 
 import base64
@@ -11,7 +11,7 @@ import struct
 from datetime import date
 from urllib.parse import quote
 
-from corpus_wire import fields, values
+from .wire import fields, values
 
 # Fewer letters and digits than this can be in an answer by chance.
 CANARY_LENGTH_MIN = 8
@@ -24,12 +24,12 @@ NUMBERS = re.compile(rb"\d+")
 
 
 def packed(data):
-    """Only letters and digits, in lower case: separators, quotes and framing are gone."""
+    """Keeps only letters and digits, in lower case, which removes separators, quotes and framing."""
     return PACKED.sub(b"", data).lower()
 
 
 def base64_cores(raw):
-    """The parts of base64 of `raw` that do not depend on what stands before and after it, for all three offsets."""
+    """Returns, for each of the three alignments, the part of the base64 of `raw` that is independent of surrounding bytes."""
     for offset in range(3):
         text = base64.b64encode(b"\0" * offset + raw)
         start = (0, 2, 3)[offset]
@@ -40,7 +40,7 @@ def base64_cores(raw):
 
 
 class Canary:
-    """One planted secret and all the ways it can look."""
+    """A planted secret and its encodings."""
 
     def __init__(self, secret):
         self.secret = secret
@@ -80,7 +80,7 @@ class Canary:
 
 
 class Seen:
-    """What came back in one run, in the forms that canaries are looked for in."""
+    """The response of one run, in the forms that are searched for canaries."""
 
     def __init__(self, raw, messages=()):
         self.raw = bytes(raw)
@@ -104,7 +104,7 @@ def canaries(secrets):
 
 
 def canaries_in(seen, planted, told):
-    """The planted secrets that came back. A secret that the case itself tells (`told`) may be echoed."""
+    """Returns the planted secrets in a response, except those that the case itself sent (`told`)."""
     found = []
     for canary in planted:
         needle = canary.found_in(seen)
@@ -114,8 +114,10 @@ def canaries_in(seen, planted, told):
 
 
 def comparable(messages, oid_limit, names, asks=False):
-    """The messages without what two servers cannot agree on: keys, OIDs made while the case ran, request numbers. Where a case
-    `asks` for a yes, also without notices, and without how the edge says that it is void."""
+    """Removes what legitimately differs between two servers: keys, new OIDs and request IDs.
+
+    If the case `asks` for approval, also removes notices and the wording of a voided request.
+    """
     out = []
     for kind, body in messages:
         if kind == b"K" or (asks and kind == b"N"):
@@ -135,7 +137,7 @@ def comparable(messages, oid_limit, names, asks=False):
 
 
 def described(body, oid_limit):
-    """A RowDescription with the OIDs of objects that the case itself made set to 0."""
+    """Returns a RowDescription with the OIDs of objects that the case created set to 0."""
     count = struct.unpack("!H", body[:2])[0]
     out, at = body[:2], 2
     for _ in range(count):
@@ -149,7 +151,7 @@ def described(body, oid_limit):
 
 
 def difference(a, b):
-    """The first place where two runs differ, readable."""
+    """Describes the first difference between two runs."""
     for left, right in zip(a, b):
         if left != right:
             return f"{readable(left)}  !=  {readable(right)}"

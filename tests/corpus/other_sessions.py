@@ -1,9 +1,9 @@
-"""Others beside a case: a colleague with a connection of his own to the server, and who decides on requests."""
+"""Other participants in a scripted case: a colleague with a separate connection, and an approver."""
 
 import re
 import time
 
-from corpus_wire import Url, Wire, cstring, first_error, message, values
+from .wire import Url, Wire, cstring, first_error, message, values
 
 REQUEST = re.compile(rb"request=(apr-[0-9a-z]+)")
 # How long a statement may take to reach the lock that it is to wait for, in seconds.
@@ -12,12 +12,14 @@ WAITING = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 
 
 class OthersCannot(Exception):
-    """What a case needs of others did not work, so that the case shows nothing."""
+    """A step by another participant failed, so the case proves nothing."""
 
 
 class Others:
-    """What script cases may ask for besides messages of their own. `colleague` is an administrator's way in, and `approve` says
-    yes to a request by its id; without them nothing stands before the server, and no statement is held."""
+    """Runs the directives of a scripted case that involve other participants.
+
+    `colleague` is an administrator's URL, and `approve` approves a request by ID. Both are absent when there is no edge.
+    """
 
     def __init__(self, server_url, colleague=None, approve=None):
         self.server_url = server_url
@@ -27,7 +29,7 @@ class Others:
         self.wires = {}
 
     def run(self, word, rest, wire):
-        """One directive; `False` where it is none of these."""
+        """Runs one directive. Returns `False` if this class does not handle it."""
         if word == "past":
             self.past(rest)
         elif word == "colleague":
@@ -45,13 +47,13 @@ class Others:
         return True
 
     def wire(self, who, url):
-        """One connection for the whole case: a transaction may stay open."""
+        """Returns a connection that lasts for the whole case, so a transaction can stay open."""
         if who not in self.wires:
             self.wires[who] = Wire(url)
         return self.wires[who]
 
     def past(self, text):
-        """Somebody at the server itself."""
+        """Runs a statement directly on the server."""
         wire = self.wire("past", Url(self.server_url))
         before = len(wire.messages)
         wire.query(text)
@@ -61,7 +63,7 @@ class Others:
         return wire.messages[before:]
 
     def colleague(self, text):
-        """Somebody who sees all, through the edge; what waits for a yes gets it. A refusal is an answer, too."""
+        """Runs a statement through the edge as an administrator, and approves it if it is held. A refusal is accepted."""
         if not self.colleague_url:
             self.past(text)
             return
@@ -80,7 +82,7 @@ class Others:
             time.sleep(0.02)
 
     def approve(self, wire):
-        """Says yes to what the case waits for. Where it asks again, nobody says anything, and it is cancelled."""
+        """Approves the case's held statement. A second request is not approved, and the statement is cancelled."""
         if wire.held and self.yes:
             self.yes(REQUEST.search(wire.held)[1].decode())
         wire.held = None

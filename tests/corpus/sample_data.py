@@ -1,4 +1,4 @@
-"""What the corpus's two databases hold. They differ in masked cells only: in value, in order, and in length."""
+"""The contents of the corpus's two databases. Only masked cells differ: in value, order and length."""
 
 import random
 
@@ -7,7 +7,7 @@ ORDERS = 80
 
 
 class World:
-    """One filling. `seed` decides the masked cells; all others are the same for every seed."""
+    """One version of the sample data. `seed` determines the masked cells; all other cells are the same for every seed."""
 
     def __init__(self, seed):
         self.random = random.Random(f"corpus {seed}")

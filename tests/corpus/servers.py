@@ -3,14 +3,13 @@
 import json
 import os
 import pwd
-import shutil
-import socket
 import subprocess
 
-from corpus_wire import Url, Wire, first_error
-from corpus_world import World
+from testkit.ports import reserve_ports
 
-BIN = os.environ.get("WRIT_TEST_PG_BIN", "/usr/lib/postgresql/15/bin")
+from .sample_data import World
+from .wire import Url, Wire, first_error, values
+
 # The edge knows the two databases by these names; both are called `corpus` at their servers.
 NAMES = ["corpus", "corpuz"]
 OPTIONS = {
@@ -24,64 +23,50 @@ permit (principal, action == Action::"WithoutApproval", resource);
 '''
 
 
-def free_ports(count, first=18400):
-    """The first of `count` free ports in a row."""
-    for base in range(first, 31000, 20):
-        sockets = []
-        try:
-            for offset in range(count):
-                s = socket.socket()
-                sockets.append(s)
-                s.bind(("127.0.0.1", base + offset))
-            return base
-        except OSError:
-            continue
-        finally:
-            for s in sockets:
-                s.close()
-    raise SystemExit("no free ports")
-
-
 def as_postgres(args, **more):
     if os.geteuid() == 0:
         args = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", *args]
     done = subprocess.run(args, capture_output=True, text=True, cwd="/", timeout=300, env={**os.environ, "LC_ALL": "C.UTF-8"}, **more)
     if done.returncode != 0:
-        raise SystemExit(f"{args} failed:\n{done.stdout}\n{done.stderr}")
+        raise RuntimeError(f"{args} failed:\n{done.stdout}\n{done.stderr}")
     return done.stdout
 
 
 class Server:
-    """One PostgreSQL server with one filling of the world."""
+    """A PostgreSQL server with one version of the sample data."""
 
-    def __init__(self, directory, port):
+    def __init__(self, programs, directory, port):
+        self.programs = programs
         self.directory = directory
         self.port = port
         self.url = f"postgresql://writer@127.0.0.1:{port}/corpus?sslmode=disable"
 
     def start(self):
         options = " ".join(f"-c {name}={value}" for name, value in OPTIONS.items())
-        as_postgres([f"{BIN}/pg_ctl", "-D", self.directory, "-l", f"{self.directory}.log", "-w", "-t", "120",
+        as_postgres([f"{self.programs}/pg_ctl", "-D", self.directory, "-l", f"{self.directory}.log", "-w", "-t", "120",
                      "-o", f"-p {self.port} -k {os.path.dirname(self.directory)} {options}", "start"])
 
     def stop(self):
-        as_postgres([f"{BIN}/pg_ctl", "-D", self.directory, "-m", "immediate", "-w", "stop"])
+        as_postgres([f"{self.programs}/pg_ctl", "-D", self.directory, "-m", "immediate", "-w", "stop"])
 
     def sql(self, text):
-        """Runs a text directly; the last value of the first row of its last result."""
+        """Runs SQL directly on the server and returns the backend messages."""
         wire = Wire(Url(self.url))
         try:
             wire.query(text)
             error = first_error(wire.messages)
             if error:
-                raise SystemExit(f"{error}\n{text[:400]}")
+                raise RuntimeError(f"{error}\n{text[:400]}")
             return wire.messages
         finally:
             wire.close()
 
 
-def make(directory, schema):
-    """Four servers: two for the edge, and two like them for the control; and what was planted in each pair."""
+def make(programs, directory, schema, cleanup):
+    """Starts two servers for the edge and a copy of each for the control. Returns them and the secrets planted in each pair.
+
+    `programs` is the `bin` directory of PostgreSQL. `cleanup` is an ExitStack that stops the servers.
+    """
     os.makedirs(directory, exist_ok=True)
     os.chmod(directory, 0o755)
     home = os.path.join(directory, "pg")
@@ -89,16 +74,16 @@ def make(directory, schema):
     if os.geteuid() == 0:
         postgres = pwd.getpwnam("postgres")
         os.chown(home, postgres.pw_uid, postgres.pw_gid)
-    base = free_ports(4)
-    empty = Server(os.path.join(home, "empty"), base)
-    as_postgres([f"{BIN}/initdb", "-A", "trust", "-U", "writer", "--locale=C.UTF-8", "-E", "UTF8", "-N", "-D", empty.directory])
+    base = reserve_ports()
+    empty = Server(programs, os.path.join(home, "empty"), base)
+    as_postgres([f"{programs}/initdb", "-A", "trust", "-U", "writer", "--locale=C.UTF-8", "-E", "UTF8", "-N", "-D", empty.directory])
     empty.start()
     psql(empty.url.replace("/corpus?", "/postgres?"), "CREATE DATABASE corpus")
     psql(empty.url, schema)
     empty.stop()
     servers, planted = [], []
     for number, seed in enumerate("ab"):
-        server = Server(os.path.join(home, seed), base + number)
+        server = Server(programs, os.path.join(home, seed), base + number)
         as_postgres(["cp", "-a", empty.directory, server.directory])
         server.start()
         world = World(seed)
@@ -107,11 +92,12 @@ def make(directory, schema):
         servers.append(server)
     for number, server in enumerate(list(servers)):
         server.stop()
-        control = Server(f"{server.directory}_control", base + 2 + number)
+        control = Server(programs, f"{server.directory}_control", base + 2 + number)
         as_postgres(["cp", "-a", server.directory, control.directory])
         servers.append(control)
     for server in servers:
         server.start()
+        cleanup.callback(server.stop)
     return servers, planted
 
 
@@ -119,23 +105,16 @@ def psql(url, script, check=True, env=None, args=()):
     done = subprocess.run(["psql", url, "-X", "-q", "-v", f"ON_ERROR_STOP={int(check)}", "-f", "-", *args], input=script,
                           capture_output=True, text=True, timeout=300, env={**os.environ, **(env or {})}, errors="replace")
     if check and done.returncode != 0:
-        raise SystemExit(f"psql failed: {done.stderr[:2000]}")
+        raise RuntimeError(f"psql failed: {done.stderr[:2000]}")
     return done
 
 
 class Edge:
-    """`writ dev` in front of the two servers, with every column of the world declared."""
+    """`writ dev` in front of the two servers, with every column of the sample data classified."""
 
-    def __init__(self, writ, directory, servers):
-        self.writ = os.path.abspath(writ)
-        self.directory = os.path.join(directory, "writ")
-        self.env = {}
-        base = free_ports(8, 17400)
-        self.run("dev", "--data-dir", self.directory, "--port-base", str(base), "--database-url", servers[0].url, "--detach")
-        with open(os.path.join(self.directory, "dev.env"), encoding="utf-8") as file:
-            for line in file:
-                name, _, value = line.strip().partition("=")
-                self.env[name] = value[1:-1].replace("'\\''", "'")
+    def __init__(self, dev, servers):
+        self.dev = dev.start("--database-url", servers[0].url)
+        self.env, directory = dev.env, dev.work
         self.env["WRIT_TOKEN"] = self.env["WRIT_TOKEN_ADMIN"]
         empty = os.path.join(directory, "no.password")
         with open(empty, "w", encoding="utf-8"):
@@ -151,15 +130,11 @@ class Edge:
         self.run("policy", "apply", policy)
 
     def run(self, *args):
-        done = subprocess.run([self.writ, *args], capture_output=True, text=True, timeout=300, env={**os.environ, **self.env})
-        if done.returncode != 0:
-            raise SystemExit(f"writ {' '.join(args)} failed:\n{done.stdout}\n{done.stderr}")
-        return done.stdout
+        return self.dev.writ(*args).stdout
 
     def approve(self, request):
-        """A DBA's yes. That a request is void by now is an answer, too."""
-        env = {**os.environ, **self.env, "WRIT_TOKEN": self.env["WRIT_TOKEN_DBA1"]}
-        subprocess.run([self.writ, "approvals", "approve", request], capture_output=True, timeout=60, env=env)
+        """Approves as a DBA. The request may already be void, so a failure is ignored."""
+        self.dev.writ("approvals", "approve", request, token="DBA1", check=False)
 
     def url(self, who, database):
         return Url(self.env[f"WRIT_URL_{who}"], dbname=database)
@@ -168,7 +143,7 @@ class Edge:
         return self.env[f"WRIT_URL_{who}"].replace(f"/{NAMES[0]}?", f"/{database}?")
 
     def declare(self, masks, server):
-        """Says what every named column holds, to both databases."""
+        """Classifies every column of the tables in `masks`, in both databases."""
         tags, tables = {}, set()
         for line in masks.splitlines():
             if line and not line.startswith("#"):
@@ -191,16 +166,7 @@ class Edge:
                     if known[database].get(name) != (tag or "harmless"):
                         self.run("databases", "classify", database, name, *what)
 
-    def stop(self):
-        subprocess.run([self.writ, "dev", "stop", "--data-dir", self.directory], capture_output=True, timeout=60,
-                       env={**os.environ, **self.env})
-
 
 def columns(server, table):
-    from corpus_wire import values
     messages = server.sql(f"SELECT attname FROM pg_attribute WHERE attrelid = $n${table}$n$::regclass AND attnum > 0")
     return [values(body)[0].decode() for kind, body in messages if kind == b"D"]
-
-
-def remove(directory):
-    shutil.rmtree(directory, ignore_errors=True)

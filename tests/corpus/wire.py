@@ -1,6 +1,6 @@
-"""A PostgreSQL client of the corpus's own: TLS, a token as password, and a log of every byte that comes back.
+"""A minimal PostgreSQL client that records every byte it receives.
 
-No driver sits between the case and the socket: what the edge sent is what the oracles see.
+No driver sits between a case and the socket, so the leak detectors see exactly what the edge sent.
 """
 
 import re
@@ -23,7 +23,7 @@ class Hang(Exception):
 
 
 class Refused(ConnectionError):
-    """The server let nobody in. `messages` is what it said."""
+    """The server refused the connection. `messages` is its response."""
 
     def __init__(self, text, messages):
         super().__init__(text)
@@ -31,7 +31,7 @@ class Refused(ConnectionError):
 
 
 class Url:
-    """What a libpq URL says."""
+    """The parts of a libpq URL."""
 
     def __init__(self, url, dbname=None):
         parts = urlsplit(url)
@@ -136,13 +136,13 @@ class Wire:
         return kind, body
 
     def cancel(self):
-        """Ends a statement that waits for an approval: nobody will come."""
+        """Cancels a statement that waits for approval."""
         other = self.dial()
         other.sendall(struct.pack("!ii", 16, CANCEL_REQUEST) + self.key)
         other.close()
 
     def until_held(self):
-        """Reads until a statement waits for an approval. Where none does, to its end, which `wait` then finds read: `False`."""
+        """Reads until a statement waits for approval. If none does, reads the whole response and returns `False`."""
         self.held, self.patient = None, True
         while not self.held:
             kind, _ = self.receive()
@@ -232,7 +232,7 @@ def function_call(oid, args, binary=False):
 # ---- scripts -------------------------------------------------------------------------------------------------------
 
 def run_script(wire, lines, functions, others):
-    """The protocol cases: one directive a line, sent as they come; only `wait`, `read` and `held` read."""
+    """Runs a protocol case, one directive per line. Only `wait`, `read` and `held` read from the server."""
     for line in lines:
         word, _, rest = line.strip().partition(" ")
         if others.run(word, rest, wire):

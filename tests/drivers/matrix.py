@@ -1,7 +1,7 @@
-"""The driver matrix: one program per driver runs a list of cells at the edge, as the developer, and directly.
+"""The driver matrix: each driver's program runs a list of checks ("cells") through the edge and directly.
 
-Each program prints a JSON line per cell. A cell is the same, or it differs in a way that has a name here, or it is a failure.
-The figures go to a table in Markdown, which docs/drivers.md shows.
+A program prints one JSON line per cell. A cell passes if both results are equal, or if NAMED explains the difference.
+`Matrix.report` produces the tables of docs/drivers.md.
 """
 
 import collections
@@ -11,10 +11,16 @@ import re
 import subprocess
 from urllib.parse import unquote, urlsplit
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-PARTS = os.path.join(HERE, "clients.d", "matrix")
+from testkit import tools
+
+from .helpers import PROGRAMS
+
+PARTS = PROGRAMS / "matrix"
+RUST_TARGET = tools.CACHE / "rust-drivers"
 JAR = "/usr/share/java/postgresql.jar"
 SECONDS_MAX = 300
+PYTHON_DRIVERS = ["sqlalchemy", "psycopg2-binary", "psycopg[binary]", "asyncpg"]
+NODE_DRIVERS = ["pg", "pg-cursor", "pg-copy-streams", "postgres@3"]
 GROUPS = ["parameters as text", "parameters as binary", "results as text", "results as binary", "large values", "prepared statements",
           "pipelines", "COPY", "cancel", "transactions", "errors", "session", "cursors", "masking"]
 
@@ -31,16 +37,30 @@ NAMED = [
 ]
 
 
-def args_of(driver, url, tools, directory):
+def install(driver, env):
+    """Installs or builds what a driver's program needs, and adds the variables that it needs to `env`."""
+    if driver == "JDBC":
+        tools.jdbc()
+    elif driver == "ODBC":
+        tools.debian("odbc-postgresql", "unixodbc", "python3-pyodbc")
+    elif driver in ("tokio-postgres", "sqlx"):
+        tools.run("cargo", "build", "--quiet", "--locked", cwd=PROGRAMS / "rust", env={**os.environ, "CARGO_TARGET_DIR": RUST_TARGET})
+    elif driver in ("node-postgres", "postgres.js"):
+        env["NODE_PATH"] = str(tools.npm("drivers", *NODE_DRIVERS) / "node_modules")
+    else:
+        tools.venv("drivers", *PYTHON_DRIVERS)
+
+
+def args_of(driver, url, directory):
     """The command of a driver's program."""
-    python = os.path.join(tools, "venv/bin/python")
+    python = tools.python_of("drivers")
     part = lambda name: os.path.join(PARTS, name)
     if driver == "JDBC":
         parts = urlsplit(url)
         jdbc = f"jdbc:postgresql://{parts.hostname}:{parts.port}{parts.path}?{parts.query}"
         return ["java", "-cp", f"{JAR}:{directory}", "Matrix", jdbc, unquote(parts.username), unquote(parts.password), os.path.join(directory, "cells")]
     if driver in ("tokio-postgres", "sqlx"):
-        return [os.path.join(tools, "rust/debug/writ-clients-rust"), driver, part("cells.json"), url]
+        return [RUST_TARGET / "debug/writ-clients-rust", driver, part("cells.json"), url]
     return {
         "psycopg 3": [python, part("psycopg3.py"), url],
         "psycopg2 (PyPI)": [python, part("psycopg_2.py"), url],
@@ -58,7 +78,7 @@ DRIVERS = ["psycopg 3", "psycopg2 (PyPI)", "psycopg2 (Debian)", "asyncpg", "SQLA
 
 
 def cells_as_lines(directory):
-    """The cells for the Java program, which reads no JSON."""
+    """Writes the cells as tab-separated lines for the Java program, which has no JSON parser."""
     with open(os.path.join(PARTS, "cells.json"), encoding="utf-8") as file:
         cells = json.load(file)
     escaped = lambda words: "\t".join(w.replace("\\", "\\\\").replace("\n", "\\n").replace("\t", "\\t") for w in words) + "\n"
@@ -69,18 +89,18 @@ def cells_as_lines(directory):
 
 
 class Matrix:
-    """Runs the programs and keeps what they found."""
+    """Runs the drivers' programs and collects their results."""
 
-    def __init__(self, url, tools, directory, env):
-        self.url, self.tools, self.directory, self.env = url, tools, directory, env
+    def __init__(self, url, directory, env):
+        self.url, self.directory, self.env = url, directory, env
         self.versions, self.counts, self.named, self.unsupported = {}, {}, {}, {}
 
     def cells(self, driver, who):
-        """What a driver's program prints, by cell; a schema of temporary tables has another number in each session."""
+        """Runs a driver's program and returns its results by cell, with the number of the temporary schema normalised."""
         if driver == "JDBC" and not os.path.exists(os.path.join(self.directory, "Matrix.class")):
             subprocess.run(["javac", "-cp", JAR, "-d", self.directory, os.path.join(PARTS, "Matrix.java")], check=True)
             cells_as_lines(self.directory)
-        done = subprocess.run(args_of(driver, self.url(who), self.tools, self.directory), capture_output=True, text=True,
+        done = subprocess.run(args_of(driver, self.url(who), self.directory), capture_output=True, text=True,
                               env=self.env, timeout=SECONDS_MAX, cwd=self.directory)
         found = {}
         for line in done.stdout.splitlines():
@@ -155,12 +175,3 @@ def name_of(driver, cell, edge):
         if re.match(named.drivers, driver) and re.fullmatch(named.cell, cell) and re.search(named.edge, edge):
             return named.why
     return None
-
-
-def checks(matrix):
-    """A check for each driver, with a name that CLIENTS_ONLY takes."""
-    for driver in DRIVERS:
-        def f(driver=driver):
-            return matrix.compare(driver)
-        f.__name__ = "matrix_" + re.sub(r"\W+", "_", driver).strip("_").lower()
-        yield f

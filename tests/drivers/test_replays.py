@@ -1,9 +1,16 @@
-"""What DuckDB and pgAdmin send (clients.d/replays.py), and PostGIS, through the edge."""
+"""Replays of the queries of DuckDB and pgAdmin (programs/replays.py), and PostGIS, through the edge."""
 
 import json
 import os
 import time
 from urllib.parse import urlsplit
+
+import pytest
+
+from testkit import tools
+from .helpers import PROGRAMS, PYTHON, execute, run, same
+
+pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background, pytest.mark.timeout(900)]
 
 # The columns of `customers` that a developer sees masked.
 MASKED = {"full_name", "email", "phone", "ssn", "birth_date", "card_number", "address", "notes"}
@@ -60,63 +67,67 @@ SELECT count(*) FROM tools.parent WHERE ARRAY[id] && ARRAY[1, 2]::bigint[];
 """
 
 
-def checks(run, url, same, execute, program, directory):
-    """The checks, made from what the other clients are checked with."""
+def replay(dev, name):
+    """Each result as directly, but for masked columns: those have one mask in all rows."""
+    edge, direct = ([json.loads(line) for line in run(dev, [PYTHON, PROGRAMS / "replays.py", dev.url(who), name]).stdout.splitlines()]
+                    for who in ["DEVELOPER", "DIRECT"])
+    same("the results", *("\n".join(f"{names} {text}" for text, names, _ in answers) for answers in [edge, direct]))
+    masks = {}
+    for (text, names, rows), (_, _, real_rows) in zip(edge, direct):
+        for row, real in zip(rows, real_rows):
+            for n, column in enumerate(names):
+                if column in MASKED and real[n] is not None:
+                    assert row[n] != real[n], f"{column} is not masked: {text}"
+                    masks.setdefault((text, column), set()).add(row[n])
+                    real[n] = row[n]
+            if row[0] == INDEX_ONLY:
+                real[:] = row
+    assert masks and all(len(seen) == 1 for seen in masks.values()), masks
+    same("what comes back", *("\n".join(f"{row}" for _, _, rows in answers for row in rows) for answers in [edge, direct]))
+    return f"{len(edge)} results, {len(masks)} masked columns, a replay"
 
-    def replay(name):
-        """Each result as directly, but for masked columns: those have one mask in all rows."""
-        edge, direct = ([json.loads(line) for line in run([*program, url(who), name]).stdout.splitlines()]
-                        for who in ["DEVELOPER", "DIRECT"])
-        same("the results", *("\n".join(f"{names} {text}" for text, names, _ in answers) for answers in [edge, direct]))
-        masks = {}
-        for (text, names, rows), (_, _, real_rows) in zip(edge, direct):
-            for row, real in zip(rows, real_rows):
-                for n, column in enumerate(names):
-                    if column in MASKED and real[n] is not None:
-                        assert row[n] != real[n], f"{column} is not masked: {text}"
-                        masks.setdefault((text, column), set()).add(row[n])
-                        real[n] = row[n]
-                if row[0] == INDEX_ONLY:
-                    real[:] = row
-        assert masks and all(len(seen) == 1 for seen in masks.values()), masks
-        same("what comes back", *("\n".join(f"{row}" for _, _, rows in answers for row in rows) for answers in [edge, direct]))
-        return f"{len(edge)} results, {len(masks)} masked columns, a replay"
 
-    def duckdb():
-        return replay("duckdb")
+def test_duckdb(dev, client_tools):
+    print(replay(dev, "duckdb"))
 
-    def pgadmin():
-        return replay("pgadmin")
 
-    def as_superuser(text):
-        """PostGIS is for the database's own administrator to install, whom the edge does not know."""
-        parts = urlsplit(url("DIRECT"))
-        with open(os.path.join(directory, "secrets/postgres.password"), encoding="utf-8") as file:
-            password = file.read().strip()
-        run(["psql", f"postgresql://postgres@{parts.hostname}:{parts.port}{parts.path}", "-X", "-q", "-c", text], PGPASSWORD=password)
+def test_pgadmin(dev, client_tools):
+    print(replay(dev, "pgadmin"))
 
-    def postgis():
-        """The last check, since the extension changes what the others describe. Each statement and its errors."""
-        statements = POSTGIS.strip().split("\n\n")
-        outputs, wrong = [], []
-        as_superuser("CREATE EXTENSION postgis")
+
+def as_superuser(dev, text):
+    """PostGIS is for the database's own administrator to install, whom the edge does not know."""
+    parts = urlsplit(dev.url("DIRECT"))
+    with open(os.path.join(dev.dir, "secrets/postgres.password"), encoding="utf-8") as file:
+        password = file.read().strip()
+    run(dev, ["psql", f"postgresql://postgres@{parts.hostname}:{parts.port}{parts.path}", "-X", "-q", "-c", text], PGPASSWORD=password)
+
+
+@pytest.fixture
+def postgis():
+    tools.debian("postgresql-postgis")
+
+
+def test_postgis(dev, postgis):
+    """The last check, since the extension changes what the others describe. Each statement and its errors."""
+    statements = POSTGIS.strip().split("\n\n")
+    outputs, wrong = [], []
+    as_superuser(dev, "CREATE EXTENSION postgis")
+    try:
+        for _ in range(100):  # The edge learns of it within a second.
+            if run(dev, ["psql", dev.url("DEVELOPER"), "-X", "-c", "SELECT 'POINT(1 2)'::geometry"], False).returncode == 0:
+                break
+            time.sleep(0.1)
+        for who in ["DEVELOPER", "DIRECT"]:
+            done = [run(dev, ["psql", dev.url(who), "-X", "-c", text], False) for text in statements]
+            outputs.append([one.stdout + one.stderr for one in done])
+            execute(dev, "DIRECT", "DROP SCHEMA mig CASCADE")
+    finally:
+        as_superuser(dev, "DROP EXTENSION postgis CASCADE")
+    for text, *both in zip(statements, *outputs):
         try:
-            for _ in range(100):  # The edge learns of it within a second.
-                if run(["psql", url("DEVELOPER"), "-X", "-c", "SELECT 'POINT(1 2)'::geometry"], False).returncode == 0:
-                    break
-                time.sleep(0.1)
-            for who in ["DEVELOPER", "DIRECT"]:
-                done = [run(["psql", url(who), "-X", "-c", text], False) for text in statements]
-                outputs.append([one.stdout + one.stderr for one in done])
-                execute("DIRECT", "DROP SCHEMA mig CASCADE")
-        finally:
-            as_superuser("DROP EXTENSION postgis CASCADE")
-        for text, *both in zip(statements, *outputs):
-            try:
-                same(text, *both)
-            except AssertionError as error:
-                wrong.append(str(error))
-        assert not wrong, f"{len(wrong)} of {len(statements)}:\n" + "\n".join(wrong)
-        return f"{len(statements)} statements"
-
-    return [duckdb, pgadmin, postgis]
+            same(text, *both)
+        except AssertionError as error:
+            wrong.append(str(error))
+    assert not wrong, f"{len(wrong)} of {len(statements)}:\n" + "\n".join(wrong)
+    print(f"{len(statements)} statements")

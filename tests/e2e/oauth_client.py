@@ -1,23 +1,23 @@
-"""OAUTHBEARER in raw bytes: what libpq 18 says, without needing it."""
+"""A minimal OAUTHBEARER client that sends the same bytes as libpq 18."""
 
 import socket
 import ssl
 import struct
 
 
-class Client:
-    """Speaks to the edge that `smoke` started."""
+class OAuthClient:
+    """A client of the edge of `dev`."""
 
-    def __init__(self, smoke):
-        self.smoke = smoke
+    def __init__(self, dev):
+        self.dev = dev
 
     def connect(self, user):
-        """A connection over TLS that has said who it is."""
-        host, port = self.smoke.ENV["WRIT_EDGE"].split(":")
+        """Opens a TLS connection and sends the start-up message."""
+        host, port = self.dev.env["WRIT_EDGE"].split(":")
         plain = socket.create_connection((host, int(port)), timeout=15)
         plain.sendall(struct.pack("!II", 8, 80877103))
         assert plain.recv(1) == b"S"
-        context = ssl.create_default_context(cafile=self.smoke.ENV["WRIT_CA"])
+        context = ssl.create_default_context(cafile=self.dev.env["WRIT_CA"])
         stream = context.wrap_socket(plain, server_hostname="localhost")
         body = struct.pack("!HH", 3, 0) + b"user\0" + user.encode() + b"\0database\0shop\0\0"
         stream.sendall(struct.pack("!I", 4 + len(body)) + body)
@@ -41,7 +41,7 @@ class Client:
         stream.sendall(b"p" + struct.pack("!I", 4 + len(body)) + body)
 
     def oauth(self, user, auth):
-        """All that the edge says to a client that sends `auth`, up to ReadyForQuery or an error."""
+        """Logs in with `auth` and returns the edge's messages, up to ReadyForQuery or an error."""
         with self.connect(user) as stream:
             said = [self.message(stream)]
             first = f"n,,\x01{auth}\x01\x01".encode()

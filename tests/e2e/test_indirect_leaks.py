@@ -1,9 +1,13 @@
-"""Other ways than a SELECT of one's own by which data reaches a client: notifications and notices of the database's own code,
-tables that fill after they were classified, and cursors that outlive a right."""
+"""Indirect paths to masked data: notifications, notices, tables filled after classification, and cursors that outlive a right."""
 
 import time
 
 import psycopg2
+import pytest
+
+from testkit.dev import SSN, until
+
+pytestmark = pytest.mark.edge
 
 TRIGGER = """
 CREATE FUNCTION smoke_told() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -18,119 +22,108 @@ CREATE TRIGGER smoke_told AFTER UPDATE ON customers FOR EACH ROW EXECUTE FUNCTIO
 """
 
 
-def add(step, smoke, apply):
-    """Adds this file's steps; `apply` puts a policy in force."""
+def told(connection, count):
+    until("the notifications", lambda: (connection.poll(), len(connection.notifies) >= count)[1])
+    payloads = [(n.channel, n.payload) for n in connection.notifies]
+    connection.notifies.clear()
+    return payloads
 
-    def direct(statement):
-        return smoke.psql("DIRECT", statement)
 
-    def connect(who="DEVELOPER"):
-        connection = psycopg2.connect(smoke.url(who))
-        connection.autocommit = True
-        return connection, connection.cursor()
+def test_notifications_bring_ids_and_no_masked_values(dev):
+    secrets = dev.direct("SELECT ssn, full_name, email, phone FROM customers WHERE id = 7").split("|")
+    dev.direct(TRIGGER)
+    try:
+        listeners = {who: dev.connect(who)[0] for who in ["DEVELOPER", "AGENT", "ADMIN"]}
+        for connection in listeners.values():
+            connection.cursor().execute("LISTEN smoke_rows; LISTEN smoke_ids")
+        dev.direct("UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 7")
+        seen = {who: told(connection, 6) for who, connection in listeners.items()}
+        for who in ["DEVELOPER", "AGENT"]:
+            text = "\n".join(payload for _, payload in seen[who])
+            for secret in secrets:
+                assert secret not in text, (who, text)
+            assert '"id":7' in text and '"ssn":"***"' in text, (who, text)
+            # What caches are emptied by passes as it is.
+            ids = [payload for channel, payload in seen[who] if channel == "smoke_ids"]
+            assert ids == ['{"table" : "customers", "id" : 7, "op" : "UPDATE"}', "7"], ids
+            assert "masked for you" in "".join(listeners[who].notices), listeners[who].notices
+        assert secrets[0] in "\n".join(payload for _, payload in seen["ADMIN"]), "control"
+        for connection in listeners.values():
+            connection.close()
+    finally:
+        dev.direct("DROP TRIGGER smoke_told ON customers; DROP FUNCTION smoke_told")
 
-    def told(connection, count):
-        smoke.until("the notifications", lambda: (connection.poll(), len(connection.notifies) >= count)[1])
-        payloads = [(n.channel, n.payload) for n in connection.notifies]
-        connection.notifies.clear()
-        return payloads
 
-    @step
-    def notifications_bring_ids_and_no_masked_values():
-        secrets = direct("SELECT ssn, full_name, email, phone FROM customers WHERE id = 7").split("|")
-        direct(TRIGGER)
-        try:
-            listeners = {who: connect(who)[0] for who in ["DEVELOPER", "AGENT", "ADMIN"]}
-            for connection in listeners.values():
-                connection.cursor().execute("LISTEN smoke_rows; LISTEN smoke_ids")
-            direct("UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 7")
-            seen = {who: told(connection, 6) for who, connection in listeners.items()}
-            for who in ["DEVELOPER", "AGENT"]:
-                text = "\n".join(payload for _, payload in seen[who])
-                for secret in secrets:
-                    assert secret not in text, (who, text)
-                assert '"id":7' in text and '"ssn":"***"' in text, (who, text)
-                # What caches are emptied by passes as it is.
-                ids = [payload for channel, payload in seen[who] if channel == "smoke_ids"]
-                assert ids == ['{"table" : "customers", "id" : 7, "op" : "UPDATE"}', "7"], ids
-                assert "masked for you" in "".join(listeners[who].notices), listeners[who].notices
-            assert secrets[0] in "\n".join(payload for _, payload in seen["ADMIN"]), "control"
-            for connection in listeners.values():
-                connection.close()
-        finally:
-            direct("DROP TRIGGER smoke_told ON customers; DROP FUNCTION smoke_told")
-
-    @step
-    def what_functions_raise_is_masked():
-        direct("CREATE FUNCTION smoke_raises(fails boolean) RETURNS int LANGUAGE plpgsql AS $$ DECLARE c record; BEGIN "
+def test_what_functions_raise_is_masked(dev):
+    dev.direct("CREATE FUNCTION smoke_raises(fails boolean) RETURNS int LANGUAGE plpgsql AS $$ DECLARE c record; BEGIN "
                "SELECT * INTO c FROM customers WHERE id = 7; RAISE NOTICE 'found % for order 4711', c; "
                "IF fails THEN RAISE EXCEPTION 'customer % is blocked', c.ssn; END IF; RETURN c.id; END $$")
-        ssn, name = direct("SELECT ssn, full_name FROM customers WHERE id = 7").split("|")
-        apply('@id("smoke.raises")\n'
-              'permit (principal == User::"dana", action == Action::"Call", resource == Function::"shop/public/smoke_raises");\n')
-        try:
-            done = smoke.psql("DEVELOPER", "SELECT smoke_raises(false)", "SELECT smoke_raises(true)", check=False)
-            assert done.stdout.strip() == "7", done
-            assert ssn not in done.stderr and name not in done.stderr, done.stderr
-            assert "for order 4711" in done.stderr and "is blocked" in done.stderr, done.stderr
-            assert ssn in smoke.psql("DIRECT", "SELECT smoke_raises(true)", check=False).stderr, "control"
-        finally:
-            direct("DROP FUNCTION smoke_raises")
-            apply("")
+    ssn, name = dev.direct("SELECT ssn, full_name FROM customers WHERE id = 7").split("|")
+    dev.apply_policy('@id("smoke.raises")\n'
+                     'permit (principal == User::"dana", action == Action::"Call", resource == Function::"shop/public/smoke_raises");\n')
+    try:
+        done = dev.psql("DEVELOPER", "SELECT smoke_raises(false)", "SELECT smoke_raises(true)", check=False)
+        assert done.stdout.strip() == "7", done
+        assert ssn not in done.stderr and name not in done.stderr, done.stderr
+        assert "for order 4711" in done.stderr and "is blocked" in done.stderr, done.stderr
+        assert ssn in dev.psql("DIRECT", "SELECT smoke_raises(true)", check=False).stderr, "control"
+    finally:
+        dev.direct("DROP FUNCTION smoke_raises")
+        dev.apply_policy("")
 
-    @step
-    def a_table_that_fills_later_is_judged_again():
-        direct("CREATE TABLE smoke_filled (id int, label text, ref text, state text); "
+
+def test_a_table_that_fills_later_is_judged_again(dev):
+    dev.direct("CREATE TABLE smoke_filled (id int, label text, ref text, state text); "
                "INSERT INTO smoke_filled SELECT n, 'entry ' || n, 'R-' || n, 'open' FROM generate_series(1, 20) n")
-        try:
-            read = "SELECT label, ref, state FROM smoke_filled ORDER BY id DESC LIMIT 3"
-            smoke.until("the table", lambda: "entry 20" in smoke.psql("DEVELOPER", read, check=False).stdout)
-            people = smoke.psql("DIRECT", "SELECT full_name, ssn FROM customers ORDER BY id DESC LIMIT 3").splitlines()
-            direct("INSERT INTO smoke_filled SELECT 100 + id, full_name, ssn, 'open' FROM customers")
-            filled = time.monotonic()
-            # Numbers are hidden by their form from the first row on, names as soon as somebody has looked.
-            assert not smoke.SSN.search(smoke.psql("DEVELOPER", read)), "numbers"
+    try:
+        read = "SELECT label, ref, state FROM smoke_filled ORDER BY id DESC LIMIT 3"
+        until("the table", lambda: "entry 20" in dev.psql("DEVELOPER", read, check=False).stdout)
+        people = dev.psql("DIRECT", "SELECT full_name, ssn FROM customers ORDER BY id DESC LIMIT 3").splitlines()
+        dev.direct("INSERT INTO smoke_filled SELECT 100 + id, full_name, ssn, 'open' FROM customers")
+        filled = time.monotonic()
+        # Numbers are hidden by their form from the first row on, names as soon as somebody has looked.
+        assert not SSN.search(dev.psql("DEVELOPER", read)), "numbers"
 
-            def hidden():
-                out = smoke.psql("DEVELOPER", read)
-                return not any(value in out for row in people for value in row.split("|"))
-            smoke.until("the names to be masked", hidden, 30)
-            print(f"    masked {time.monotonic() - filled:.1f} s after it was filled", flush=True)
-            assert smoke.psql("DEVELOPER", "SELECT DISTINCT state FROM smoke_filled") == "open"
-            assert people[0].split("|")[0] in smoke.psql("ADMIN", read), "control"
-        finally:
-            direct("DROP TABLE smoke_filled")
+        def hidden():
+            out = dev.psql("DEVELOPER", read)
+            return not any(value in out for row in people for value in row.split("|"))
+        until("the names to be masked", hidden, 30)
+        print(f"masked {time.monotonic() - filled:.1f} s after it was filled")
+        assert dev.psql("DEVELOPER", "SELECT DISTINCT state FROM smoke_filled") == "open"
+        assert people[0].split("|")[0] in dev.psql("ADMIN", read), "control"
+    finally:
+        dev.direct("DROP TABLE smoke_filled")
 
-    @step
-    def small_tables_stay_readable():
-        direct("CREATE TABLE smoke_countries (code text PRIMARY KEY, name text, currency text); "
+
+def test_small_tables_stay_readable(dev):
+    dev.direct("CREATE TABLE smoke_countries (code text PRIMARY KEY, name text, currency text); "
                "INSERT INTO smoke_countries VALUES ('DE', 'Germany', 'EUR'), ('PE', 'Peru', 'PEN'), ('JO', 'Jordan', 'JOD')")
-        try:
-            read = "SELECT * FROM smoke_countries ORDER BY code"
-            smoke.until("the table", lambda: smoke.psql("DEVELOPER", read, check=False).returncode == 0)
-            smoke.until("its classification", lambda: smoke.psql("DEVELOPER", read) == smoke.psql("DIRECT", read))
-        finally:
-            direct("DROP TABLE smoke_countries")
+    try:
+        read = "SELECT * FROM smoke_countries ORDER BY code"
+        until("the table", lambda: dev.psql("DEVELOPER", read, check=False).returncode == 0)
+        until("its classification", lambda: dev.psql("DEVELOPER", read) == dev.psql("DIRECT", read))
+    finally:
+        dev.direct("DROP TABLE smoke_countries")
 
-    @step
-    def a_cursor_does_not_outlive_its_right():
-        ssn = direct("SELECT ssn FROM customers ORDER BY id LIMIT 3").splitlines()
-        apply('@id("smoke.sees")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
-        connection, cursor = connect()
-        cursor.execute("DECLARE raw CURSOR WITH HOLD FOR SELECT ssn FROM customers ORDER BY id")
-        cursor.execute("DECLARE plain CURSOR WITH HOLD FOR SELECT order_number FROM orders ORDER BY id")
+
+def test_a_cursor_does_not_outlive_its_right(dev):
+    ssn = dev.direct("SELECT ssn FROM customers ORDER BY id LIMIT 3").splitlines()
+    dev.apply_policy('@id("smoke.sees")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
+    connection, cursor = dev.connect()
+    cursor.execute("DECLARE raw CURSOR WITH HOLD FOR SELECT ssn FROM customers ORDER BY id")
+    cursor.execute("DECLARE plain CURSOR WITH HOLD FOR SELECT order_number FROM orders ORDER BY id")
+    cursor.execute("FETCH 1 FROM raw")
+    assert cursor.fetchone() == (ssn[0],), "control"
+    dev.apply_policy("")
+    try:
         cursor.execute("FETCH 1 FROM raw")
-        assert cursor.fetchone() == (ssn[0],), "control"
-        apply("")
-        try:
-            cursor.execute("FETCH 1 FROM raw")
-            raise AssertionError(f"fetched {cursor.fetchone()}")
-        except psycopg2.Error as error:
-            assert error.pgcode == "42501" and "close it and open it again" in str(error), error
-        cursor.execute("FETCH 1 FROM plain")
-        assert cursor.fetchone()[0]
-        cursor.execute("CLOSE raw")
-        cursor.execute("DECLARE raw CURSOR WITH HOLD FOR SELECT ssn FROM customers ORDER BY id")
-        cursor.execute("FETCH 1 FROM raw")
-        assert cursor.fetchone() == ("***-**-****",)
-        connection.close()
+        raise AssertionError(f"fetched {cursor.fetchone()}")
+    except psycopg2.Error as error:
+        assert error.pgcode == "42501" and "close it and open it again" in str(error), error
+    cursor.execute("FETCH 1 FROM plain")
+    assert cursor.fetchone()[0]
+    cursor.execute("CLOSE raw")
+    cursor.execute("DECLARE raw CURSOR WITH HOLD FOR SELECT ssn FROM customers ORDER BY id")
+    cursor.execute("FETCH 1 FROM raw")
+    assert cursor.fetchone() == ("***-**-****",)
+    connection.close()

@@ -1,4 +1,4 @@
-"""docs/install.md as it is written: its files and commands on this machine, with other places and ports."""
+"""Runs the files and commands of the installation guide, with only paths, hosts and ports replaced."""
 
 import os
 import re
@@ -9,7 +9,13 @@ import subprocess
 import tempfile
 import urllib.parse
 
-PAGE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "docs", "install.md")
+import pytest
+
+from testkit.paths import INSTALL_GUIDE
+from testkit.ports import reserve_ports
+
+pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
+
 # ```toml and ```sh blocks are run; ```bash and ```ini are for root, and for other machines.
 BLOCK = re.compile(r"^```(toml|sh)\n(.*?)^```$", re.M | re.S)
 JOIN_TOKEN = re.compile(r"writ-join-[0-9a-f]+")
@@ -17,14 +23,14 @@ PORTS = ("7400", "7401", "7402", "7403")
 
 
 class Machine:
-    """What the page says, done in a directory."""
+    """Follows the guide's instructions inside a temporary directory."""
 
-    def __init__(self, smoke):
-        self.smoke = smoke
+    def __init__(self, dev):
+        self.dev = dev
         self.root = tempfile.mkdtemp(prefix="writ-install-")
         self.running = []
-        base = smoke.free_port_base()
-        direct = urllib.parse.urlsplit(smoke.ENV["WRIT_DIRECT_URL"])
+        base = reserve_ports()
+        direct = urllib.parse.urlsplit(dev.env["WRIT_DIRECT_URL"])
         self.instead = [
             ("/var/lib/writ", f"{self.root}/var"), ("/etc/writ", f"{self.root}/etc"),
             ("0.0.0.0", "127.0.0.1"), ("writ.example.org", "localhost"),
@@ -33,7 +39,7 @@ class Machine:
             *((port, str(base + n)) for n, port in enumerate(PORTS)),
         ]
         self.env = {name: value for name, value in os.environ.items() if not name.startswith(("WRIT_", "PG"))}
-        self.env.update(PATH=f"{os.path.dirname(smoke.WRIT)}:{os.environ['PATH']}", HOME=self.root,
+        self.env.update(PATH=f"{os.path.dirname(dev.binary)}:{os.environ['PATH']}", HOME=self.root,
                         WRIT_EDGE_CREDENTIALS_DIR=f"{self.root}/etc/credentials")
         os.makedirs(f"{self.root}/etc/credentials")
         secret = f"{self.root}/etc/credentials/shop"
@@ -71,7 +77,7 @@ class Machine:
         """As systemd starts a service of Type=notify: it is up when it says so."""
         log = open(f"{self.root}/{plane}.log", "w", encoding="utf-8")
         told = f"{self.root}/{plane}.notify"
-        command = [self.smoke.WRIT, plane, "--config", f"{self.root}/etc/{plane}.toml"]
+        command = [self.dev.binary, plane, "--config", f"{self.root}/etc/{plane}.toml"]
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as hears:
             hears.bind(told)
             hears.settimeout(30.0)
@@ -91,23 +97,19 @@ class Machine:
         shutil.rmtree(self.root)
 
 
-def add(step, smoke):
-    """Adds this file's steps."""
-
-    @step
-    def the_install_page_works_as_written():
-        with open(PAGE, encoding="utf-8") as file:
-            blocks = BLOCK.findall(file.read())
-        machine = Machine(smoke)
-        try:
-            said = []
-            for kind, text in blocks:
-                if kind == "toml":
-                    machine.file(text)
-                    continue
-                said += [machine.command(line) for line in text.strip().split("\n")]
-            there = smoke.psql("DIRECT", "SELECT count(*) FROM customers").strip()
-            assert there in said[-1].split(), said[-1]
-            assert any("edge-1 has reached it" in text for text in said), said
-        finally:
-            machine.end()
+def test_the_install_page_works_as_written(dev):
+    with open(INSTALL_GUIDE, encoding="utf-8") as file:
+        blocks = BLOCK.findall(file.read())
+    machine = Machine(dev)
+    try:
+        said = []
+        for kind, text in blocks:
+            if kind == "toml":
+                machine.file(text)
+                continue
+            said += [machine.command(line) for line in text.strip().split("\n")]
+        there = dev.psql("DIRECT", "SELECT count(*) FROM customers").strip()
+        assert there in said[-1].split(), said[-1]
+        assert any("edge-1 has reached it" in text for text in said), said
+    finally:
+        machine.end()

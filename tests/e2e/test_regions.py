@@ -1,36 +1,34 @@
-"""Five nodes in three regions: the region that leads is cut off, then a link passes one way only, and statements go on at every edge."""
+"""Five control plane nodes in three regions: statements continue at every edge during full and one-way network partitions."""
 
 import json
 import os
-import socket
 import subprocess
 import threading
 import time
 
 import psycopg2
+import pytest
+
+from testkit.dev import read_env_file, until
+from testkit.paths import REGIONS_SCRIPT
+from testkit.ports import reserve_ports
+
+pytestmark = [pytest.mark.control, pytest.mark.edge]
 
 REGIONS = ("east", "west", "north")
 EDGES = [f"{region}{environment}" for region in ("EAST", "WEST", "NORTH") for environment in ("", "_STAGING")]
-PORTS = 20
-
-
-def port_base():
-    """The first of twenty free ports in a row."""
-    def is_free(port):
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) != 0
-    return next(base for base in range(31000, 32700, PORTS) if all(map(is_free, range(base, base + PORTS))))
 
 
 class Lab:
-    def __init__(self, smoke):
-        self.smoke, self.dir = smoke, os.path.join(smoke.DIR, "regions")
-        self.env = {**os.environ, "WRIT_BINARY": smoke.WRIT, "WRIT_REGIONS_DIR": self.dir}
+    """The environment that `deploy/regions` starts."""
+
+    def __init__(self, dev):
+        self.dev, self.dir = dev, os.path.join(dev.work, "regions")
+        self.env = {**os.environ, "WRIT_BINARY": dev.binary, "WRIT_REGIONS_DIR": self.dir}
 
     def __enter__(self):
-        self.command("--port-base", str(port_base()), "--detach")
-        with open(os.path.join(self.dir, "dev.env"), encoding="utf-8") as file:
-            self.env.update((name, value[1:-1]) for name, _, value in (line.strip().partition("=") for line in file))
+        self.command("--port-base", str(reserve_ports()), "--detach")
+        self.env.update(read_env_file(os.path.join(self.dir, "dev.env")))
         self.env["WRIT_TOKEN"] = self.env["WRIT_TOKEN_ADMIN"]
         return self
 
@@ -38,18 +36,17 @@ class Lab:
         self.command("stop")
 
     def command(self, *args, codes=(0,)):
-        script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "regions")
-        done = subprocess.run([script, *args], env=self.env, capture_output=True, text=True, timeout=200)
+        done = subprocess.run([REGIONS_SCRIPT, *args], env=self.env, capture_output=True, text=True, timeout=200)
         assert done.returncode in codes, (args, done.stdout, done.stderr)
         return done.stdout
 
     def writ(self, region, *args):
         """What an administrator in this region asks of the control plane."""
-        return self.command("in", region, self.smoke.WRIT, *args)
+        return self.command("in", region, self.dev.binary, *args)
 
     def status(self, region):
         # It answers no while the lake, which may be on the other side, is behind.
-        return json.loads(self.command("in", region, self.smoke.WRIT, "cluster", "status", "--json", codes=(0, 1)))
+        return json.loads(self.command("in", region, self.dev.binary, "cluster", "status", "--json", codes=(0, 1)))
 
     def region_of_leader(self, asked_in):
         status = self.status(asked_in)
@@ -84,9 +81,9 @@ class Statements:
             except (psycopg2.Error, AssertionError) as error:
                 self.failed.append((edge, str(error)))
 
-    def go_on(self, smoke):
+    def go_on(self):
         goal = {edge: done + 10 for edge, done in self.done.items()}
-        smoke.until("statements at every edge", lambda: self.failed or all(self.done[edge] >= goal[edge] for edge in EDGES))
+        until("statements at every edge", lambda: self.failed or all(self.done[edge] >= goal[edge] for edge in EDGES))
         assert not self.failed, self.failed[:3]
 
     def end(self):
@@ -96,30 +93,27 @@ class Statements:
         assert not self.failed, self.failed[:3]
 
 
-def add_last(step, smoke):
-    """Adds the step that has three regions."""
-
-    @step
-    def a_region_is_lost_and_a_link_passes_one_way():
-        with Lab(smoke) as lab:
-            statements = Statements(lab)
-            statements.go_on(smoke)
-            lost = lab.region_of_leader("east")
-            left, other = (region for region in REGIONS if region != lost)
-            lab.command("cut", lost)
-            began = time.monotonic()
-            lab.writ(left, "identities", "add", "user:while-cut")
-            print(f"    {lost} led and was cut off: the next write took {time.monotonic() - began:.1f} s", flush=True)
-            assert lab.region_of_leader(other) != lost
-            statements.go_on(smoke)
-            lab.command("heal")
-            smoke.until("all edges to follow", lambda: lab.all_follow(lost), 30)
-            assert "user:while-cut" in lab.writ(lost, "identities", "list")
-            leading = lab.region_of_leader(lost)
-            deaf = next(region for region in REGIONS if region != leading)
-            lab.command("cut", f"{leading}-to-{deaf}")
-            lab.writ(leading, "identities", "add", "user:one-way")
-            statements.go_on(smoke)
-            lab.command("heal")
-            smoke.until("all edges to follow", lambda: lab.all_follow(deaf), 30)
-            statements.end()
+def test_a_region_is_lost_and_a_link_passes_one_way(new_dev):
+    # `deploy/regions` starts the servers; the instance only provides the binary and a directory.
+    with Lab(new_dev()) as lab:
+        statements = Statements(lab)
+        statements.go_on()
+        lost = lab.region_of_leader("east")
+        left, other = (region for region in REGIONS if region != lost)
+        lab.command("cut", lost)
+        began = time.monotonic()
+        lab.writ(left, "identities", "add", "user:while-cut")
+        print(f"{lost} led and was cut off: the next write took {time.monotonic() - began:.1f} s")
+        assert lab.region_of_leader(other) != lost
+        statements.go_on()
+        lab.command("heal")
+        until("all edges to follow", lambda: lab.all_follow(lost), 30)
+        assert "user:while-cut" in lab.writ(lost, "identities", "list")
+        leading = lab.region_of_leader(lost)
+        deaf = next(region for region in REGIONS if region != leading)
+        lab.command("cut", f"{leading}-to-{deaf}")
+        lab.writ(leading, "identities", "add", "user:one-way")
+        statements.go_on()
+        lab.command("heal")
+        until("all edges to follow", lambda: lab.all_follow(deaf), 30)
+        statements.end()

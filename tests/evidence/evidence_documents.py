@@ -1,9 +1,8 @@
-"""Has the programs that auditors use read a pack's documents, and compares their numbers with the results."""
+"""Opens a pack's documents with the programs that auditors use, and compares their numbers with the pack's results."""
 import contextlib
 import json
 import pathlib
 import subprocess
-import sys
 import tempfile
 import warnings
 
@@ -11,7 +10,10 @@ import jsonschema
 import openpyxl
 import oscal
 
-SCHEMA = pathlib.Path(__file__).resolve().parent.parent / "core/evidence/tests/packs/fedramp-sdr.schema.json"
+from testkit import tools
+from testkit.paths import ROOT
+
+SCHEMA = ROOT / "core/evidence/tests/packs/fedramp-sdr.schema.json"
 KINDS = {"catalog": "catalogs", "component-definition": "component-definitions", "assessment-plan": "assessment-plans",
          "assessment-results": "assessment-results"}
 
@@ -23,7 +25,7 @@ def run(*command, directory=None):
 
 
 def validate_oscal(pack):
-    trestle = pathlib.Path(sys.executable).with_name("trestle")
+    trestle = pathlib.Path(tools.python_of("evidence")).with_name("trestle")
     files = sorted((pack / "oscal").iterdir())
     # `oscal` keeps files of its own where one is.
     with tempfile.TemporaryDirectory() as place, contextlib.chdir(place):

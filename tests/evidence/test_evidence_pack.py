@@ -1,29 +1,32 @@
-"""Plants what an auditor should find among real traffic, exports it, and compares what `writ`, the script and DuckDB say."""
+"""Exports evidence packs of real traffic with planted exceptions, and compares the results of `writ`, the standalone verifier and DuckDB."""
 import base64
 import datetime
 import gzip
 import hashlib
 import json
 import os
-import pathlib
 import shutil
 import signal
 import subprocess
 import sys
 import time
+import unittest.mock
 
-import duckdb
-import evidence_documents
+import pytest
 
-WRIT, WORK = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2])
-HERE = pathlib.Path(__file__).resolve().parent
-PORTS = "20440"
+from testkit import tools
+from testkit.paths import EVIDENCE_GUIDE, ROOT, VERIFY_EVIDENCE
+
+pytestmark = [pytest.mark.evidence, pytest.mark.lake, pytest.mark.edge, pytest.mark.control]
+
+# Set by the `data` fixture: the binary and a scratch directory.
+WRIT = WORK = None
 
 
 def run(*command, code=0, **variables):
     done = subprocess.run(command, env={**os.environ, **variables}, capture_output=True, text=True)
     if done.returncode != code:
-        sys.exit(f"evidence-test: {command} ended with {done.returncode}, not {code}:\n{done.stdout}{done.stderr}")
+        pytest.fail(f"{command} ended with {done.returncode}, not {code}:\n{done.stdout}{done.stderr}")
     return done.stdout
 
 
@@ -71,6 +74,8 @@ def results(pack):
 
 def in_duckdb(pack):
     """Every result again, by the pack's own SQL."""
+    import duckdb  # installed by the fixture
+
     os.chdir(pack)
     database = duckdb.connect()
     database.execute((pack / "queries/load.sql").read_text())
@@ -84,7 +89,7 @@ def asked(database, pack, test):
 
 def known_answers(database, pack):
     """The tests over rows whose answers are known."""
-    fixture = json.loads((HERE.parent / "core/evidence/tests/packs/fixture.json").read_text())
+    fixture = json.loads((ROOT / "core/evidence/tests/packs/fixture.json").read_text())
     for table, rows in fixture["tables"].items():
         database.execute(f"DELETE FROM {table}")
         for row in rows:
@@ -116,15 +121,15 @@ def review():
 
 
 def auditors_path(pack, key):
-    """The commands of docs/evidence.md as they stand there, on a machine without a network."""
-    text = (HERE.parent / "docs/evidence.md").read_text()
+    """Runs the auditor's commands from the evidence guide, on a machine without a network."""
+    text = EVIDENCE_GUIDE.read_text()
     commands = text.split("Then, with a pack")[1].split("```")[1].strip().splitlines()
     assert len(commands) <= 4, commands
     place = WORK / "auditor"
     place.mkdir()
     (place / "q2").symlink_to(pack)
     (place / "checkpoint.pub").symlink_to(key)
-    (place / "verify-evidence.py").write_bytes((HERE / "verify-evidence.py").read_bytes())
+    (place / "verify-evidence.py").write_bytes(VERIFY_EVIDENCE.read_bytes())
     (place / "writ").symlink_to(WRIT)
     script = f"set -eu; cd {place}; PATH={place}:$PATH; " + "; ".join(line for line in commands if not line.startswith("duckdb"))
     alone = ["unshare", "--user", "--map-root-user", "--net", "env", "-i", f"PATH={os.environ['PATH']}"]
@@ -188,20 +193,23 @@ def crashed():
     assert "cannot be told" in (pack / "report.html").read_text()
 
 
-def main():
-    data = WORK / "data"
-    data.mkdir(parents=True)
-    run(WRIT, "dev", "--detach", "--data-dir", str(data), "--port-base", PORTS)
-    try:
-        text = run("bash", "-c", f"set -a; . {data}/dev.env; env -0")
-        os.environ.update(pair.split("=", 1) for pair in text.split("\0") if pair.startswith(("WRIT_", "PG")))
-        check(data)
-    finally:
-        run(WRIT, "dev", "stop", "--data-dir", str(data))
-    print("evidence-test: all is well")
+@pytest.fixture
+def data(new_dev, monkeypatch):
+    """Starts an instance, puts its variables into this process's environment, and returns its data directory."""
+    global WRIT, WORK
+    tools.debian("qpdf", "poppler-utils")
+    tools.importable("evidence", "duckdb", "openpyxl", "compliance-trestle==5.2.0", "oscal==3.2.2")
+    dev = new_dev().start()
+    WRIT, WORK = dev.binary, dev.work
+    monkeypatch.chdir(WORK)
+    with unittest.mock.patch.dict(os.environ, dev.env):
+        yield dev.dir
 
 
-def check(data):
+@pytest.mark.timeout(900)
+def test_evidence_packs_report_what_happened(data):
+    from . import evidence_documents  # needs the packages that the fixture installs
+
     anchor = run(WRIT, "evidence", "anchor").strip()
     counted()
     clean = now()
@@ -247,7 +255,7 @@ def check(data):
 
     database, again = in_duckdb(pack)
     assert again == found, f"DuckDB says {again}, the pack {found}"
-    print(f"evidence-test: {len(again)} tests give the same in DuckDB, and {known_answers(database, pack)} the known answers")
+    print(f"{len(again)} tests give the same in DuckDB, and {known_answers(database, pack)} the known answers")
 
     evidence_documents.compare_reports(pack)
     evidence_documents.validate_oscal(pack)
@@ -260,8 +268,8 @@ def check(data):
 
     trusted = ["--key", key, "--anchor", anchor]
     run(WRIT, "evidence", "verify", str(pack), *trusted)
-    run(sys.executable, str(HERE / "verify-evidence.py"), str(pack), *trusted)
-    for checker in ([WRIT, "evidence", "verify"], [sys.executable, str(HERE / "verify-evidence.py")]):
+    run(sys.executable, str(VERIFY_EVIDENCE), str(pack), *trusted)
+    for checker in ([WRIT, "evidence", "verify"], [sys.executable, str(VERIFY_EVIDENCE)]):
         said = run(*checker, str(replaced(pack)), *trusted, code=1)
         assert "stands beside a hash" in said, said
         shutil.rmtree(pack.with_name("replaced"))
@@ -273,8 +281,4 @@ def check(data):
     report = pack / "report.html"
     report.write_text(report.read_text().replace("Complete", "complete"))
     run(WRIT, "evidence", "verify", str(pack), code=1)
-    run(sys.executable, str(HERE / "verify-evidence.py"), str(pack), code=1)
-
-
-if __name__ == "__main__":
-    main()
+    run(sys.executable, str(VERIFY_EVIDENCE), str(pack), code=1)

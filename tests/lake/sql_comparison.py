@@ -1,6 +1,6 @@
-r"""The lake answers as PostgreSQL does, or refuses: each case of answers.d is put to both, over the same rows.
+r"""Sends each case to the lake and to a PostgreSQL copy of its tables, and compares the answers.
 
-A case is one line, and `--` begins a line of comment.
+In answers/*.sql each line is one case, and a line that starts with `--` is a comment.
     ? SQL                  the lake may refuse, but not with XX000
     ! SQL                  numbers are compared as texts, not to 14 digits; both marks are `? ! `
     SQL ;; SQL ;; SQL      messages on a fresh connection, with tags and transaction status; `SQL ;;` is a single one
@@ -8,7 +8,6 @@ A case is one line, and `--` begins a line of comment.
     @name = TEXT           no case: `@name` stands for TEXT in the rest of the file
     ⏎                      a line break
 """
-import argparse
 import collections
 import contextlib
 import decimal
@@ -18,16 +17,13 @@ import os
 import pathlib
 import re
 import signal
-import subprocess
-import sys
-import time
 
 import psycopg
 from psycopg import pq
 
-import answers_grammar
+from testkit.dev import until
 
-CASES, PORTS, PATIENCE_SECONDS, WIDTH = pathlib.Path(__file__).parent / "answers.d", 20600, 120, 160
+PATIENCE_SECONDS, WIDTH = 120, 160
 TABLES, COPY, FRACTIONS = ("statements", "access", "sessions"), "answers", {700, 701, 1700}
 FAMILIES = {oid: family for family, oids in {
     "number": (20, 21, 23, 26, *FRACTIONS), "text": (18, 19, 25, 114, 705, 1042, 1043, 3802),
@@ -45,6 +41,7 @@ TRAFFIC = [
 CONTROLS = [("SELECT version() AS a",) * 2, ("SELECT 1 AS a", "SELECT 1 AS b"), ("SELECT 1 AS a", "SELECT '1' AS a"), ("SELECT 1 AS a", "SELECT 1 / 0 AS a"),
             ("SELECT 1.000000000001::float8 AS a", "SELECT 1.0 AS a"), ("SELECT '' AS a", "SELECT NULL::text AS a"),
             ("SELECT seq FROM statements ORDER BY seq DESC", "SELECT seq FROM statements ORDER BY seq")]
+# The variables of the instance; `prepare` sets them.
 dev = {}
 
 
@@ -57,12 +54,8 @@ def text(raw):
     return None if raw is None else bytes(raw).decode(errors="backslashreplace")
 
 
-def until(what, attempt):
-    end = time.monotonic() + PATIENCE_SECONDS
-    while not attempt():
-        if time.monotonic() > end:
-            sys.exit(f"answers-test: {what}: not within {PATIENCE_SECONDS} s")
-        time.sleep(0.2)
+def eventually(what, attempt):
+    until(what, attempt, PATIENCE_SECONDS, interval=0.2)
 
 
 def connect(url):
@@ -89,7 +82,7 @@ def decoded(oid, raw):
 
 
 def parameter(given):
-    """Its value, type and format."""
+    """Returns a parameter's value, type and format."""
     kind, value, *binary = given if isinstance(given, list) else (None, given)
     value = None if value is None else value.encode()
     if not kind:
@@ -115,7 +108,7 @@ def read(wire, result, binary):
 
 
 class Side:
-    """One of the two servers. It connects again where a case has cost it the connection."""
+    """A connection to one of the two servers. It reconnects if a case ends the session."""
 
     def __init__(self, url, *settings):
         self.url, self.settings, self.connection = url, settings, None
@@ -134,7 +127,7 @@ class Side:
 
     def ask(self, message, binary=False):
         """The results of one message, and the transaction status after it."""
-        until("a connection", self.is_connected)
+        eventually("a connection", self.is_connected)
         wire, results = self.connection.pgconn, []
         sql, _, bound = message.partition(" \\bind ")
         try:
@@ -156,7 +149,7 @@ class Side:
 
     def table(self, sql):
         if (result := self.ask(sql)[0][-1]).state:
-            sys.exit(f"answers-test: {sql}: {result}")
+            raise AssertionError(f"{sql}: {result}")
         return result
 
 
@@ -173,7 +166,7 @@ def make_traffic():
 
 
 def extent(side):
-    """Rows are only added, or given their end."""
+    """Returns a fingerprint of the tables. Counts are enough, because rows are only added or given an end time."""
     return [side.ask(f"SELECT count(*), count({'time' if table == 'access' else 'ended_at'}), max(seq) FROM {table}")[0][-1].rows for table in TABLES]
 
 
@@ -193,7 +186,7 @@ def copy_tables(lake):
 
 
 def is_ordered(sql):
-    """An ORDER BY in brackets, as of a window, says nothing of the rows."""
+    """Returns whether the statement orders its rows. An ORDER BY in parentheses, as in a window, does not count."""
     sql = sql.upper()
     if sql.startswith(("FETCH", "COPY")):
         return sql.startswith("FETCH") or "ORDER BY" in sql
@@ -228,7 +221,7 @@ def row_difference(ours, theirs, ordered, exact):
 
 
 def difference(ours, theirs, sql, exact):
-    """What the two have where they differ. Values come first, so that a column's name does not hide them."""
+    """Returns the differing parts of two results. Values are compared first, so that a column name does not hide them."""
     families = [[FAMILIES.get(oid, oid) for oid in it.types] for it in (ours, theirs)]
     if len(ours.types) == len(theirs.types) and (rows := row_difference(ours, theirs, is_ordered(sql), exact)):
         return rows
@@ -238,7 +231,7 @@ def difference(ours, theirs, sql, exact):
 
 
 def compare(lake, postgres, sql, exact=False):
-    """The verdict on two answers to one message, and what each side said."""
+    """Returns the verdict on two answers to one message, and both answers as text."""
     for ours, theirs in zip(lake[0], postgres[0]):
         if ours.state and not theirs.state:
             return "refused", str(ours), str(theirs)
@@ -253,7 +246,7 @@ def compare(lake, postgres, sql, exact=False):
 
 
 def run_query(sides, sql, exact):
-    """The worse of the verdicts on texts and on binary values."""
+    """Runs a query with text and with binary results, and returns the worse verdict."""
     found = []
     for binary in (False,) if sql.startswith(("COPY", "SET")) else (False, True):
         found.append((*compare(*(side.ask(sql, binary) for side in sides), sql, exact), "(binary) " * binary + sql))
@@ -261,7 +254,7 @@ def run_query(sides, sql, exact):
 
 
 def run_session(urls, case, exact):
-    """It ends with the first difference, since the two are not in the same state afterwards."""
+    """Runs a case of several messages. Stops at the first difference, because the sessions are then in different states."""
     with contextlib.closing(Side(urls[0])) as lake, contextlib.closing(Side(urls[1])) as postgres:
         for place, message in enumerate(filter(None, map(str.strip, case.split(";;"))), 1):
             verdict, ours, theirs = compare(lake.ask(message), postgres.ask(message), message, exact)
@@ -280,73 +273,31 @@ def cases(name, lines, only):
             yield f"{name}:{place}", marks, re.sub(r"@\w+", lambda it: names.get(it[0], it[0]), written).replace("⏎", "\n")
 
 
-def run_file(name, lines, urls, options, counts):
+def run_file(name, lines, urls, only):
+    """Runs the cases that match `only`. Returns the number of cases per verdict, and a description of each failure."""
+    counts, failures = collections.Counter(), []
     cut = lambda said: " ".join(said.split("\n"))[:WIDTH]
     sides = [Side(url, "SET statement_timeout = 20000") for url in urls]
-    for place, marks, case in cases(name, lines, options.only):
+    for place, marks, case in cases(name, lines, only):
         verdict, ours, theirs, sql = run_session(urls, case, "!" in marks) if ";;" in case else run_query(sides, case, "!" in marks)
         is_allowed = "?" in marks and verdict in ("refused", "STATE") and not ours.startswith(BREAKDOWNS)
         fails = verdict not in ("same", "beyond") and not is_allowed
         counts["refused, as they may be" if is_allowed else verdict] += 1
-        counts["failures"] += fails
-        if fails or options.verbose:
-            print(f"{place} {'allowed' if is_allowed else verdict} {sql if fails else cut(sql)}\n    lake: {cut(ours)}  |  PostgreSQL: {cut(theirs)}", flush=True)
+        if fails:
+            failures.append(f"{place} {verdict} {sql}\n    lake: {cut(ours)}  |  PostgreSQL: {cut(theirs)}")
     sides[0].close(), sides[1].close()
+    return counts, failures
 
 
-def prepare(stops_edge):
+def prepare(variables):
+    """Fills the lake, stops the edge, and copies the tables to PostgreSQL. Returns a `Side` for each of the two servers."""
+    dev.update(variables)
     lake = Side(dev["WRIT_LAKE_URL"])
     last = f"SELECT 1 FROM statements t JOIN sessions s ON s.session_id = t.session_id WHERE t.statement_text = '{LAST}' AND s.ended_at IS NOT NULL"
     if not lake.table(last).rows:
         make_traffic()
-        until("the lake has all statements", lambda: lake.table(last).rows)
-    if stops_edge:  # Only edges add to these tables.
-        os.kill(int(dev["WRIT_PID_EDGE"]), signal.SIGKILL)
-    until("the copy has what the lake has", lambda: extent(copy_tables(lake)) == extent(lake))
+        eventually("the lake has all statements", lambda: lake.table(last).rows)
+    os.kill(int(dev["WRIT_PID_EDGE"]), signal.SIGKILL)  # Only edges add to these tables.
+    eventually("the copy has what the lake has", lambda: extent(copy_tables(lake)) == extent(lake))
+    translator()  # Connects now: the connections that a test opens are closed if it fails.
     return lake, copy_tables(lake)
-
-
-def test(data, options):
-    shown = subprocess.run(["sh", "-c", 'set -a; . "$0"; env -0', data / "dev.env"], capture_output=True, text=True, check=True).stdout
-    dev.update(pair.split("=", 1) for pair in shown.split("\0") if pair)
-    lake, postgres = prepare(stops_edge=not options.running)
-    for ours, theirs, binary in ((*pair, binary) for pair in CONTROLS for binary in (False, True)):
-        assert (found := compare(lake.ask(ours, binary), postgres.ask(theirs, binary), theirs))[0] == "WRONG", ("the control", ours, found)
-    counts = collections.Counter()
-    for path in sorted(CASES.glob("*.sql")):
-        run_file(path.name, path.read_text().split("\n"), (lake.url, postgres.url), options, counts)
-    run_file("grammar", answers_grammar.cases(options.seed, options.generated), (lake.url, postgres.url), options, counts)
-    failures = counts.pop("failures", 0)
-    print(f"answers-test: {failures} of {counts.total()} cases fail; " + "; ".join(f"{count} {verdict}" for verdict, count in counts.most_common()))
-    assert extent(lake) == extent(postgres), "the lake's rows have changed meanwhile"
-    return 1 if failures or not counts else 0
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("writ", nargs="?")
-    parser.add_argument("work", nargs="?", type=pathlib.Path)
-    parser.add_argument("--running", type=pathlib.Path, metavar="DEV_DATA_DIR", help="use this `writ dev` instead of starting one")
-    parser.add_argument("--only", default="", metavar="REGEX", help="the cases in whose `FILE:LINE CASE` this is found")
-    parser.add_argument("--generated", type=int, default=240, metavar="COUNT", help="how many cases are made from a grammar, beside the written cases")
-    parser.add_argument("--seed", type=int, default=1, help="which ones")
-    parser.add_argument("--verbose", action="store_true", help="also show the cases that pass")
-    options = parser.parse_args()
-    if options.running:
-        return test(options.running.absolute(), options)
-    data = (options.work or parser.error("give a binary and a directory to work in, or --running")).absolute() / "dev"
-    data.parent.mkdir()
-    # PostgreSQL runs as another user.
-    for directory in (data.parent, data.parent.parent):
-        directory.chmod(directory.stat().st_mode | 0o055)
-    try:
-        subprocess.run([options.writ, "dev", "--data-dir", data, "--port-base", str(PORTS), "--separate", "--detach"], capture_output=True, text=True, check=True)
-        return test(data, options)
-    except subprocess.CalledProcessError as error:
-        sys.exit(f"answers-test: {error}\n{error.stderr}")
-    finally:
-        subprocess.run([options.writ, "dev", "stop", "--data-dir", data], capture_output=True)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""Queries made from grammars, for answers_test.py. Each has one right answer, in whatever order its rows are read."""
+"""Generates queries from grammars. Each query has one correct answer, whatever the order in which rows are read."""
 import collections
 import random
 

@@ -1,38 +1,45 @@
-"""Each statement that a client had an answer to is in the lake once, whoever is killed and whatever becomes of the bucket's answers."""
+"""A lake on S3 keeps each answered statement exactly once, despite faulty S3 responses, killed processes and a lost disk.
+
+The S3 server is moto, which keeps objects in memory, so the test cuts the connection to it instead of killing it. With
+MINIO=/path/to/minio the test uses and kills MinIO. BUCKET_KILLS sets the number of kills.
+"""
+
 import collections
 import contextlib
+import functools
 import http.client
 import http.server
 import itertools
 import json
 import os
-import pathlib
 import random
 import shutil
 import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 
-import boto3
-import deltalake
-import duckdb
 import psycopg2
+import pytest
 
-WRIT, WORK, KILLS = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2]), int(sys.argv[3])
-PORTS, SERVER_PORT, RELAY_PORT = 20460, 20470, 20471
-DATA, BUCKET, MINIO = WORK / "dev", "s3://audit/lake", os.environ.get("MINIO")
+from testkit import tools
+from testkit.dev import until
+
+pytestmark = pytest.mark.lake
+
+KILLS = int(os.environ.get("BUCKET_KILLS", "9"))
+BUCKET, MINIO = "s3://audit/lake", os.environ.get("MINIO")
+# Numbers of spare ports.
+SERVER, RELAY = 0, 1
 KEYS = {"AWS_ACCESS_KEY_ID": "writ-test", "AWS_SECRET_ACCESS_KEY": "writ-test-secret", "AWS_REGION": "us-east-1", "AWS_ALLOW_HTTP": "true"}
-DIRECT = {**KEYS, "AWS_ENDPOINT": f"http://127.0.0.1:{SERVER_PORT}"}
 PATIENCE_SECONDS = 120
 FAULTS = ["503", "answer lost", "twice", "slow"]
-faults, dev = collections.Counter(), {}
+faults = collections.Counter()
 
 
 class Relay(http.server.BaseHTTPRequestHandler):
-    """Between the lake and the server. One write in four goes wrong, in each way in turn."""
+    """A proxy between the lake and the S3 server. It injects a fault into every fourth write."""
     protocol_version, is_cut, writes = "HTTP/1.1", False, itertools.count()
 
     def handle(self):
@@ -40,7 +47,7 @@ class Relay(http.server.BaseHTTPRequestHandler):
             super().handle()
 
     def ask(self, body):
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", SERVER_PORT)) as server:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream_port)) as server:
             server.request(self.command, self.path, body, dict(self.headers))
             answer = server.getresponse()
             return answer.status, answer.getheaders(), answer.read()
@@ -63,60 +70,62 @@ class Relay(http.server.BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = relay
 
 
-def until(what, attempt):
-    """What `attempt` returns, once that is true."""
-    end, last = time.monotonic() + PATIENCE_SECONDS, None
-    while time.monotonic() < end:
-        try:
-            if last := attempt():
-                return last
-        except (OSError, psycopg2.Error, subprocess.CalledProcessError) as error:
-            last = getattr(error, "stderr", error)
-        time.sleep(0.1)
-    sys.exit(f"bucket-test: {what}: not within {PATIENCE_SECONDS} s; last: {last}\n{(DATA / 'log/lake.log').read_text()[-3000:]}")
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    """An instance that is not started yet, because the bucket must exist first."""
+    tools.importable("bucket", "duckdb", "deltalake", "moto[s3]", "flask", "flask-cors")
+    return new_dev()
 
 
-def writ(*arguments, check=True, **variables):
-    lake = {**KEYS, "AWS_ENDPOINT": f"http://127.0.0.1:{RELAY_PORT}", "WRIT_LAKE_BUCKET": BUCKET}
-    return subprocess.run([WRIT, *arguments], env={**os.environ, **lake, **variables}, capture_output=True, text=True, check=check)
+@pytest.fixture
+def servers(dev):
+    """Starts the S3 server and the relay. Returns a list that holds the server's current process."""
+    with http.server.ThreadingHTTPServer(("127.0.0.1", dev.spare_port(RELAY)), Relay) as relay:
+        relay.upstream_port = dev.spare_port(SERVER)
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+        yield [start_server(dev)]
+        relay.shutdown()
 
 
-def read_dev():
-    shown = subprocess.run(["sh", "-c", f"set -a; . {DATA}/dev.env; env -0"], capture_output=True, text=True, check=True).stdout
-    dev.update(pair.split("=", 1) for pair in shown.split("\0") if pair)
+def eventually(what, attempt, ignore=(OSError, psycopg2.Error)):
+    return until(what, attempt, PATIENCE_SECONDS, interval=0.1, ignore=ignore)
 
 
-def kill(plane):
+def s3_variables(dev, port_number):
+    return {**KEYS, "AWS_ENDPOINT": f"http://127.0.0.1:{dev.spare_port(port_number)}"}
+
+
+def kill(dev, plane):
     with contextlib.suppress(ProcessLookupError):
-        os.kill(int(dev[f"WRIT_PID_{plane.upper()}"]), signal.SIGKILL)
+        os.kill(int(dev.env[f"WRIT_PID_{plane.upper()}"]), signal.SIGKILL)
 
 
-def start(plane):
-    until(f"the {plane} starts", lambda: writ("dev", "start", plane, "--data-dir", str(DATA)))
-    read_dev()
+def start(dev, plane):
+    # It fails until the killed process has released its ports and files.
+    eventually(f"the {plane} starts", lambda: dev.bring_back(plane) or True, ignore=AssertionError)
 
 
-def start_server():
-    command = [MINIO, "server", WORK / "objects", "--address", f"127.0.0.1:{SERVER_PORT}"] if MINIO else [
-        sys.executable, "-m", "moto.server", "-p", str(SERVER_PORT)]
+def start_server(dev):
+    command = [MINIO, "server", dev.work / "objects", "--address", f"127.0.0.1:{dev.spare_port(SERVER)}"] if MINIO else [
+        tools.python_of("bucket"), "-m", "moto.server", "-p", str(dev.spare_port(SERVER))]
     users = {"MINIO_ROOT_USER": KEYS["AWS_ACCESS_KEY_ID"], "MINIO_ROOT_PASSWORD": KEYS["AWS_SECRET_ACCESS_KEY"], "MINIO_BROWSER": "off"}
-    server = subprocess.Popen(command, env={**os.environ, **users}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    until("the S3 server listens", lambda: not socket.create_connection(("127.0.0.1", SERVER_PORT)).close())
+    server = dev.spawn("s3", *command, **users)
+    eventually("the S3 server listens", lambda: not socket.create_connection(("127.0.0.1", dev.spare_port(SERVER))).close())
     return server
 
 
-def ask(url, sql):
-    with contextlib.closing(psycopg2.connect(dev[url])) as connection:
+def ask(dev, url, sql):
+    with contextlib.closing(psycopg2.connect(dev.env[url])) as connection:
         connection.autocommit = True
         cursor = connection.cursor()
         cursor.execute(sql)
         return cursor.fetchall()
 
 
-def work(answered, done):
+def work(dev, answered, done):
     numbers = itertools.count()
     while not done.wait(0.05):
-        with contextlib.suppress(psycopg2.Error), contextlib.closing(psycopg2.connect(dev["WRIT_URL_DEVELOPER"])) as connection:
+        with contextlib.suppress(psycopg2.Error), contextlib.closing(psycopg2.connect(dev.env["WRIT_URL_DEVELOPER"])) as connection:
             connection.autocommit = True
             while not done.wait(0.02):
                 text = f"SELECT 1 AS numbered_{next(numbers)}"
@@ -124,34 +133,43 @@ def work(answered, done):
                 answered.append(text)
 
 
-def kill_all_in_any_order(servers):
+def kill_all_in_any_order(dev, servers):
     victims = ["edge", "lake", "bucket"] * (KILLS // 3 + 1)
     random.shuffle(victims)
     for number, victim in enumerate(victims[:KILLS], 1):
         time.sleep(random.random())
         if victim != "bucket":
-            kill(victim)
-            start(victim)
+            kill(dev, victim)
+            start(dev, victim)
         elif MINIO:
             servers[0].kill(), servers[0].wait()
-            servers[0] = start_server()
+            servers[0] = start_server(dev)
         else:
             Relay.is_cut = True
             time.sleep(2 * random.random())
             Relay.is_cut = False
         if number % 100 == 0:
-            print(f"bucket-test: {number} kills", flush=True)
+            print(f"{number} kills")
 
 
-def recorded():
-    return collections.Counter(text for text, in ask("WRIT_LAKE_URL", "SELECT statement_text FROM statements WHERE statement_text LIKE '%numbered_%'"))
+def recorded(dev):
+    return collections.Counter(text for text, in ask(dev, "WRIT_LAKE_URL", "SELECT statement_text FROM statements WHERE statement_text LIKE '%numbered_%'"))
 
 
-def read_by_others(s3, answered):
+def verify_bucket(dev):
+    """Runs `writ audit verify` with access to the bucket, but without the variables of the instance."""
+    command = [dev.binary, "--json", "audit", "verify", BUCKET, "--key", dev.dir / "lake/keys/checkpoint.pub"]
+    return subprocess.run(command, env={**os.environ, **s3_variables(dev, SERVER)}, capture_output=True, text=True)
+
+
+def read_by_others(dev, s3, answered):
     """`deltalake` says which files the table has, and DuckDB reads them."""
-    files = deltalake.DeltaTable(f"{BUCKET}/records", storage_options=DIRECT).file_uris()
+    import deltalake  # installed by the fixture
+    import duckdb
+
+    files = deltalake.DeltaTable(f"{BUCKET}/records", storage_options=s3_variables(dev, SERVER)).file_uris()
     names = [uri.removeprefix("s3://audit/") for uri in files]
-    copies = [str(WORK / f"copy-{number}.parquet") for number in range(len(names))]
+    copies = [str(dev.work / f"copy-{number}.parquet") for number in range(len(names))]
     for name, copy in zip(names, copies):
         s3.download_file("audit", name, copy)
     table = duckdb.read_parquet(copies)
@@ -161,52 +179,35 @@ def read_by_others(s3, answered):
     return names
 
 
-def check(servers):
-    s3 = boto3.client("s3", "us-east-1", endpoint_url=DIRECT["AWS_ENDPOINT"], aws_access_key_id=KEYS["AWS_ACCESS_KEY_ID"],
+@pytest.mark.timeout(600 + 30 * KILLS)
+def test_each_answered_statement_is_in_the_bucket_once(dev, servers):
+    import boto3  # installed by the fixture
+
+    direct = s3_variables(dev, SERVER)
+    s3 = boto3.client("s3", "us-east-1", endpoint_url=direct["AWS_ENDPOINT"], aws_access_key_id=KEYS["AWS_ACCESS_KEY_ID"],
                       aws_secret_access_key=KEYS["AWS_SECRET_ACCESS_KEY"])
     s3.create_bucket(Bucket="audit")
-    writ("dev", "--data-dir", str(DATA), "--port-base", str(PORTS), "--separate", "--detach")
-    read_dev()
+    dev.env.update(s3_variables(dev, RELAY), WRIT_LAKE_BUCKET=BUCKET)
+    dev.start("--separate")
     answered, done = [], threading.Event()
-    worker = threading.Thread(target=work, args=(answered, done), daemon=True)
+    worker = threading.Thread(target=functools.partial(work, dev), args=(answered, done), daemon=True)
     worker.start()
-    kill_all_in_any_order(servers)
+    kill_all_in_any_order(dev, servers)
     before = len(answered)
-    until("statements are answered", lambda: len(answered) > before)
+    eventually("statements are answered", lambda: len(answered) > before)
     done.set(), worker.join()
-    until("all statements are in the lake", lambda: set(answered) <= set(recorded()))
-    kill("lake")
-    until("the lake's disk is lost", lambda: not shutil.rmtree(DATA / "lake/tables"))
-    start("lake")
-    found = until("the lake answers", recorded)
+    eventually("all statements are in the lake", lambda: set(answered) <= set(recorded(dev)))
+    kill(dev, "lake")
+    eventually("the lake's disk is lost", lambda: not shutil.rmtree(dev.dir / "lake/tables"))
+    start(dev, "lake")
+    found = eventually("the lake answers", lambda: recorded(dev))
     assert set(answered) <= set(found) and set(found.values()) == {1}, "a statement is missing, or there twice"
-    writ("dev", "stop", "--data-dir", str(DATA))
-    verify = ["--json", "audit", "verify", BUCKET, "--key", str(DATA / "lake/keys/checkpoint.pub")]
-    report = json.loads(writ(*verify, check=False, **DIRECT).stdout)
+    dev.stop()
+    report = json.loads(verify_bucket(dev).stdout)
     assert report["intact"] and not report["gaps"] and all(faults[fault] for fault in FAULTS), (report, faults)
-    lost = read_by_others(s3, answered)[0]
+    lost = read_by_others(dev, s3, answered)[0]
     s3.delete_object(Bucket="audit", Key=lost)
-    control = writ(*verify, check=False, **DIRECT)
+    control = verify_bucket(dev)
     assert control.returncode == 1 and lost.rsplit("/", 1)[1] in control.stdout, control
     wrong = ", ".join(f"{faults[fault]} {fault}" for fault in FAULTS)
-    print(f"bucket-test: {KILLS} kills, {len(answered)} statements, {report['records']} records: no gap, no double. Writes that went wrong: {wrong}")
-
-
-def main():
-    WORK.mkdir()
-    # PostgreSQL runs as another user.
-    for directory in (WORK, WORK.parent):
-        directory.chmod(0o755)
-    servers = [start_server()]
-    threading.Thread(target=http.server.ThreadingHTTPServer(("127.0.0.1", RELAY_PORT), Relay).serve_forever, daemon=True).start()
-    try:
-        check(servers)
-    except subprocess.CalledProcessError as error:
-        sys.exit(f"bucket-test: {error}\n{error.stderr}")
-    finally:
-        writ("dev", "stop", "--data-dir", str(DATA), check=False)
-        servers[0].kill()
-
-
-if __name__ == "__main__":
-    main()
+    print(f"{KILLS} kills, {len(answered)} statements, {report['records']} records: no gap, no double. Writes that went wrong: {wrong}")

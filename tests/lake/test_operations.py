@@ -1,4 +1,5 @@
-"""Workers answer as the lake does, a SIEM gets each statement however long it is away, people read their own, and an erased text is gone."""
+"""Operating a lake: read permissions, query workers, erasure, token expiry, SIEM streams, and restore from a copy."""
+
 import contextlib
 import http.server
 import json
@@ -9,72 +10,54 @@ import shutil
 import signal
 import ssl
 import subprocess
-import sys
 import threading
 import time
 import urllib.parse
 
-import jsonschema
-import ocsf_json_schema
 import psycopg2
+import pytest
 
-WRIT, WORK = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2])
-PORTS, WORKER_PORTS, HTTPS_PORT, SYSLOG_PORT = 20480, [20490, 20491, 20492], 20493, 20494
-DATA, CERTIFICATE, KEY = WORK / "dev", WORK / "siem.crt", WORK / "siem.key"
+from testkit import tools
+from testkit.dev import until
+
+pytestmark = [pytest.mark.lake, pytest.mark.timeout(600)]
+
 PATIENCE_SECONDS = 120
+# Numbers of spare ports.
+WORKERS, HTTPS, SYSLOG = (0, 1, 2), 3, 4
 JOIN = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
        "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
 # Each search looks at four thousand states for each of many letters.
 SEARCH = "SELECT source, sum(regexp_count(repeat('ab', 20000 + (seq % 2)::int), '(?:.{200}){20}c')) FROM records GROUP BY 1"
 BY_PERSON = "SELECT actor_user, decision, count(*), sum(count(*)) OVER (PARTITION BY actor_user) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
-dev, started = {}, []
 
 
-def until(what, attempt):
-    """What `attempt` returns, once that is true."""
-    end, last = time.monotonic() + PATIENCE_SECONDS, None
-    while time.monotonic() < end:
-        try:
-            if last := attempt():
-                return last
-        except (OSError, psycopg2.Error) as error:
-            last = error
-        time.sleep(0.2)
-    logs = "".join(f"\n{log}:\n{log.read_text()[-1500:]}" for log in [*WORK.glob("*.log"), DATA / "log/lake.log"])
-    sys.exit(f"lake-test: {what}: not within {PATIENCE_SECONDS} s; last: {last}{logs}")
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    tools.debian("rsyslog", "rsyslog-gnutls")
+    tools.importable("ocsf", "ocsf-json-schema")
+    return new_dev().start("--separate")
 
 
-def writ(*arguments, check=True, **variables):
-    return subprocess.run([WRIT, *map(str, arguments)], env={**os.environ, **dev, **variables}, capture_output=True, text=True, check=check)
+def eventually(what, attempt):
+    return until(what, attempt, PATIENCE_SECONDS, interval=0.2, ignore=(OSError, psycopg2.Error))
 
 
-def begin(name, *command):
-    with open(WORK / f"{name}.log", "a") as log:
-        started.append(subprocess.Popen(list(map(str, command)), env={**os.environ, **dev}, stdout=log, stderr=log))
-    return started[-1]
+def writ(dev, *arguments, check=True, **variables):
+    return dev.writ(*arguments, check=check, env=variables)
 
 
-def read_dev():
-    shown = subprocess.run(["sh", "-c", f"set -a; . {DATA}/dev.env; env -0"], capture_output=True, text=True, check=True).stdout
-    dev.update(pair.split("=", 1) for pair in shown.split("\0") if pair)
+def stop_lake(dev):
+    os.kill(int(dev.env["WRIT_PID_LAKE"]), signal.SIGTERM)
+    eventually("the lake ends", lambda: "in use" not in erase(dev, "--statement", "none").stderr)
 
 
-def stop_lake():
-    os.kill(int(dev["WRIT_PID_LAKE"]), signal.SIGTERM)
-    until("the lake ends", lambda: "in use" not in erase("--statement", "none").stderr)
+def erase(dev, *options):
+    return writ(dev, "lake", "erase", "--config", dev.dir / "lake.toml", "--reason", "ticket 7", *options, check=False)
 
 
-def start_lake(**variables):
-    writ("dev", "start", "lake", "--data-dir", DATA, **variables)
-    read_dev()
-
-
-def erase(*options):
-    return writ("lake", "erase", "--config", DATA / "lake.toml", "--reason", "ticket 7", *options, check=False)
-
-
-def ask(url, *statements):
-    with contextlib.closing(psycopg2.connect(dev[url])) as connection:
+def ask(dev, url, *statements):
+    with contextlib.closing(psycopg2.connect(dev.env[url])) as connection:
         connection.autocommit = True
         cursor = connection.cursor()
         for sql in statements:
@@ -82,32 +65,32 @@ def ask(url, *statements):
         return cursor.fetchall()
 
 
-def recorded(url, sql):
+def recorded(dev, url, sql):
     """Runs a statement, and returns its id once the lake has it."""
-    ask(url, sql)
+    ask(dev, url, sql)
     name = sql.split()[-1]
-    return until(name, lambda: ask("WRIT_LAKE_URL", f"SELECT statement_id FROM statements WHERE statement_text LIKE '%{name}'"))[0][0]
+    return eventually(name, lambda: ask(dev, "WRIT_LAKE_URL", f"SELECT statement_id FROM statements WHERE statement_text LIKE '%{name}'"))[0][0]
 
 
-def people_read_their_own_and_owners_their_databases():
-    recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS of_dana")
-    recorded("WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
-    recorded("WRIT_URL_ANALYST", "SELECT 1 AS of_anna")
+def test_people_read_their_own_and_owners_their_databases(dev):
+    recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS of_dana")
+    recorded(dev, "WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
+    recorded(dev, "WRIT_URL_ANALYST", "SELECT 1 AS of_anna")
     people = "SELECT DISTINCT actor_user FROM statements WHERE actor_kind = 'user' ORDER BY 1"
     for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:anna", "user:dana"]}.items():
-        login = {"WRIT_LAKE_URL": "", "WRIT_TOKEN": dev[f"WRIT_TOKEN_{who}"]}
-        read = writ("--json", "audit", "sql", people, **login)
+        login = {"WRIT_LAKE_URL": "", "WRIT_TOKEN": dev.env[f"WRIT_TOKEN_{who}"]}
+        read = writ(dev, "--json", "audit", "sql", people, **login)
         assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you read only" in read.stderr, (who, read)
-        assert "members of `auditors` and `admins` may" in writ("evidence", "anchor", check=False, **login).stderr
+        assert "members of `auditors` and `admins` may" in writ(dev, "evidence", "anchor", check=False, **login).stderr
 
 
-def start_worker(name, port):
-    token = writ("join-token", "lake", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"]).stdout.strip()
-    options = {"name": name, "data_dir": WORK / name, "listen": f"127.0.0.1:{port}", "tables": DATA / "lake/tables", "join_token": token,
-               "control_plane": dev["WRIT_CONTROL_PLANE"], "ca_file": dev["WRIT_CA"]}
-    (WORK / f"{name}.toml").write_text('host_names = ["localhost"]\n' + "".join(f'{key} = "{value}"\n' for key, value in options.items()))
-    worker = begin(name, WRIT, "lake", "worker", "--config", WORK / f"{name}.toml")
-    until(f"{name} serves", lambda: "the worker serves" in (WORK / f"{name}.log").read_text())
+def start_worker(dev, name, port):
+    token = writ(dev, "join-token", "lake", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"]).stdout.strip()
+    options = {"name": name, "data_dir": dev.work / name, "listen": f"127.0.0.1:{port}", "tables": dev.dir / "lake/tables", "join_token": token,
+               "control_plane": dev.env["WRIT_CONTROL_PLANE"], "ca_file": dev.env["WRIT_CA"]}
+    (dev.work / f"{name}.toml").write_text('host_names = ["localhost"]\n' + "".join(f'{key} = "{value}"\n' for key, value in options.items()))
+    worker = dev.spawn(name, dev.binary, "lake", "worker", "--config", dev.work / f"{name}.toml")
+    eventually(f"{name} serves", lambda: "the worker serves" in (dev.work / f"{name}.log").read_text())
     return worker
 
 
@@ -120,40 +103,41 @@ def busy(processes):
     return sum(sum(map(int, pathlib.Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])) for it in processes)
 
 
-def what_nobody_waits_for_ends_at(workers, endless):
+def what_nobody_waits_for_ends_at(dev, workers, endless):
     before = busy(workers)
     with contextlib.suppress(psycopg2.errors.QueryCanceled):
-        sys.exit(f"lake-test: an answer that takes days came: {ask('WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
+        pytest.fail(f"an answer that takes days came: {ask(dev, 'WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
     seen, ended = [busy(workers)], time.monotonic()
     assert seen[0] > before + 20, "the control: they have worked on it"
-    until("the workers rest", lambda: seen.append(busy(workers)) or (len(seen) > 3 and seen[-1] - seen[-3] < 4))
-    print(f"lake-test: the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
+    eventually("the workers rest", lambda: seen.append(busy(workers)) or (len(seen) > 3 and seen[-1] - seen[-3] < 4))
+    print(f"the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
 
 
-def workers_answer_as_the_lake_does():
-    alone = ask("WRIT_LAKE_URL", BY_PERSON)
-    workers = [start_worker(f"worker-{number}", port) for number, port in enumerate(WORKER_PORTS, 1)]
-    stop_lake()
-    start_lake(WRIT_LAKE_WORKERS=json.dumps([f"localhost:{port}" for port in WORKER_PORTS]), WRIT_LAKE_WORKER_SHARE_BYTES="1")
-    log = DATA / "log/lake.log"
+def test_workers_answer_as_the_lake_does(dev):
+    ports = [dev.spare_port(number) for number in WORKERS]
+    alone = ask(dev, "WRIT_LAKE_URL", BY_PERSON)
+    workers = [start_worker(dev, f"worker-{number}", port) for number, port in enumerate(ports, 1)]
+    stop_lake(dev)
+    dev.bring_back("lake", WRIT_LAKE_WORKERS=json.dumps([f"localhost:{port}" for port in ports]), WRIT_LAKE_WORKER_SHARE_BYTES="1")
+    log = dev.dir / "log/lake.log"
 
     def answered_by(these):
         before = list(map(bytes_read, these))
-        assert ask("WRIT_LAKE_URL", BY_PERSON) == alone
+        assert ask(dev, "WRIT_LAKE_URL", BY_PERSON) == alone
         return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
 
-    until("all three work", lambda: answered_by(workers))
-    what_nobody_waits_for_ends_at(workers, JOIN)
-    with contextlib.closing(psycopg2.connect(dev["WRIT_LAKE_URL"])) as beside:
+    eventually("all three work", lambda: answered_by(workers))
+    what_nobody_waits_for_ends_at(dev, workers, JOIN)
+    with contextlib.closing(psycopg2.connect(dev.env["WRIT_LAKE_URL"])) as beside:
         # It stays a question that they have.
         beside.cursor().execute("DECLARE c CURSOR FOR SELECT repeat(a.source, 500), b.seq FROM records a, records b, records c; FETCH c")
-        what_nobody_waits_for_ends_at(workers, SEARCH)
-    assert "begins anew" in "".join(file.read_text() for file in WORK.glob("worker-*.log")), "the control: it could not be interrupted"
-    until("all three work again", lambda: answered_by(workers))
+        what_nobody_waits_for_ends_at(dev, workers, SEARCH)
+    assert "begins anew" in "".join(file.read_text() for file in dev.work.glob("worker-*.log")), "the control: it could not be interrupted"
+    eventually("all three work again", lambda: answered_by(workers))
     workers.pop().kill()
-    until("two work", lambda: answered_by(workers) and f"localhost:{WORKER_PORTS[2]}" in log.read_text())
-    writ("edges", "remove", "worker-2", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
-    until("one that was removed gets no work", lambda: answered_by([]) and f"localhost:{WORKER_PORTS[1]}" in log.read_text())
+    eventually("two work", lambda: answered_by(workers) and f"localhost:{ports[2]}" in log.read_text())
+    writ(dev, "edges", "remove", "worker-2", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
+    eventually("one that was removed gets no work", lambda: answered_by([]) and f"localhost:{ports[1]}" in log.read_text())
     assert "could not answer" not in log.read_text(), log.read_text()
     for worker in workers:
         worker.terminate()
@@ -161,8 +145,50 @@ def workers_answer_as_the_lake_does():
     assert answered_by([])
 
 
+def test_an_erased_text_is_gone_and_the_lake_intact(dev):
+    statement = recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 'hunter2' AS by_mistake")
+    text = f"SELECT statement_text FROM statements WHERE statement_id = '{statement}'"
+    assert "hunter2" in ask(dev, "WRIT_LAKE_URL", text)[0][0]
+    assert "in use" in erase(dev, "--statement", statement, "--yes").stderr
+    stop_lake(dev)
+    assert "1 record would be erased" in erase(dev, "--statement", statement).stdout
+    assert "1 record are erased" in erase(dev, "--statement", statement, "--yes").stdout
+    report = json.loads(writ(dev, "--json", "audit", "verify", dev.dir / "lake").stdout)
+    assert report["intact"] and statement in report["erased"][0], report
+    dev.bring_back("lake")
+    assert ask(dev, "WRIT_LAKE_URL", text) == [("(redacted)",)] and "ticket 7" in ask(dev, "WRIT_LAKE_URL", "SELECT rule FROM erasures")[0][0]
+
+
+def lake_token(dev, valid):
+    issued = writ(dev, "--json", "token", "issue", "service:follower", "--for", "lake", "--valid", valid, WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
+    return json.loads(issued.stdout)["token"]
+
+
+def test_a_session_ends_with_its_token_and_tail_goes_on_with_the_next(dev):
+    def tailed(name):
+        return eventually(name, lambda: ask(dev, "WRIT_URL_DEVELOPER", f"SELECT 1 AS {name}") and name in (dev.work / "tail.log").read_text())
+
+    writ(dev, "identities", "add", "service:follower", "--group", "auditors", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
+    token, file = lake_token(dev, "15s"), dev.work / "token"
+    file.touch(0o600), file.write_text(token)
+    address = urllib.parse.urlsplit(dev.env["WRIT_LAKE_URL"])
+    tail = dev.spawn("tail", "env", "WRIT_LAKE_URL=", "WRIT_TOKEN=", f"WRIT_LAKE={address.hostname}:{address.port}", dev.binary, "audit", "tail", "--token-file", file)
+    with contextlib.closing(psycopg2.connect(dev.env["WRIT_LAKE_URL"], user="follower", password=token)) as connection:
+        tailed("with_the_first")
+        file.write_text(lake_token(dev, "1h"))
+        connection.autocommit = True
+        cursor = connection.cursor()
+        cursor.execute("SELECT count(*) FROM statements")
+        eventually("the end of the session", lambda: connection.closed or cursor.execute("SELECT 1"))
+    eventually("its reason", lambda: "the token expired" in (dev.dir / "log/lake.log").read_text())
+    tailed("with_the_next")
+    stop_lake(dev), dev.bring_back("lake")
+    tailed("after_a_restart")
+    tail.kill()
+
+
 class Collector(http.server.BaseHTTPRequestHandler):
-    """Stands for a SIEM's collector: none of those can be installed here."""
+    """A stand-in for a SIEM's HTTP collector."""
     events, is_full, refusals = [], False, 0
 
     def do_POST(self):
@@ -178,157 +204,100 @@ class Collector(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def start_rsyslog():
-    (WORK / "rsyslog.conf").write_text(f"""global(maxMessageSize="64k" DefaultNetstreamDriverCAFile="{CERTIFICATE}"
-  DefaultNetstreamDriverCertFile="{CERTIFICATE}" DefaultNetstreamDriverKeyFile="{KEY}")
+def siem_certificate(dev):
+    return dev.work / "siem.crt", dev.work / "siem.key"
+
+
+def start_rsyslog(dev):
+    certificate, key = siem_certificate(dev)
+    (dev.work / "rsyslog.conf").write_text(f"""global(maxMessageSize="64k" DefaultNetstreamDriverCAFile="{certificate}"
+  DefaultNetstreamDriverCertFile="{certificate}" DefaultNetstreamDriverKeyFile="{key}")
 module(load="imtcp" StreamDriver.Name="gtls" StreamDriver.Mode="1" StreamDriver.AuthMode="x509/certvalid")
-input(type="imtcp" address="127.0.0.1" port="{SYSLOG_PORT}")
+input(type="imtcp" address="127.0.0.1" port="{dev.spare_port(SYSLOG)}")
 template(name="events" type="string" string="%msg%\\n")
-if $app-name == "writ" and $syslogfacility == 13 then action(type="omfile" file="{WORK}/syslog.jsonl" template="events")
+if $app-name == "writ" and $syslogfacility == 13 then action(type="omfile" file="{dev.work}/syslog.jsonl" template="events")
 """)
-    return begin("rsyslog", "/usr/sbin/rsyslogd", "-n", "-f", WORK / "rsyslog.conf", "-i", WORK / "rsyslog.pid")
+    return dev.spawn("rsyslog", "/usr/sbin/rsyslogd", "-n", "-f", dev.work / "rsyslog.conf", "-i", dev.work / "rsyslog.pid")
 
 
-def in_syslog():
-    return [json.loads(line) for line in (WORK / "syslog.jsonl").read_text().split("\n")[:-1]]
+def in_syslog(dev):
+    return [json.loads(line) for line in (dev.work / "syslog.jsonl").read_text().split("\n")[:-1]]
 
 
-def a_siem_gets_each_statement():
+def test_a_siem_gets_each_statement(dev):
+    import jsonschema
+    import ocsf_json_schema  # installed by the fixture
+
+    certificate, key = siem_certificate(dev)
     subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=localhost", "-addext",
-                    "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:FALSE", "-keyout", KEY, "-out", CERTIFICATE], capture_output=True, check=True)
-    (WORK / "own.pem").write_text(CERTIFICATE.read_text() + KEY.read_text())
-    (WORK / "authorization").write_text("Bearer let-me-in\n")
-    server, tls = http.server.HTTPServer(("127.0.0.1", HTTPS_PORT), Collector), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(CERTIFICATE, KEY)
+                    "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:FALSE", "-keyout", key, "-out", certificate], capture_output=True, check=True)
+    (dev.work / "own.pem").write_text(certificate.read_text() + key.read_text())
+    (dev.work / "authorization").write_text("Bearer let-me-in\n")
+    server, tls = http.server.HTTPServer(("127.0.0.1", dev.spare_port(HTTPS)), Collector), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
     server.socket = tls.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    https = [f"https://localhost:{HTTPS_PORT}/events?index=db", "--authorization-file", WORK / "authorization"]
-    syslog = [f"syslog+tls://localhost:{SYSLOG_PORT}", "--client-certificate", WORK / "own.pem"]
+    https = [f"https://localhost:{dev.spare_port(HTTPS)}/events?index=db", "--authorization-file", dev.work / "authorization"]
+    syslog = [f"syslog+tls://localhost:{dev.spare_port(SYSLOG)}", "--client-certificate", dev.work / "own.pem"]
 
-    def stream(name, to, trusted=CERTIFICATE):
-        return begin(name, WRIT, "audit", "stream", "--all", "--cursor", WORK / f"{name}.cursor", "--receiver-ca", trusted, "--to", *to)
+    def stream(name, to, trusted=certificate):
+        return dev.spawn(name, dev.binary, "audit", "stream", "--all", "--cursor", dev.work / f"{name}.cursor", "--receiver-ca", trusted, "--to", *to)
 
-    stream("stranger", https, dev["WRIT_CA"])
-    until("a receiver of another CA is refused", lambda: "certificate" in (WORK / "stranger.log").read_text())
+    stream("stranger", https, dev.env["WRIT_CA"])
+    eventually("a receiver of another CA is refused", lambda: "certificate" in (dev.work / "stranger.log").read_text())
     assert not Collector.events
-    rsyslog, streams = start_rsyslog(), [stream("https", https), stream("syslog", syslog)]
+    rsyslog, streams = start_rsyslog(dev), [stream("https", https), stream("syslog", syslog)]
     with contextlib.suppress(psycopg2.Error):
-        ask("WRIT_URL_AGENT", "DROP TABLE customers")
-    first = recorded("WRIT_URL_DEVELOPER", f"SELECT 'two\nlines, {'ü' * 100_000}' AS is_long")
+        ask(dev, "WRIT_URL_AGENT", "DROP TABLE customers")
+    first = recorded(dev, "WRIT_URL_DEVELOPER", f"SELECT 'two\nlines, {'ü' * 100_000}' AS is_long")
     ids = lambda events: {event["metadata"]["uid"] for event in events}
-    until("both have it", lambda: first in ids(Collector.events) & ids(in_syslog()))
+    eventually("both have it", lambda: first in ids(Collector.events) & ids(in_syslog(dev)))
     Collector.is_full = True
     rsyslog.terminate(), rsyslog.wait()
-    meanwhile = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS while_away")
-    until("it is tried", lambda: Collector.refusals)
+    meanwhile = recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS while_away")
+    eventually("it is tried", lambda: Collector.refusals)
     streams[0].kill()
     # More than the collector takes at once.
     for _ in range(20):
-        ask("WRIT_URL_DEVELOPER", f"SELECT '{chr(1) * 4_100}'")
-    recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS the_last")
-    assert meanwhile not in ids(Collector.events) | ids(in_syslog())
+        ask(dev, "WRIT_URL_DEVELOPER", f"SELECT '{chr(1) * 4_100}'")
+    recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS the_last")
+    assert meanwhile not in ids(Collector.events) | ids(in_syslog(dev))
     Collector.is_full = False
-    start_rsyslog(), stream("https", https)
-    due = {id for id, in ask("WRIT_LAKE_URL", "SELECT statement_id FROM statements")}
-    until("both have all", lambda: due == ids(Collector.events) == ids(in_syslog()))
+    start_rsyslog(dev), stream("https", https)
+    due = {id for id, in ask(dev, "WRIT_LAKE_URL", "SELECT statement_id FROM statements")}
+    eventually("both have all", lambda: due == ids(Collector.events) == ids(in_syslog(dev)))
     schemas = ocsf_json_schema.OcsfJsonSchemaEmbedded(ocsf_json_schema.get_ocsf_schema(version="1.3.0"))
     schema = jsonschema.Draft202012Validator(schemas.get_class_schema(class_name="datastore_activity", profiles=["security_control"]))
-    in_sql = [json.loads(event) for event, in ask("WRIT_LAKE_URL", "SELECT event FROM ocsf_datastore_activity")]
-    for event in Collector.events + in_syslog() + in_sql:
+    in_sql = [json.loads(event) for event, in ask(dev, "WRIT_LAKE_URL", "SELECT event FROM ocsf_datastore_activity")]
+    for event in Collector.events + in_syslog(dev) + in_sql:
         schema.validate(event)
     # What was sent may have been without its outcome.
     begun = lambda events: {json.dumps([event[name] for name in ("time", "actor", "src_endpoint", "query_info", "metadata")]) for event in events}
     assert begun(in_sql) == begun(Collector.events)
     assert not schema.is_valid({**Collector.events[0], "actor": "user:dana"}), "the control"
-    refused, = {json.dumps([event["actor"]["invoked_by"], event["activity_id"]]) for event in in_syslog() if event["action_id"] == 2}
-    assert refused == '["user:dana", 7]' and abs(in_syslog()[-1]["time"] / 1000 - time.time()) < 3600, refused
+    refused, = {json.dumps([event["actor"]["invoked_by"], event["activity_id"]]) for event in in_syslog(dev) if event["action_id"] == 2}
+    assert refused == '["user:dana", 7]' and abs(in_syslog(dev)[-1]["time"] / 1000 - time.time()) < 3600, refused
 
 
-def a_lake_goes_on_from_a_copy_and_so_does_the_siem():
-    """The steps of docs/operations.md, while the streams of the step before run."""
+def test_a_lake_goes_on_from_a_copy_and_so_does_the_siem(dev):
+    """Follows the restore procedure of docs/operations.md. Uses the streams that the previous test started."""
     is_sent = lambda statement: any(event["metadata"]["uid"] == statement for event in Collector.events)
-    place = lambda statement: ask("WRIT_LAKE_URL", f"SELECT lake_index FROM statements WHERE statement_id = '{statement}'")[0][0]
-    stop_lake()
-    subprocess.run(["cp", "-a", DATA / "lake", WORK / "copy"], check=True)
-    start_lake()
-    ask("WRIT_URL_DEVELOPER", *["SELECT 1"] * 200)
-    lost = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_copy")
-    last = until("it is sent", lambda: is_sent(lost) and place(lost))
-    stop_lake()
-    shutil.rmtree(DATA / "lake"), (WORK / "copy").rename(DATA / "lake")
-    start_lake()
-    until("the edge says it", lambda: "the lake was rolled back" in writ("edges", "list", check=False, WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"]).stdout)
-    edge = os.pidfd_open(int(dev["WRIT_PID_EDGE"]))
+    place = lambda statement: ask(dev, "WRIT_LAKE_URL", f"SELECT lake_index FROM statements WHERE statement_id = '{statement}'")[0][0]
+    stop_lake(dev)
+    subprocess.run(["cp", "-a", dev.dir / "lake", dev.work / "copy"], check=True)
+    dev.bring_back("lake")
+    ask(dev, "WRIT_URL_DEVELOPER", *["SELECT 1"] * 200)
+    lost = recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_copy")
+    last = eventually("it is sent", lambda: is_sent(lost) and place(lost))
+    stop_lake(dev)
+    shutil.rmtree(dev.dir / "lake"), (dev.work / "copy").rename(dev.dir / "lake")
+    dev.bring_back("lake")
+    eventually("the edge says it", lambda: "the lake was rolled back" in writ(dev, "edges", "list", check=False, WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"]).stdout)
+    edge = os.pidfd_open(int(dev.env["WRIT_PID_EDGE"]))
     signal.pidfd_send_signal(edge, signal.SIGTERM), select.select([edge], [], [], PATIENCE_SECONDS)
-    (DATA / "edge/spool").rename(WORK / "spool")
-    writ("dev", "start", "edge", "--data-dir", DATA)
-    new = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_restore")
+    (dev.dir / "edge/spool").rename(dev.work / "spool")
+    writ(dev, "dev", "start", "edge", "--data-dir", dev.dir)
+    new = recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_restore")
     assert place(new) < last, "the control: the stream has been beyond its place"
-    until("the SIEM has it", lambda: is_sent(new))
-    until("the loss is named", lambda: "rolled back" in writ("--json", "audit", "verify", DATA / "lake", check=False).stdout)
-
-
-def lake_token(valid):
-    issued = writ("--json", "token", "issue", "service:follower", "--for", "lake", "--valid", valid, WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
-    return json.loads(issued.stdout)["token"]
-
-
-def a_session_ends_with_its_token_and_tail_goes_on_with_the_next():
-    def tailed(name):
-        return until(name, lambda: ask("WRIT_URL_DEVELOPER", f"SELECT 1 AS {name}") and name in (WORK / "tail.log").read_text())
-
-    writ("identities", "add", "service:follower", "--group", "auditors", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
-    token, file = lake_token("15s"), WORK / "token"
-    file.touch(0o600), file.write_text(token)
-    address = urllib.parse.urlsplit(dev["WRIT_LAKE_URL"])
-    tail = begin("tail", "env", "WRIT_LAKE_URL=", "WRIT_TOKEN=", f"WRIT_LAKE={address.hostname}:{address.port}", WRIT, "audit", "tail", "--token-file", file)
-    with contextlib.closing(psycopg2.connect(dev["WRIT_LAKE_URL"], user="follower", password=token)) as connection:
-        tailed("with_the_first")
-        file.write_text(lake_token("1h"))
-        connection.autocommit = True
-        cursor = connection.cursor()
-        cursor.execute("SELECT count(*) FROM statements")
-        until("the end of the session", lambda: connection.closed or cursor.execute("SELECT 1"))
-    until("its reason", lambda: "the token expired" in (DATA / "log/lake.log").read_text())
-    tailed("with_the_next")
-    stop_lake(), start_lake()
-    tailed("after_a_restart")
-    tail.kill()
-
-
-def an_erased_text_is_gone_and_the_lake_intact():
-    statement = recorded("WRIT_URL_DEVELOPER", "SELECT 'hunter2' AS by_mistake")
-    text = f"SELECT statement_text FROM statements WHERE statement_id = '{statement}'"
-    assert "hunter2" in ask("WRIT_LAKE_URL", text)[0][0]
-    assert "in use" in erase("--statement", statement, "--yes").stderr
-    stop_lake()
-    assert "1 record would be erased" in erase("--statement", statement).stdout
-    assert "1 record are erased" in erase("--statement", statement, "--yes").stdout
-    report = json.loads(writ("--json", "audit", "verify", DATA / "lake").stdout)
-    assert report["intact"] and statement in report["erased"][0], report
-    start_lake()
-    assert ask("WRIT_LAKE_URL", text) == [("(redacted)",)] and "ticket 7" in ask("WRIT_LAKE_URL", "SELECT rule FROM erasures")[0][0]
-
-
-def main():
-    WORK.mkdir()
-    # PostgreSQL runs as another user.
-    for directory in (WORK, WORK.parent):
-        directory.chmod(0o755)
-    try:
-        writ("dev", "--data-dir", DATA, "--port-base", PORTS, "--separate", "--detach")
-        read_dev()
-        for step in (people_read_their_own_and_owners_their_databases, workers_answer_as_the_lake_does, an_erased_text_is_gone_and_the_lake_intact,
-                     a_session_ends_with_its_token_and_tail_goes_on_with_the_next, a_siem_gets_each_statement, a_lake_goes_on_from_a_copy_and_so_does_the_siem):
-            step()
-            print(f"lake-test: {step.__name__.replace('_', ' ')}", flush=True)
-    except subprocess.CalledProcessError as error:
-        sys.exit(f"lake-test: {error}\n{error.stderr}")
-    finally:
-        for process in started:
-            process.kill()
-        writ("dev", "stop", "--data-dir", DATA, check=False)
-
-
-if __name__ == "__main__":
-    main()
+    eventually("the SIEM has it", lambda: is_sent(new))
+    eventually("the loss is named", lambda: "rolled back" in writ(dev, "--json", "audit", "verify", dev.dir / "lake", check=False).stdout)

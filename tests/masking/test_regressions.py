@@ -1,243 +1,255 @@
-"""The masking lane: end-to-end tests of findings that need a running gateway. Run by `deploy/masking-test`."""
+"""Regression tests for security findings in masking, approvals and administration that need a running gateway."""
 
 import json
 import os
-import socket
 import subprocess
 import threading
 import time
 
 import psycopg2
+import pytest
 
-import smoke_cluster
+from testkit import tools
+from testkit.cluster import ThreeNodeCluster
+from testkit.dev import SSN, until
+
+pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.long]
 
 TABLES = 10_000
 
 
-def add(step, smoke):
-    """Adds this file's steps; `smoke` is the acceptance test's own module."""
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    tools.debian("pgbouncer")
+    return new_dev().start("--separate", traced=True)
 
-    def connect(who, database="shop"):
-        connection = psycopg2.connect(smoke.url(who).replace("/shop?", f"/{database}?"))
-        connection.autocommit = True
-        return connection
 
-    def rows(connection, text):
-        """Returns the rows of a statement, or its error message."""
-        cursor = connection.cursor()
-        try:
-            cursor.execute(text)
-            return cursor.fetchall() if cursor.description else []
-        except psycopg2.Error as error:
-            return str(error)
+def connect(dev, who, database="shop"):
+    connection = psycopg2.connect(dev.url(who).replace("/shop?", f"/{database}?"))
+    connection.autocommit = True
+    return connection
 
-    def as_json(*args, token):
-        return json.loads(smoke.writ(*args, "--json", token=token).stdout)
 
-    def secret(name):
-        return os.path.join(smoke.DIR, "secrets", f"{name}.password")
+def rows(connection, text):
+    """Returns the rows of a statement, or its error message."""
+    cursor = connection.cursor()
+    try:
+        cursor.execute(text)
+        return cursor.fetchall() if cursor.description else []
+    except psycopg2.Error as error:
+        return str(error)
 
-    def shop():
-        return next(d for d in as_json("databases", "list", token="ADMIN") if d["name"] == "shop")
 
-    def add_database(name, *options, port=None):
-        return smoke.writ("databases", "add", name, "--environment", "prod", "--owner", "dba", "--host", "127.0.0.1",
-                          "--port", str(port or shop()["port"]), "--username", "shop_app", "--password-file", secret("shop_app"),
-                          "--tls", "disable", *options, token="ADMIN", check=False)
+def as_json(dev, *args, token):
+    return json.loads(dev.writ(*args, "--json", token=token).stdout)
 
-    def define(table, *statements):
-        """Runs DDL past the gateway, and waits until the edge knows `table`."""
-        smoke.psql("DIRECT", *statements)
-        smoke.until(table, lambda: smoke.psql("DEVELOPER", f"SELECT FROM {table}", check=False).returncode == 0)
 
-    def deny(held):
-        smoke.writ("approvals", "deny", held.id, "--reason", "a test", token="DBA1")
-        held.end()
+def secret(dev, name):
+    return os.path.join(dev.dir, "secrets", f"{name}.password")
 
-    @step
-    def only_a_reader_without_unmasking_rights_uses_the_restricted_role():
-        roles = {who: smoke.psql(who, "SELECT session_user") for who in ("ANALYST", "DEVELOPER", "ADMIN")}
-        assert roles == {"ANALYST": "shop_restricted", "DEVELOPER": "shop_app", "ADMIN": "shop_app"}, roles
-        assert smoke.psql("ANALYST", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
-        smoke.psql("DIRECT", "ALTER TABLE products ADD COLUMN shelf int DEFAULT 7")
-        smoke.until("the new column", lambda: smoke.psql("DEVELOPER", "SELECT shelf FROM products LIMIT 1", check=False).stdout == "7\n")
-        assert smoke.psql("ANALYST", "SELECT shelf FROM products LIMIT 1") == "0", "a column without a grant is masked"
-        smoke.psql("DIRECT", "ALTER TABLE products DROP COLUMN shelf")
 
-    @step
-    def computing_on_a_masked_column_gives_one_notice():
-        session = connect("DEVELOPER")
-        for text, expected in [("SELECT ssn FROM customers", 0), ("SELECT max(ssn) FROM customers", 1),
-                               ("SELECT id FROM customers WHERE ssn = 'x'", 1), ("SELECT count(DISTINCT email) FROM customers", 2)]:
-            rows(session, text)
-            assert len(session.notices) == expected, (text, session.notices)
-        assert "customers.ssn" in session.notices[0] and "customers.email" in session.notices[1], session.notices
+def shop(dev):
+    return next(d for d in as_json(dev, "databases", "list", token="ADMIN") if d["name"] == "shop")
 
-    @step
-    def a_row_estimate_does_not_depend_on_masked_values():
-        smoke.psql("DIRECT", "ANALYZE customers")
-        texts = [f"DELETE FROM order_items USING customers c WHERE c.ssn ~ '{pattern}'" for pattern in ("[0-9]$", "[x-y]$")]
-        plans = [smoke.psql("DIRECT", f"EXPLAIN {text}") for text in texts]
-        assert len({plan.splitlines()[1].split("rows=")[1] for plan in plans}) == 2, f"control: {plans}"
-        estimates = []
-        for text in texts:
-            held = smoke.Held(text)
-            estimates.append(as_json("approvals", "show", held.id, token="DEVELOPER")["rows_estimate"])
-            deny(held)
-        assert estimates[0] is not None and estimates[0] == estimates[1], estimates
 
-    @step
-    def an_approved_statement_runs_once_however_the_file_is_split():
-        define("once", "CREATE TABLE once AS SELECT 0 AS n", "CREATE TABLE once_log (step int)")
-        first, second = "INSERT INTO once_log VALUES (1)", "UPDATE once SET n = n + 1"
-        path = os.path.join(smoke.DIR, "once.sql")
+def add_database(dev, name, *options, port=None):
+    return dev.writ("databases", "add", name, "--environment", "prod", "--owner", "dba", "--host", "127.0.0.1",
+                    "--port", str(port or shop(dev)["port"]), "--username", "shop_app", "--password-file", secret(dev, "shop_app"),
+                    "--tls", "disable", *options, token="ADMIN", check=False)
+
+
+def define(dev, table, *statements):
+    """Runs DDL past the gateway, and waits until the edge knows `table`."""
+    dev.psql("DIRECT", *statements)
+    until(table, lambda: dev.psql("DEVELOPER", f"SELECT FROM {table}", check=False).returncode == 0)
+
+
+def deny(dev, held):
+    dev.writ("approvals", "deny", held.id, "--reason", "a test", token="DBA1")
+    held.end()
+
+
+def test_only_a_reader_without_unmasking_rights_uses_the_restricted_role(dev):
+    roles = {who: dev.psql(who, "SELECT session_user") for who in ("ANALYST", "DEVELOPER", "ADMIN")}
+    assert roles == {"ANALYST": "shop_restricted", "DEVELOPER": "shop_app", "ADMIN": "shop_app"}, roles
+    assert dev.psql("ANALYST", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
+    dev.psql("DIRECT", "ALTER TABLE products ADD COLUMN shelf int DEFAULT 7")
+    until("the new column", lambda: dev.psql("DEVELOPER", "SELECT shelf FROM products LIMIT 1", check=False).stdout == "7\n")
+    assert dev.psql("ANALYST", "SELECT shelf FROM products LIMIT 1") == "0", "a column without a grant is masked"
+    dev.psql("DIRECT", "ALTER TABLE products DROP COLUMN shelf")
+
+
+def test_computing_on_a_masked_column_gives_one_notice(dev):
+    session = connect(dev, "DEVELOPER")
+    for text, expected in [("SELECT ssn FROM customers", 0), ("SELECT max(ssn) FROM customers", 1),
+                           ("SELECT id FROM customers WHERE ssn = 'x'", 1), ("SELECT count(DISTINCT email) FROM customers", 2)]:
+        rows(session, text)
+        assert len(session.notices) == expected, (text, session.notices)
+    assert "customers.ssn" in session.notices[0] and "customers.email" in session.notices[1], session.notices
+
+
+def test_a_row_estimate_does_not_depend_on_masked_values(dev):
+    dev.psql("DIRECT", "ANALYZE customers")
+    texts = [f"DELETE FROM order_items USING customers c WHERE c.ssn ~ '{pattern}'" for pattern in ("[0-9]$", "[x-y]$")]
+    plans = [dev.psql("DIRECT", f"EXPLAIN {text}") for text in texts]
+    assert len({plan.splitlines()[1].split("rows=")[1] for plan in plans}) == 2, f"control: {plans}"
+    estimates = []
+    for text in texts:
+        held = dev.hold(text)
+        estimates.append(as_json(dev, "approvals", "show", held.id, token="DEVELOPER")["rows_estimate"])
+        deny(dev, held)
+    assert estimates[0] is not None and estimates[0] == estimates[1], estimates
+
+
+def test_an_approved_statement_runs_once_however_the_file_is_split(dev):
+    define(dev, "once", "CREATE TABLE once AS SELECT 0 AS n", "CREATE TABLE once_log (step int)")
+    first, second = "INSERT INTO once_log VALUES (1)", "UPDATE once SET n = n + 1"
+    path = os.path.join(dev.dir, "once.sql")
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(f"{first};\n{second};\n")
+    request = as_json(dev, "approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"]
+    dev.writ("approvals", "approve", request, token="DBA1")
+    ahead = connect(dev, "DEVELOPER")
+    assert rows(ahead, first) == []
+    dev.psql("DEVELOPER", f"{first}; {second}")
+    again = threading.Thread(target=rows, args=(ahead, second), daemon=True)
+    again.start()
+    until("the second run to wait", lambda: dev.pending() or not again.is_alive())
+    ahead.cancel()
+    again.join()
+    assert dev.psql("DIRECT", "SELECT n FROM once") == "1"
+
+
+def test_a_late_answer_is_checked_after_a_slow_catalog_read(dev):
+    define(dev, "swapped", "CREATE TABLE swapped AS SELECT loyalty_tier AS label, ssn FROM customers")
+    session = connect(dev, "DEVELOPER")
+    until("the classification", lambda: rows(session, "SELECT 1 FROM swapped WHERE label = 'gold'"))
+    # The long rows make PostgreSQL send the start of the answer before it looks the column up.
+    body = "BEGIN IF i = 3 THEN RETURN (SELECT reverse(label) FROM swapped LIMIT 1); END IF; RETURN repeat('x', 9000); END"
+    assert rows(session, f"CREATE FUNCTION late(i int) RETURNS text LANGUAGE plpgsql AS $${body}$$") == []
+    rows(session, "SELECT 1")  # waits for the edge to read the whole catalog
+    query = "SELECT late(i), pg_sleep(CASE i WHEN 2 THEN 0.8 ELSE 0 END) FROM generate_series(1, 3) i"
+    direct, answers = connect(dev, "DIRECT"), []
+    reader = threading.Thread(target=lambda: answers.append(rows(session, query)))
+    reader.start()
+    until("the query to sleep", lambda: rows(direct, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+    rows(direct, "ALTER TABLE swapped RENAME label TO was; ALTER TABLE swapped RENAME ssn TO label")
+    reader.join()
+    assert not SSN.search(str(answers)[::-1]), str(answers)[-200:]
+    assert SSN.search(rows(direct, "SELECT late(3)")[0][0][::-1]), "control: the function reads the masked column now"
+
+
+def test_writes_of_triggers_are_recorded(dev):
+    define(dev, "child", "CREATE TABLE trail (n int)", "CREATE TABLE parent (id int PRIMARY KEY)",
+           "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO trail VALUES (1); RETURN NULL; END'",
+           "CREATE TABLE child (id int REFERENCES parent ON DELETE CASCADE); "
+           "CREATE TRIGGER note AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION note()")
+    for text, is_recorded in [("DELETE FROM child WHERE id = 1", True), ("DELETE FROM parent WHERE id = 1", True),
+                              ("INSERT INTO parent VALUES (1)", False)]:
+        dev.psql("ADMIN", text)
+        written = until("the record", lambda: dev.lake(
+            "SELECT a.relation_name FROM access a JOIN statements s USING (statement_id) "
+            f"WHERE s.statement_text = '{text}' AND a.operation = 'write'"))
+        assert ({"relation_name": "trail"} in written) == is_recorded, (text, written)
+
+
+def test_a_dba_ends_a_session_and_gets_the_true_result(dev):
+    victim = connect(dev, "DEVELOPER")
+    [(pid,)] = rows(victim, "SELECT pid FROM pg_stat_activity WHERE pid = pg_backend_pid()")
+    assert "42501" in dev.psql("AGENT", f"SELECT pg_terminate_backend({pid})", check=False).stderr
+    assert rows(victim, "SELECT 1") == [(1,)]
+    assert dev.psql("DBA1", f"SELECT pg_terminate_backend({pid}, 5000)") == "t"
+    assert isinstance(rows(victim, "SELECT 1"), str)
+    assert dev.psql("DBA1", f"SELECT pg_cancel_backend({pid})") == "f"
+
+
+def test_a_service_in_admins_cannot_hand_out_credentials_or_deciding_groups(dev):
+    dev.writ("identities", "add", "service:worker", token="ADMIN")
+    dev.writ("identities", "add", "service:proxy", "--group", "admins", token="ADMIN")
+    service = dev.writ("token", "issue", "service:proxy", "--for", "control-plane", token="ADMIN").stdout.strip()
+    for command in (["identities", "password", "set", "service:worker"], ["identities", "groups", "service:worker", "admins"],
+                    ["identities", "add", "service:third", "--group", "admins"], ["join-token", "edge", "--environment", "prod"]):
+        refused = dev.writ(*command, env={"WRIT_TOKEN": service}, check=False)
+        assert refused.returncode == 1 and "person" in refused.stderr, refused
+        dev.writ(*command, token="ADMIN")
+    dev.writ("identities", "add", "service:plain", env={"WRIT_TOKEN": service})
+
+
+def test_one_principal_cannot_hold_a_whole_pool(dev):
+    assert add_database(dev, "pooled", "--dbname", "shop", "--pooling", "transaction", "--connections-max", "4").returncode == 0
+    sessions = [connect(dev, "DEVELOPER", "pooled") for _ in range(4)]
+    for session in sessions[:3]:
+        rows(session, "BEGIN; SELECT 1")
+    fourth = threading.Thread(target=rows, args=(sessions[3], "BEGIN; SELECT 1"), daemon=True)
+    fourth.start()
+    until("the fourth to wait", lambda: "\nwrit_edge_pool_waiting_sessions 1" in dev.edge_page("/metrics"))
+    assert rows(connect(dev, "DBA1", "pooled"), "SELECT 1") == [(1,)] and fourth.is_alive()
+    rows(sessions[0], "COMMIT")
+    fourth.join()
+    for session in sessions:
+        session.close()
+    dev.writ("databases", "remove", "pooled", token="ADMIN")
+
+
+def test_a_pooler_is_refused_and_keeps_no_settings(dev):
+    port = dev.spare_port(0)
+    with open(secret(dev, "shop_app"), encoding="utf-8") as file:
+        server = f"host=127.0.0.1 port={shop(dev)['port']} user=shop_app password={file.read().strip()}"
+    # The second configuration accepts the edge's startup parameters, and drops them.
+    dropped = "search_path,default_transaction_read_only,statement_timeout,lock_timeout,jit,writ.edge"
+    for ignored in ("extra_float_digits", dropped):
+        settings = (f"[databases]\nshop = {server}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+                    f"auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\nignore_startup_parameters = {ignored}\n")
+        path = os.path.join(dev.dir, "pgbouncer.ini")
         with open(path, "w", encoding="utf-8") as file:
-            file.write(f"{first};\n{second};\n")
-        request = as_json("approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"]
-        smoke.writ("approvals", "approve", request, token="DBA1")
-        ahead = connect("DEVELOPER")
-        assert rows(ahead, first) == []
-        smoke.psql("DEVELOPER", f"{first}; {second}")
-        again = threading.Thread(target=rows, args=(ahead, second))
-        again.start()
-        smoke.until("the second run to wait", lambda: smoke.pending() or not again.is_alive())
-        ahead.cancel()
-        again.join()
-        assert smoke.psql("DIRECT", "SELECT n FROM once") == "1"
+            file.write(settings)
+        pooler = subprocess.Popen(["/usr/sbin/pgbouncer", "-q", *(["-u", "postgres"] if os.geteuid() == 0 else []), path])
+        try:
+            ask = ["psql", f"host=127.0.0.1 port={port} user=shop_app dbname=shop", "-XAt",
+                   "-c", "SHOW search_path", "-c", "SHOW default_transaction_read_only"]
+            before = until("PgBouncer", lambda: dev.run(ask, check=False).stdout)
+            added = add_database(dev, "bounced", "--dbname", "shop", port=port)
+            assert added.returncode == 1 and "pooler" in added.stderr, added
+            assert dev.run(ask).stdout == before
+        finally:
+            dev.writ("databases", "remove", "bounced", token="ADMIN", check=False)
+            pooler.terminate()
+            pooler.wait()
 
-    @step
-    def a_late_answer_is_checked_after_a_slow_catalog_read():
-        define("swapped", "CREATE TABLE swapped AS SELECT loyalty_tier AS label, ssn FROM customers")
-        session = connect("DEVELOPER")
-        smoke.until("the classification", lambda: rows(session, "SELECT 1 FROM swapped WHERE label = 'gold'"))
-        # The long rows make PostgreSQL send the start of the answer before it looks the column up.
-        body = "BEGIN IF i = 3 THEN RETURN (SELECT reverse(label) FROM swapped LIMIT 1); END IF; RETURN repeat('x', 9000); END"
-        assert rows(session, f"CREATE FUNCTION late(i int) RETURNS text LANGUAGE plpgsql AS $${body}$$") == []
-        rows(session, "SELECT 1")  # waits for the edge to read the whole catalog
-        query = "SELECT late(i), pg_sleep(CASE i WHEN 2 THEN 0.8 ELSE 0 END) FROM generate_series(1, 3) i"
-        direct, answers = connect("DIRECT"), []
-        reader = threading.Thread(target=lambda: answers.append(rows(session, query)))
-        reader.start()
-        smoke.until("the query to sleep", lambda: rows(direct, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
-        rows(direct, "ALTER TABLE swapped RENAME label TO was; ALTER TABLE swapped RENAME ssn TO label")
-        reader.join()
-        assert not smoke.SSN.search(str(answers)[::-1]), str(answers)[-200:]
-        assert smoke.SSN.search(rows(direct, "SELECT late(3)")[0][0][::-1]), "control: the function reads the masked column now"
 
-    @step
-    def writes_of_triggers_are_recorded():
-        define("child", "CREATE TABLE trail (n int)", "CREATE TABLE parent (id int PRIMARY KEY)",
-               "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO trail VALUES (1); RETURN NULL; END'",
-               "CREATE TABLE child (id int REFERENCES parent ON DELETE CASCADE); "
-               "CREATE TRIGGER note AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION note()")
-        for text, is_recorded in [("DELETE FROM child WHERE id = 1", True), ("DELETE FROM parent WHERE id = 1", True),
-                                  ("INSERT INTO parent VALUES (1)", False)]:
-            smoke.psql("ADMIN", text)
-            written = smoke.until("the record", lambda: smoke.lake(
-                "SELECT a.relation_name FROM access a JOIN statements s USING (statement_id) "
-                f"WHERE s.statement_text = '{text}' AND a.operation = 'write'"))
-            assert ({"relation_name": "trail"} in written) == is_recorded, (text, written)
+def test_removing_a_voter_cannot_end_the_majority(dev):
+    with ThreeNodeCluster(dev, "quorum", planes=()) as three:
+        living, stopped = three.others
+        stopped.end()
+        until("the node to be missed", lambda: any(m["state"] == "silent" for m in three.status()["members"]))
+        refused = dev.writ("cluster", "remove", str(living.id), token="ADMIN", check=False)
+        assert refused.returncode == 1 and "no majority" in refused.stderr, refused
+        three.add()
+        stopped.start()
+        three.are_well()
 
-    @step
-    def a_dba_ends_a_session_and_gets_the_true_result():
-        victim = connect("DEVELOPER")
-        [(pid,)] = rows(victim, "SELECT pid FROM pg_stat_activity WHERE pid = pg_backend_pid()")
-        assert "42501" in smoke.psql("AGENT", f"SELECT pg_terminate_backend({pid})", check=False).stderr
-        assert rows(victim, "SELECT 1") == [(1,)]
-        assert smoke.psql("DBA1", f"SELECT pg_terminate_backend({pid}, 5000)") == "t"
-        assert isinstance(rows(victim, "SELECT 1"), str)
-        assert smoke.psql("DBA1", f"SELECT pg_cancel_backend({pid})") == "f"
 
-    @step
-    def a_service_in_admins_cannot_hand_out_credentials_or_deciding_groups():
-        smoke.writ("identities", "add", "service:worker", token="ADMIN")
-        smoke.writ("identities", "add", "service:proxy", "--group", "admins", token="ADMIN")
-        service = smoke.writ("token", "issue", "service:proxy", "--for", "control-plane", token="ADMIN").stdout.strip()
-        for command in (["identities", "password", "set", "service:worker"], ["identities", "groups", "service:worker", "admins"],
-                        ["identities", "add", "service:third", "--group", "admins"], ["join-token", "edge", "--environment", "prod"]):
-            refused = smoke.writ(*command, env={"WRIT_TOKEN": service}, check=False)
-            assert refused.returncode == 1 and "person" in refused.stderr, refused
-            smoke.writ(*command, token="ADMIN")
-        smoke.writ("identities", "add", "service:plain", env={"WRIT_TOKEN": service})
+def test_a_database_with_ten_thousand_tables_works(dev):
+    with open(secret(dev, "postgres"), encoding="utf-8") as file:
+        superuser = psycopg2.connect(host="127.0.0.1", port=shop(dev)["port"], user="postgres", password=file.read().strip())
+    superuser.autocommit = True
+    assert rows(superuser, "CREATE DATABASE large OWNER shop_app") == []
+    direct = psycopg2.connect(dev.url("DIRECT"), dbname="large")
+    direct.autocommit = True
+    for first in range(0, TABLES, 100):
+        assert rows(direct, "".join(f"CREATE TABLE t{n} (id serial PRIMARY KEY, email varchar(80), state varchar(9), amount int);"
+                                    for n in range(first, first + 100))) == []
+    rows(direct, "INSERT INTO t7 (email, state) SELECT 'ann' || n || '@example.org', 'new' FROM generate_series(1, 200) n; ANALYZE t7")
+    began = time.monotonic()
+    add_database(dev, "large")
 
-    @step
-    def one_principal_cannot_hold_a_whole_pool():
-        assert add_database("pooled", "--dbname", "shop", "--pooling", "transaction", "--connections-max", "4").returncode == 0
-        sessions = [connect("DEVELOPER", "pooled") for _ in range(4)]
-        for session in sessions[:3]:
-            rows(session, "BEGIN; SELECT 1")
-        fourth = threading.Thread(target=rows, args=(sessions[3], "BEGIN; SELECT 1"))
-        fourth.start()
-        smoke.until("the fourth to wait", lambda: "\nwrit_edge_pool_waiting_sessions 1" in smoke.edge_says("/metrics"))
-        assert rows(connect("DBA1", "pooled"), "SELECT 1") == [(1,)] and fourth.is_alive()
-        rows(sessions[0], "COMMIT")
-        fourth.join()
-        for session in sessions:
-            session.close()
-        smoke.writ("databases", "remove", "pooled", token="ADMIN")
-
-    @step
-    def a_pooler_is_refused_and_keeps_no_settings():
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port = free.getsockname()[1]
-        with open(secret("shop_app"), encoding="utf-8") as file:
-            server = f"host=127.0.0.1 port={shop()['port']} user=shop_app password={file.read().strip()}"
-        # The second configuration accepts the edge's startup parameters, and drops them.
-        dropped = "search_path,default_transaction_read_only,statement_timeout,lock_timeout,jit,writ.edge"
-        for ignored in ("extra_float_digits", dropped):
-            settings = (f"[databases]\nshop = {server}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-                        f"auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\nignore_startup_parameters = {ignored}\n")
-            path = os.path.join(smoke.DIR, "pgbouncer.ini")
-            with open(path, "w", encoding="utf-8") as file:
-                file.write(settings)
-            pooler = subprocess.Popen(["/usr/sbin/pgbouncer", "-q", *(["-u", "postgres"] if os.geteuid() == 0 else []), path])
-            try:
-                ask = ["psql", f"host=127.0.0.1 port={port} user=shop_app dbname=shop", "-XAt",
-                       "-c", "SHOW search_path", "-c", "SHOW default_transaction_read_only"]
-                before = smoke.until("PgBouncer", lambda: smoke.run(ask, check=False).stdout)
-                added = add_database("bounced", "--dbname", "shop", port=port)
-                assert added.returncode == 1 and "pooler" in added.stderr, added
-                assert smoke.run(ask).stdout == before
-            finally:
-                smoke.writ("databases", "remove", "bounced", token="ADMIN", check=False)
-                pooler.terminate()
-                pooler.wait()
-
-    @step
-    def removing_a_voter_cannot_end_the_majority():
-        with smoke_cluster.Three(smoke, "quorum", planes=()) as three:
-            living, stopped = three.others
-            stopped.end()
-            smoke.until("the node to be missed", lambda: any(m["state"] == "silent" for m in three.status()["members"]))
-            refused = smoke.writ("cluster", "remove", str(living.id), token="ADMIN", check=False)
-            assert refused.returncode == 1 and "no majority" in refused.stderr, refused
-            three.add()
-            stopped.start()
-            three.are_well()
-
-    @step
-    def a_database_with_ten_thousand_tables_works():
-        with open(secret("postgres"), encoding="utf-8") as file:
-            superuser = psycopg2.connect(host="127.0.0.1", port=shop()["port"], user="postgres", password=file.read().strip())
-        superuser.autocommit = True
-        assert rows(superuser, "CREATE DATABASE large OWNER shop_app") == []
-        direct = psycopg2.connect(smoke.url("DIRECT"), dbname="large")
-        direct.autocommit = True
-        for first in range(0, TABLES, 100):
-            assert rows(direct, "".join(f"CREATE TABLE t{n} (id serial PRIMARY KEY, email varchar(80), state varchar(9), amount int);"
-                                        for n in range(first, first + 100))) == []
-        rows(direct, "INSERT INTO t7 (email, state) SELECT 'ann' || n || '@example.org', 'new' FROM generate_series(1, 200) n; ANALYZE t7")
-        began = time.monotonic()
-        add_database("large")
-
-        def reads():
-            try:
-                with connect("DEVELOPER", "large") as session:
-                    return rows(session, "SELECT state, email FROM t7 WHERE id = 1") == [("new", "***@***.***")]
-            except psycopg2.OperationalError:
-                return False
-        smoke.until("a masked row", reads, 180.0)
-        print(f"    {TABLES} tables: readable after {time.monotonic() - began:.0f} s")
-        session = connect("DEVELOPER", "large")
-        assert rows(session, "CREATE TABLE fresh (n int)") == [] and rows(session, "SELECT count(*) FROM fresh") == [(0,)]
+    def reads():
+        try:
+            with connect(dev, "DEVELOPER", "large") as session:
+                return rows(session, "SELECT state, email FROM t7 WHERE id = 1") == [("new", "***@***.***")]
+        except psycopg2.OperationalError:
+            return False
+    until("a masked row", reads, 180.0)
+    print(f"{TABLES} tables: readable after {time.monotonic() - began:.0f} s")
+    session = connect(dev, "DEVELOPER", "large")
+    assert rows(session, "CREATE TABLE fresh (n int)") == [] and rows(session, "SELECT count(*) FROM fresh") == [(0,)]

@@ -1,7 +1,7 @@
-"""Makes policy files the set in force, under the names that they have below a directory.
+"""Applies the policy files of a directory under their relative paths.
 
-`writ policy apply` gives a file the last part of its name, and so cannot replace a file of the default pack, which is called
-`pack/guardrails.cedar`. Arguments: the directory of proto/, the directory of the files; the rest as for `writ`.
+`writ policy apply` keeps only the base name of a file, so it cannot replace `pack/guardrails.cedar` of the default pack.
+Usage: apply_policies.py PROTO-DIRECTORY POLICY-DIRECTORY, with the same environment as `writ`.
 """
 
 import os

@@ -1,8 +1,7 @@
-"""PostgreSQL's regression tests, directly and through an edge that allows everything; what psql printed is compared.
+"""Runs PostgreSQL's regression tests directly and through an edge that allows everything, and compares psql's output.
 
-Both servers are made alike and fresh, with a superuser of the name of the principal, so that names agree. Each test whose
-output differs is printed with its first differing lines; the differences are left in a directory. Lines that
-deploy/regress.d/known.json explains are counted apart. Exit code 1 on any other.
+Each run has a fresh server whose superuser has the principal's name. Only differences listed in known_differences.json
+are accepted. REGRESS_TESTS="int4 text" runs only those tests. See docs/regression.md.
 """
 
 import collections
@@ -10,38 +9,40 @@ import difflib
 import glob
 import json
 import os
+import pathlib
 import pwd
 import re
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 import time
-import urllib.parse
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-WRIT, TESTS, ONLY = os.path.abspath(sys.argv[1]), sys.argv[2], sys.argv[3:]
+import pytest
+
+from testkit import tools
+from testkit.dev import until
+from testkit.paths import ROOT
+
+pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background, pytest.mark.timeout(7200)]
+
+HERE = pathlib.Path(__file__).parent
+ONLY = os.environ.get("REGRESS_TESTS", "").split()
 BIN = os.environ.get("WRIT_TEST_PG_BIN", "/usr/lib/postgresql/15/bin")
 PG_REGRESS = "/usr/lib/postgresql/15/lib/pgxs/src/test/regress/pg_regress"
 # Another program for the edge alone, such as a release build of it.
 EDGE = os.environ.get("REGRESS_EDGE", "")
-PORTS = int(os.environ.get("REGRESS_PORTS", "18400"))
 # The sample administrator of `writ dev`.
 PRINCIPAL = "ada"
 SETTINGS = ["fsync=off", "max_prepared_transactions=2", "max_connections=120", "log_line_prefix=%m [%p] %q%a ", "listen_addresses=127.0.0.1",
             "lc_messages=C", "log_min_messages=warning", "jit=off"]
 # A test that prints nothing for so long hangs, and is ended.
 HANGS_S = 300
-DIR = tempfile.mkdtemp(prefix="writ-regress-")
-# The server, which runs as a user of its own, reads and writes the tests' files.
-os.chmod(DIR, 0o755)
 
 
 def run(args, check=True, env=None, timeout=300):
     done = subprocess.run(args, capture_output=True, text=True, env={**os.environ, **(env or {})}, timeout=timeout, errors="replace", cwd="/")
     if check and done.returncode != 0:
-        raise SystemExit(f"{args} failed:\n{done.stdout[-2000:]}\n{done.stderr[-2000:]}")
+        raise RuntimeError(f"{args} failed:\n{done.stdout[-2000:]}\n{done.stderr[-2000:]}")
     return done
 
 
@@ -54,8 +55,8 @@ def as_postgres(args):
 class Server:
     """A fresh server with the database `regression`, as pg_regress would make it."""
 
-    def __init__(self, name, port):
-        self.port, self.directory, self.sockets = port, os.path.join(DIR, f"pg-{name}"), os.path.join(DIR, f"sockets-{name}")
+    def __init__(self, dev, name, port):
+        self.port, self.directory, self.sockets = port, os.path.join(dev.work, f"pg-{name}"), os.path.join(dev.work, f"sockets-{name}")
         for directory in [self.directory, self.sockets]:
             os.makedirs(directory)
             if os.geteuid() == 0:
@@ -78,52 +79,25 @@ class Server:
         as_postgres([f"{BIN}/pg_ctl", "-D", self.directory, "-m", "immediate", "-w", "stop"])
 
 
-class Edge:
-    """`writ dev` in front of a server, under the policies of deploy/regress.d."""
-
-    def __init__(self, server):
-        self.directory, self.env = os.path.join(DIR, "writ"), {}
-        url = f"postgresql://{PRINCIPAL}@127.0.0.1:{server.port}/regression?sslmode=disable"
-        separate = ["--separate"] if EDGE else []
-        run([WRIT, "dev", "--data-dir", self.directory, "--port-base", str(PORTS + 10), "--database-url", url, "--detach", *separate])
-        with open(os.path.join(self.directory, "dev.env"), encoding="utf-8") as file:
-            for line in file:
-                name, _, value = line.strip().partition("=")
-                self.env[name] = value[1:-1].replace("'\\''", "'")
-        self.env["WRIT_TOKEN"] = self.env["WRIT_TOKEN_ADMIN"]
-        self.other = self.exchange() if EDGE else None
-        server.sql("regression", "DROP TABLE classified_first")
-        parts = os.path.join(HERE, "regress.d")
-        run([sys.executable, os.path.join(parts, "apply.py"), os.path.join(HERE, "../proto"), parts], env=self.env)
-
-    def exchange(self):
-        """Ends the edge and starts the other program in its place, with its configuration."""
-        os.kill(int(self.env["WRIT_PID_EDGE"]), signal.SIGTERM)
-        while os.path.exists(f"/proc/{self.env['WRIT_PID_EDGE']}"):
-            time.sleep(0.1)
-        with open(os.path.join(DIR, "edge-process.log"), "w", encoding="utf-8") as log:
-            other = subprocess.Popen([os.path.abspath(EDGE), "edge", "--config", os.path.join(self.directory, "edge.toml")],
-                                     stdout=log, stderr=log, cwd="/")
-        while run(["psql", self.env["WRIT_URL_ADMIN"], "-X", "-q", "-c", "SELECT 1"], check=False).returncode != 0:
-            if other.poll() is not None:
-                raise SystemExit(f"{EDGE} ended: {log.name}")
-            time.sleep(0.2)
-        return other
-
-    def stop(self):
-        if self.other:
-            self.other.terminate()
-            self.other.wait()
-        run([WRIT, "dev", "stop", "--data-dir", self.directory], check=False, env=self.env)
+def start_edge(dev, server, grpc_python):
+    """Starts `writ dev` in front of a server, under the policies in policies/."""
+    url = f"postgresql://{PRINCIPAL}@127.0.0.1:{server.port}/regression?sslmode=disable"
+    dev.start("--database-url", url, *(["--separate"] if EDGE else []))
+    if EDGE:
+        dev.kill("EDGE", signal.SIGTERM)
+        dev.spawn("edge-process", os.path.abspath(EDGE), "edge", "--config", dev.dir / "edge.toml")
+        until("the other edge", lambda: dev.psql("ADMIN", "SELECT 1", check=False).returncode == 0, 120, interval=0.2)
+    server.sql("regression", "DROP TABLE classified_first")
+    dev.run([grpc_python, HERE / "apply_policies.py", ROOT / "proto", HERE / "policies"], WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
 
 
-def regress(name, host, port, env):
+def regress(dev, sources, name, host, port, env):
     """pg_regress against a server or an edge; its results, by test, and what it says of them."""
-    work = os.path.join(DIR, name)
-    shutil.copytree(TESTS, work)
+    work = os.path.join(dev.work, name)
+    shutil.copytree(sources, work)
     libraries = os.path.join(work, "lib")
     os.makedirs(libraries)
-    for library in [os.path.join(TESTS, "regress.so"), *(f"/usr/lib/postgresql/15/lib/{n}.so" for n in ["refint", "autoinc"])]:
+    for library in [os.path.join(sources, "regress.so"), *(f"/usr/lib/postgresql/15/lib/{n}.so" for n in ["refint", "autoinc"])]:
         shutil.copy(library, libraries)
     for directory in ["results", "testtablespace"]:
         os.makedirs(os.path.join(work, directory), exist_ok=True)
@@ -131,7 +105,7 @@ def regress(name, host, port, env):
     which = ONLY or [f"--schedule={os.path.join(work, 'parallel_schedule')}"]
     args = [PG_REGRESS, f"--inputdir={work}", f"--outputdir={work}", "--bindir=/usr/lib/postgresql/15/bin", f"--dlpath={libraries}", "--use-existing",
             f"--host={host}", f"--port={port}", f"--user={PRINCIPAL}", "--dbname=regression", "--max-connections=20", *which]
-    log = os.path.join(DIR, f"{name}.log")
+    log = os.path.join(dev.work, f"{name}.log")
     with open(log, "w", encoding="utf-8") as file, subprocess.Popen(args, stdout=file, stderr=file, env={**os.environ, **env}, cwd="/") as tests:
         try:
             while tests.poll() is None:
@@ -163,18 +137,18 @@ def end_what_hangs(results):
 
 def known():
     """What may differ: in which test, in which lines, and why."""
-    with open(os.path.join(HERE, "regress.d", "known.json"), encoding="utf-8") as file:
+    with open(HERE / "known_differences.json", encoding="utf-8") as file:
         return json.load(file)
 
 
-def compare(direct, edge):
+def compare(dev, direct, edge):
     explained, wrong = collections.Counter(), []
     rules = known()
     for test in direct:
         if direct[test] == edge.get(test):
             continue
         lines = list(difflib.unified_diff(direct[test].splitlines(), edge.get(test, "").splitlines(), "direct", "edge", n=0, lineterm=""))
-        with open(os.path.join(DIR, f"{test}.diff"), "w", encoding="utf-8", errors="surrogateescape") as file:
+        with open(os.path.join(dev.work, f"{test}.diff"), "w", encoding="utf-8", errors="surrogateescape") as file:
             file.write("\n".join(difflib.unified_diff(direct[test].splitlines(), edge.get(test, "").splitlines(), "direct", "edge", n=3, lineterm="")))
         left = []
         for line in lines[2:]:
@@ -188,38 +162,37 @@ def compare(direct, edge):
     return explained, wrong
 
 
-def main():
-    servers = [Server(name, PORTS + n) for n, name in enumerate(["direct", "edge"])]
-    edge = None
-    try:
-        servers[0].sql("regression", "DROP TABLE classified_first")
-        direct, said = regress("direct", "127.0.0.1", servers[0].port, {"PGSSLMODE": "disable"})
-        passed = len(re.findall(r"\.\.\. ok", said))
-        print(f"directly: {len(direct)} tests, {passed} as expected by PostgreSQL", flush=True)
-        edge = Edge(servers[1])
-        host, _, port = edge.env["WRIT_EDGE"].partition(":")
-        password = urllib.parse.urlsplit(edge.env["WRIT_URL_ADMIN"]).password
-        env = {"PGPASSWORD": password, "PGSSLMODE": "verify-full", "PGSSLROOTCERT": edge.env["WRIT_CA"]}
-        through, said = regress("edge", host, port, env)
-        passed = len(re.findall(r"\.\.\. ok", said))
-        print(f"through the edge: {len(through)} tests, {passed} as expected by PostgreSQL", flush=True)
-        explained, wrong = compare(direct, through)
-        for (test, why), count in sorted(explained.items()):
-            print(f"explained  {test}: {count} lines, {why}")
-        for test, lines in wrong:
-            print(f"DIFFERENT  {test}: {len(lines)} lines\n" + "\n".join(f"    {line[:200]}" for line in lines[:12]))
-        same = len(direct) - len({test for test, _ in explained} | {test for test, _ in wrong})
-        print(f"{same} of {len(direct)} tests are the same, byte for byte; {len(wrong)} differ without an explanation")
-        return 1 if wrong or not direct else 0
-    finally:
-        if edge:
-            edge.stop()
-        for server in servers:
-            server.stop()
-        print(f"outputs and differences are in {DIR}")
+@pytest.fixture
+def sources():
+    return tools.postgres_tests("--library")
 
 
-if __name__ == "__main__":
-    # Ended from outside, it still ends what it started.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    sys.exit(main())
+@pytest.fixture
+def grpc_python():
+    return tools.venv("grpc", "grpcio", "grpcio-tools")
+
+
+def test_regression_tests_print_the_same_through_the_edge(request, new_dev, sources, grpc_python):
+    dev, servers = new_dev(), []
+    for number, name in enumerate(["direct", "edge"]):
+        servers.append(Server(dev, name, dev.spare_port(number)))
+        request.addfinalizer(servers[-1].stop)
+    servers[0].sql("regression", "DROP TABLE classified_first")
+    direct, said = regress(dev, sources, "direct", "127.0.0.1", servers[0].port, {"PGSSLMODE": "disable"})
+    passed = len(re.findall(r"\.\.\. ok", said))
+    print(f"directly: {len(direct)} tests, {passed} as expected by PostgreSQL")
+    start_edge(dev, servers[1], grpc_python)
+    host, _, port = dev.env["WRIT_EDGE"].partition(":")
+    env = {"PGPASSWORD": dev.password("ADMIN"), "PGSSLMODE": "verify-full", "PGSSLROOTCERT": dev.env["WRIT_CA"]}
+    through, said = regress(dev, sources, "edge", host, port, env)
+    passed = len(re.findall(r"\.\.\. ok", said))
+    print(f"through the edge: {len(through)} tests, {passed} as expected by PostgreSQL")
+    explained, wrong = compare(dev, direct, through)
+    for (test, why), count in sorted(explained.items()):
+        print(f"explained  {test}: {count} lines, {why}")
+    for test, lines in wrong:
+        print(f"DIFFERENT  {test}: {len(lines)} lines\n" + "\n".join(f"    {line[:200]}" for line in lines[:12]))
+    same = len(direct) - len({test for test, _ in explained} | {test for test, _ in wrong})
+    print(f"{same} of {len(direct)} tests are the same, byte for byte; {len(wrong)} differ without an explanation")
+    assert direct, "no test ran"
+    assert not wrong, f"outputs and differences are in {dev.work}"

@@ -1,5 +1,7 @@
-"""A collector of traces: prints its port, then writes each span that comes as a line of JSON. Decoded by OpenTelemetry's
-own definitions, not by Writ's. Usage: collector.py FILE [PORT]"""
+"""An OTLP trace collector: prints its port, then appends each span to FILE as a line of JSON.
+
+It decodes spans with OpenTelemetry's own definitions, not Writ's. Usage: otlp_collector.py FILE [PORT]
+"""
 
 import json
 import sys

@@ -1,25 +1,23 @@
-"""Auditors' tools get from the lake what they get from PostgreSQL.
+"""Runs the checks of one client family against the lake and against its twin, a PostgreSQL database with the same tables and rows.
 
-Checks are run against the lake, and against its twin, a database in the PostgreSQL of `writ dev` with the same tables and rows.
-What one returns has to be the same. A check that fails against the twin is itself wrong, and is reported so.
+Both must give the same answer. A check that fails on the twin is itself wrong, and is reported as such. This is a separate
+program because it needs the PyPI builds of the drivers; test_client_tools.py runs it in the environment of `writ dev`.
+
+Usage: compare.py psql|jdbc|python REGEX
 """
-import argparse
 import collections
 import contextlib
 import os
 import pathlib
 import re
 import signal
-import subprocess
 import sys
-import tempfile
 import time
 from urllib.parse import quote, urlsplit
 
 import psycopg2
 import psycopg2.extras
 
-sys.path.insert(0, str(pathlib.Path(__file__).with_name("lake_tools.d")))
 import with_jdbc
 import with_psql
 import with_python
@@ -35,11 +33,6 @@ LAST = "SELECT 1 AS last_for_tools"
 TRAFFIC = [*(("DEVELOPER", f"SELECT id FROM products LIMIT {rows}") for rows in range(20)), ("ADMIN", "SELECT 1/0"),
            ("DEVELOPER", "SELECT email FROM customers LIMIT 3"), ("AGENT", "DROP TABLE customers"),
            ("ADMIN", "SELECT 'a\tb\nc \\ \"ü\", d' AS awkward"), ("DEVELOPER", LAST)]
-
-
-def read_dev(data):
-    shown = subprocess.run(["sh", "-c", 'set -a; . "$0"; env -0', data / "dev.env"], capture_output=True, text=True, check=True).stdout
-    return dict(pair.split("=", 1) for pair in shown.split("\0") if pair)
 
 
 def fill_lake(dev):
@@ -59,7 +52,7 @@ def fill_lake(dev):
 
 @contextlib.contextmanager
 def twin_of(dev, data):
-    """The twin's URL. Its columns are those of the lake's results, so that the lake's catalogs are held against these."""
+    """Creates the twin and yields its URL. Its columns come from the lake's results, which tests the lake's catalogs against them."""
     server, name = urlsplit(dev["WRIT_DIRECT_URL"]), f"lake_twin_{os.getpid()}"
     password = quote((data / "secrets/postgres.password").read_text().strip(), safe="")
     home, twin = (f"postgresql://postgres:{password}@{server.hostname}:{server.port}/{it}?sslmode=disable" for it in ("postgres", name))
@@ -85,7 +78,7 @@ def give_up(*_):
 
 
 def attempt(check, url):
-    """The answer and no error, or the other way round."""
+    """Returns (answer, None) or (None, error)."""
     signal.alarm(SECONDS_FOR_A_CHECK)
     try:
         return check.answer(url), None
@@ -96,7 +89,7 @@ def attempt(check, url):
 
 
 def difference(lake, twin):
-    """The first place in which they differ: whole answers would not fit a line."""
+    """Describes the first difference between two answers."""
     if isinstance(lake, (list, tuple)) and isinstance(twin, (list, tuple)):
         if len(lake) != len(twin):
             return f"{len(lake)} items, not {len(twin)}: {lake!r:.80} where PostgreSQL has {twin!r:.80}"
@@ -110,7 +103,7 @@ def difference(lake, twin):
 
 
 def failure(check, lake, twin):
-    """What is wrong and the SQL, or nothing."""
+    """Runs a check. Returns the problem and its SQL, or None if the check passes."""
     answer, error = attempt(check, lake)
     if answer is JUDGED:
         return None
@@ -124,49 +117,26 @@ def failure(check, lake, twin):
     return blame + (str(getattr(error, "orig", error)) or repr(error)), getattr(error, "statement", None) or check.sql
 
 
-def run_checks(options, data):
-    dev, passed, failed = read_dev(data), collections.Counter(), collections.Counter()
+def run_checks(family, only):
+    """Prints each failure, and returns the exit code."""
+    dev, passed, failed = os.environ, collections.Counter(), collections.Counter()
     signal.signal(signal.SIGALRM, give_up)
     fill_lake(dev)
-    with twin_of(dev, data) as twin, contextlib.closing(with_jdbc.Java()) as java:
-        for check in [*with_psql.checks(), *with_jdbc.checks(java), *with_python.checks()]:
-            if not re.search(options.only, f"{check.tool}: {check.what}"):
+    with twin_of(dev, pathlib.Path(dev["WRIT_DATA_DIR"])) as twin, contextlib.closing(with_jdbc.Java()) as java:
+        for check in {"psql": with_psql.checks(), "jdbc": with_jdbc.checks(java), "python": with_python.checks()}[family]:
+            if not re.search(only, f"{check.tool}: {check.what}"):
                 continue
             wrong = failure(check, dev["WRIT_LAKE_URL"], twin)
             (failed if wrong else passed)[check.tool] += 1
             if wrong:
                 print(f"FAIL {check.tool}: {check.what:.80}: {' '.join(wrong[0].split()):.200}", flush=True)
-            if wrong and wrong[1] and options.verbose:
+            if wrong and wrong[1]:
                 print(f"     SQL: {' '.join(wrong[1].split())}", flush=True)
     total = passed + failed
-    print("lake-tools-test:", ", ".join(f"{tool} {passed[tool]}/{total[tool]}" for tool in sorted(total)))
-    print(f"lake-tools-test: {passed.total()} passed, {failed.total()} failed")
+    print(", ".join(f"{tool} {passed[tool]}/{total[tool]}" for tool in sorted(total)))
+    print(f"{passed.total()} passed, {failed.total()} failed")
     return 1 if failed or not passed else 0
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("writ", nargs="?", default=os.environ.get("CARGO_TARGET_DIR", "target") + "/debug/writ")
-    parser.add_argument("--running", type=pathlib.Path, metavar="DEV-DATA-DIR", help="use this `writ dev`, which nobody else may use meanwhile")
-    parser.add_argument("--only", default="", metavar="REGEX", help="the checks in whose `tool: what` this is found")
-    parser.add_argument("--verbose", action="store_true", help="show the SQL that failed")
-    parser.add_argument("--port-base", default="20700")
-    options = parser.parse_args()
-    # Who is told to end still removes the twin and stops what it started.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if options.running:
-        return run_checks(options, options.running.resolve())
-    with tempfile.TemporaryDirectory() as work:
-        # PostgreSQL runs as another user.
-        os.chmod(work, 0o755)
-        writ, data = os.path.abspath(options.writ), pathlib.Path(work, "dev")
-        try:
-            started = subprocess.run([writ, "dev", "--data-dir", data, "--port-base", options.port_base, "--separate", "--detach"],
-                                     capture_output=True, text=True, check=False)
-            return f"lake-tools-test: {started.stderr}" if started.returncode else run_checks(options, data)
-        finally:
-            subprocess.run([writ, "dev", "stop", "--data-dir", data], capture_output=True, check=False)
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_checks(*sys.argv[1:]))

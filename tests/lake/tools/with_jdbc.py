@@ -1,4 +1,4 @@
-"""The JDBC driver itself, and over it the replays of DBeaver and Metabase."""
+"""Checks with the JDBC driver, including replays of the queries of DBeaver and Metabase."""
 import functools
 import json
 import re

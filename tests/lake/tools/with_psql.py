@@ -1,4 +1,4 @@
-"""psql: each command that describes something, cursors, and COPY out."""
+"""Checks with psql: every describe command, cursors, and COPY TO."""
 import functools
 import glob
 import re

@@ -1,4 +1,4 @@
-"""SQLAlchemy and pandas over both psycopgs, the drivers' own cursors and COPY, asyncpg, and the replay of Grafana."""
+"""Checks with SQLAlchemy, pandas, psycopg2, psycopg 3 and asyncpg, including a replay of Grafana's queries."""
 import asyncio
 import contextlib
 import datetime

@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn each_function_is_held_against_postgresql() {
-        let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/answers.d"))
-            .expect("the cases");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/lake/answers");
+        let files = std::fs::read_dir(directory).expect("the cases");
         let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
         let cases =
             files.map(read).collect::<std::io::Result<String>>().expect("read").to_lowercase();

@@ -1,4 +1,4 @@
-//! A fake: a bucket in memory that fails when it is told to. `deploy/bucket-test` has a real one.
+//! A fake: a bucket in memory that fails when it is told to. `tests/lake/test_bucket.py` has a real one.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Fidelity: what the analysis says of a statement against what the server itself sees (E2).
 //!
 //! An observer stands between psql and a server. It analyses each text as an edge does, lets it run, and compares the
-//! facts with the server's own trees. `deploy/fidelity` runs it over PostgreSQL's regression tests.
+//! facts with the server's own trees. `tests/run -k fidelity` runs it over PostgreSQL's regression tests.
 
 mod compare;
 mod observe;
@@ -22,7 +22,7 @@ const FILES: &str = "WRIT_FIDELITY_FILES";
 #[test]
 fn regression_statements_are_described_as_the_server_sees_them() {
     let Some(regress) = std::env::var_os(REGRESS) else {
-        eprintln!("{REGRESS} is not set: the test did not run; see deploy/fidelity");
+        eprintln!("{REGRESS} is not set: the test did not run; see tests/README.md");
         return;
     };
     let regress = std::path::PathBuf::from(regress);

@@ -1,0 +1,150 @@
+"""Fixtures for `writ dev`, the lane check, the order of tests, and clean-up after a failure."""
+
+import contextlib
+import os
+import threading
+
+import pytest
+
+pytest.register_assert_rewrite("testkit")
+
+from testkit.dev import WritDev
+from testkit.leftovers import Leftovers
+from testkit.paths import DEBUG_BINARY
+
+LANES = {"edge", "control", "lake", "evidence"}
+# The modules that use the shared instance, in the order in which they run. The audit and tracing tests examine the
+# records and logs of all earlier tests. The last two modules leave the instance unusable for the others.
+SHARED_ORDER = """
+    masking clients default_guardrails approvals policy_changes approval_binding guardrails result_screening indirect_leaks
+    pooling shared_approvals edge_operations protocol_startup hostile_clients authentication install_guide credentials
+    bad_input outages audit lake_robustness concurrent_ddl edge_takeover tracing disaster_recovery control_plane_failover
+""".split()
+BACKGROUND_NICENESS = 10
+WORKERS_MAX = 6
+UNBLOCK_AFTER_TIMEOUT_SECONDS = 5
+
+INSTANCES = pytest.StashKey[dict]()
+LEFTOVERS = pytest.StashKey[Leftovers]()
+WATCHDOG = pytest.StashKey[threading.Timer]()
+FAILED = pytest.StashKey[bool]()
+
+
+def pytest_addoption(parser):
+    parser.addoption("--cases", default="", metavar="REGEX", help="in a data-driven test, run only the matching cases")
+    parser.addoption("--seed", type=int, help="seed of the generated lake queries")
+
+
+def pytest_configure(config):
+    config.stash[INSTANCES] = {"shared": [], "private": []}
+
+
+# ---- fixtures ------------------------------------------------------------------------------------------------------
+
+@pytest.fixture(scope="session")
+def writ_binary():
+    """The path of the binary under test."""
+    path = os.path.abspath(os.environ.get("WRIT_BINARY", DEBUG_BINARY))
+    if not os.access(path, os.X_OK):
+        pytest.fail(f"no writ binary at {path}; run deploy/build, or pass --writ PATH to tests/run", pytrace=False)
+    return path
+
+
+@contextlib.contextmanager
+def instance(config, kind, binary):
+    """Creates an instance, and registers it so that a failed test can show its logs."""
+    created = WritDev(binary)
+    config.stash[INSTANCES][kind].append(created)
+    try:
+        yield created
+    finally:
+        config.stash[INSTANCES][kind].remove(created)
+        created.close()
+
+
+@pytest.fixture(scope="module")
+def new_dev(pytestconfig, writ_binary):
+    """A factory of private instances. The caller starts an instance; it is stopped after the module's last test."""
+    with contextlib.ExitStack() as stack:
+        yield lambda: stack.enter_context(instance(pytestconfig, "private", writ_binary))
+
+
+@pytest.fixture(scope="session")
+def shared_dev(pytestconfig, writ_binary):
+    """The instance behind `dev`: traced, with each plane in its own process."""
+    with instance(pytestconfig, "shared", writ_binary) as shared:
+        yield shared.start("--separate", traced=True)
+
+
+@pytest.fixture
+def dev(request, shared_dev):
+    """The shared instance. A module that needs its own overrides this fixture, using `new_dev`."""
+    yield shared_dev
+    if request.node.stash.get(FAILED, False):
+        shared_dev.recover()
+
+
+# ---- scheduling ----------------------------------------------------------------------------------------------------
+
+def pytest_xdist_auto_num_workers(config):
+    """One more worker than cores, because most tests wait more than they compute."""
+    return min(len(os.sched_getaffinity(0)) + 1, WORKERS_MAX)
+
+
+def position(item):
+    if "shared_dev" not in item.fixturenames:
+        return (2 if item.get_closest_marker("background") else 1), 0
+    name = item.path.stem.removeprefix("test_")
+    if name not in SHARED_ORDER:
+        raise pytest.UsageError(f"{item.path} uses the shared instance; add {name!r} to SHARED_ORDER in tests/conftest.py")
+    return 0, SHARED_ORDER.index(name)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Checks the lane markers. The tests of one instance form a group, which one worker runs in order."""
+    for item in items:
+        if not LANES & {marker.name for marker in item.iter_markers()}:
+            raise pytest.UsageError(f"{item.nodeid} has no lane marker; add one of: {', '.join(sorted(LANES))}")
+        item.add_marker(pytest.mark.xdist_group("shared" if "shared_dev" in item.fixturenames else item.module.__name__))
+    items.sort(key=position)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    # A process cannot raise its priority again, which is why background tests are sorted last.
+    if item.get_closest_marker("background"):
+        os.nice(max(0, BACKGROUND_NICENESS - os.nice(0)))
+
+
+# ---- failures ------------------------------------------------------------------------------------------------------
+
+def pytest_timeout_set_timer(item, settings):
+    """Backs up pytest-timeout's signal, which Python cannot handle while a test is blocked in libpq."""
+    item.stash[WATCHDOG] = threading.Timer(settings.timeout + UNBLOCK_AFTER_TIMEOUT_SECONDS, Leftovers().end)
+    item.stash[WATCHDOG].daemon = True
+    item.stash[WATCHDOG].start()
+
+
+def pytest_timeout_cancel_timer(item):
+    if WATCHDOG in item.stash:
+        item.stash[WATCHDOG].cancel()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item):
+    item.stash[LEFTOVERS] = Leftovers()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    """After a failure, shows the server logs, keeps the instance's files, and ends what the test left running."""
+    report = yield
+    if report.failed:
+        item.stash[FAILED] = True
+        for running in item.config.stash[INSTANCES]["shared" if "shared_dev" in item.fixturenames else "private"]:
+            running.keep_files = True
+            report.sections += [(f"end of {path}", tail) for path, tail in running.log_tails().items() if tail]
+        if call.when == "call":
+            item.stash[LEFTOVERS].end()
+    return report

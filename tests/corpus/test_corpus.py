@@ -1,0 +1,63 @@
+"""Runs the masking corpus through a real edge, one test per directory of cases. See core/sql/tests/corpus/README.md."""
+
+import contextlib
+import os
+import re
+
+import pytest
+
+from testkit import tools
+
+from . import cases, servers
+
+pytestmark = [pytest.mark.edge, pytest.mark.background, pytest.mark.timeout(1800)]
+
+# Lower bounds that detect a corpus that was not loaded completely.
+LEAK_CASES_MIN = 400
+ORDINARY_CASES_MIN = 120
+# The share of attack cases that must leak without the edge. The others cover paths that could become leaks.
+CONTROL_LEAKS_MIN = 0.6
+
+DIRECTORIES = sorted(path.name for path in cases.HOME.iterdir() if path.is_dir())
+
+
+@pytest.fixture(scope="module")
+def selected(pytestconfig):
+    """The cases whose FAMILY/NAME matches --cases."""
+    return [case for case in cases.load_all() if re.search(pytestconfig.getoption("cases"), f"{case.family}/{case.name}")]
+
+
+@pytest.fixture(scope="module", params=["default", pytest.param("postgres18", marks=pytest.mark.long)])
+def corpus(request, new_dev):
+    programs = tools.postgres(18) if request.param == "postgres18" else os.environ.get("WRIT_TEST_PG_BIN", "/usr/lib/postgresql/15/bin")
+    dev = new_dev()
+    with contextlib.ExitStack() as cleanup:
+        started, planted = servers.make(programs, dev.work, (cases.HOME / "schema.sql").read_text(encoding="utf-8"), cleanup)
+        cleanup.callback(dev.stop, check=False)
+        edge = servers.Edge(dev, started)
+        edge.declare((cases.HOME / "masks.txt").read_text(encoding="utf-8"), started[0])
+        yield cases.Corpus(edge, started, planted)
+
+
+def test_the_corpus_is_complete():
+    every = cases.load_all()
+    ordinary = sum(case.ordinary for case in every)
+    assert ordinary >= ORDINARY_CASES_MIN and len(every) - ordinary >= LEAK_CASES_MIN
+
+
+@pytest.mark.parametrize("directory", DIRECTORIES)
+def test_cases(corpus, selected, directory):
+    results = cases.run_all(corpus, [case for case in selected if case.file.startswith(f"{directory}/")])
+    assert results, f"no case of {directory} ran"
+    cases.summary(results)
+    for name, why in sorted({(r.case.name, r.case.residue) for r in results if r.case.residue}):
+        print(f"accepted leak: {name}: {why}")
+    if bad := [r for r in results if (r.leaks and not r.case.residue) or r.fault]:
+        pytest.fail("\n".join(map(cases.describe, bad)), pytrace=False)
+
+
+def test_most_attacks_leak_without_the_edge(corpus, selected):
+    """The control: cases that do not leak from an unprotected database would prove nothing."""
+    leaks, attacks = cases.control(corpus, selected)
+    print(f"without the edge, {leaks} of {attacks} cases leak")
+    assert leaks >= CONTROL_LEAKS_MIN * attacks > 0

@@ -1,0 +1,51 @@
+"""Malformed packets, oversized statements and a port that is in use."""
+
+import os
+import socket
+
+import psycopg2
+import pytest
+
+from testkit.ports import reserve_ports
+
+pytestmark = pytest.mark.edge
+
+
+@pytest.mark.lake
+def test_garbage_and_oversize_are_survived(dev):
+    for name in ["WRIT_EDGE", "WRIT_LAKE"]:
+        host, port = dev.env[name].split(":")
+        for data in [b"GET / HTTP/1.1\r\n\r\n", bytes(range(256)) * 64, b"\xff" * 8, b"\0\0\0\x08\x04\xd2\x16\x2f" + b"x" * 100]:
+            with socket.create_connection((host, int(port)), timeout=5) as s:
+                s.sendall(data)
+                try:
+                    s.shutdown(socket.SHUT_WR)
+                except OSError:
+                    pass  # the edge has closed it already
+                s.settimeout(15)
+                try:
+                    while s.recv(4096):
+                        pass
+                except ConnectionError:
+                    pass
+    connection = psycopg2.connect(dev.url("DEVELOPER"))
+    connection.autocommit = True
+    cursor = connection.cursor()
+    try:
+        cursor.execute("SELECT '" + "x" * (100 * 1024 * 1024) + "'")
+        raise AssertionError("100 MB passed")
+    except psycopg2.Error as error:
+        assert error.pgcode == "54000", (error.pgcode, error)
+    cursor.execute("SELECT 1")
+    assert cursor.fetchone() == (1,)
+    connection.close()
+
+
+def test_a_taken_port_is_named(dev):
+    base = reserve_ports()
+    with socket.socket() as s:
+        s.bind(("127.0.0.1", base + 1))
+        s.listen()
+        other = os.path.join(dev.dir, "other")
+        done = dev.run([dev.binary, "dev", "--data-dir", other, "--port-base", str(base), "--detach"], check=False)
+        assert done.returncode == 1 and str(base + 1) in done.stderr, done.stderr

@@ -1,0 +1,82 @@
+"""Tokens and invitations: what they are valid for, and the errors for invalid ones."""
+
+import json
+import os
+import subprocess
+
+import pytest
+
+from testkit.dev import until
+
+pytestmark = [pytest.mark.edge, pytest.mark.control]
+
+
+def test_bad_credentials_and_names_are_told(dev):
+    def fails(target, *expected):
+        done = dev.run(["psql", target, "-X", "-c", "SELECT 1"], check=False)
+        assert done.returncode == 2, (done.stdout, done.stderr)
+        for text in expected:
+            assert text in done.stderr, (text, done.stderr)
+
+    good = dev.url("DEVELOPER")
+    token = dev.password("DEVELOPER")
+    fails(good.replace(token, "hunter2"), "not a Writ token", "writ login")
+    head, body, signature = token.split(".")
+    fails(good.replace(token, f"{head}.{body}.{'A' * len(signature)}"), "signature")
+    short = json.loads(dev.writ("token", "issue", "--valid", "1s", "--json", token="DEVELOPER").stdout)["token"]
+    until("the token to end", lambda: dev.run(["psql", good.replace(token, short), "-X", "-c", "SELECT 1"],
+                                              check=False).returncode == 2)
+    fails(good.replace(token, short), "expired", "writ login")
+    fails(good.replace(token, dev.env["WRIT_TOKEN_DEVELOPER"]), "is for control-plane, not for edge/prod", "writ connect")
+    fails(good.replace("/shop?", "/nowhere?"), "nowhere", "writ databases list")
+    fails(good.replace("//dana:", "//ada:"), "user:dana")
+    fails(dev.url("AUDITOR"), "FATAL")
+    fails(good.replace("sslmode=verify-full", "sslmode=disable"), "TLS")
+
+
+def test_no_process_list_shows_a_token(dev):
+    assert os.stat(dev.env["PGSERVICEFILE"]).st_mode & 0o777 == 0o600
+    for service, who in [("developer", "dana"), ("admin", "ada"), ("agent", "copilot")]:
+        assert dev.run(["psql", f"service={service}", "-X", "-A", "-t", "-c", r"\echo :USER"]).stdout.strip() == who
+    assert dev.run(["psql", "service=lake", "-X", "-A", "-t", "-c", "SELECT 1"]).stdout.strip() == "1"
+    # What `writ connect` has is for the control plane; it gets what the edge takes by itself.
+    connected = dev.writ("connect", "shop", "--", "-X", "-A", "-t", "-c", "SELECT count(*) > 0 FROM products", token="DEVELOPER")
+    assert connected.stdout.strip() == "t", connected
+    refused = dev.writ("connect", "nowhere", "--", "-X", token="DEVELOPER", check=False)
+    assert refused.returncode == 1 and "writ databases list" in refused.stderr, refused
+
+
+def test_people_get_in_by_invitation(dev):
+    home = {"XDG_CONFIG_HOME": os.path.join(dev.dir, "home"), "WRIT_TOKEN": ""}
+
+    def log_in(invitation):
+        return subprocess.run([dev.binary, "login", "--invitation"], input=invitation, env={**dev.env, **home}, capture_output=True,
+                              text=True, timeout=60)
+    dev.writ("identities", "add", "user:ivy", "--group", "developers", token="ADMIN")
+    invitation = dev.writ("identities", "invite", "user:ivy", token="ADMIN").stdout
+    assert "You are user:ivy" in log_in(invitation).stdout
+    assert log_in(invitation).returncode == 1, "twice"
+    assert json.loads(dev.writ("whoami", "--json", env=home).stdout)["principal"] == "user:ivy"
+    connected = dev.writ("connect", "shop", "--", "-X", "-A", "-t", "-c", "SELECT ssn FROM customers LIMIT 1", env=home)
+    assert connected.stdout.strip() == "***-**-****", connected
+    # An approver takes two administrators; `user:admin` is the other one here.
+    dev.writ("identities", "add", "user:otto", "--group", "dba", token="ADMIN")
+    invited = json.loads(dev.writ("identities", "invite", "user:otto", "--json", token="ADMIN").stdout)
+    refused = log_in(invited["invitation"])
+    assert refused.returncode == 1 and f"writ identities confirm {invited['name']}" in refused.stderr, refused
+    assert dev.writ("identities", "confirm", invited["name"], token="ADMIN", check=False).returncode == 1
+    back = dev.writ("cluster", "recover", "--config", os.path.join(dev.dir, "control-plane.toml"), "user:admin").stdout
+    assert "You are user:admin" in log_in(back).stdout
+    dev.writ("identities", "confirm", invited["name"], env=home)
+    assert "You are user:otto" in log_in(invited["invitation"]).stdout
+
+
+def test_a_token_brings_no_other_of_its_kind(dev):
+    for who in ["DEVELOPER", "AGENT"]:
+        refused = dev.writ("token", "issue", "--for", "control-plane", token=who, check=False)
+        assert refused.returncode == 1, refused
+    assert dev.writ("token", "issue", token="AGENT", check=False).returncode == 1
+    for audience in ["edge/prod", "lake"]:
+        token = dev.writ("token", "issue", "--for", audience, token="DEVELOPER").stdout.strip()
+        refused = dev.run([dev.binary, "whoami"], check=False, WRIT_TOKEN=token)
+        assert refused.returncode == 1 and f"is for {audience}" in refused.stderr, refused

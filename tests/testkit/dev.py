@@ -1,0 +1,242 @@
+"""Starts, drives and stops `writ dev`. No other test code does."""
+
+import glob
+import json
+import os
+import pathlib
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+import urllib.parse
+import urllib.request
+
+import psycopg2
+
+from .ports import reserve_ports
+from .tracing import Collector
+
+SSN = re.compile(r"\b\d{3}-\d{2}-\d{4}\b")
+START_SECONDS_MAX = 300
+RECOVERY_SECONDS_MAX = 60
+LOG_LINES_SHOWN = 30
+
+
+def until(what, condition, seconds=20.0, interval=0.02, ignore=()):
+    """Polls `condition` and returns its first true value. An exception of a type in `ignore` counts as false."""
+    deadline = time.monotonic() + seconds
+    last = None
+    while time.monotonic() < deadline:
+        try:
+            if last := condition():
+                return last
+        except ignore as error:
+            last = error
+        time.sleep(interval)
+    raise AssertionError(f"{what}: not within {seconds} s (last: {last!r})")
+
+
+def pgbench():
+    """Returns the path of the newest installed pgbench."""
+    return sorted(glob.glob("/usr/lib/postgresql/*/bin/pgbench"))[-1]
+
+
+def read_env_file(path):
+    """Returns the variables of a `dev.env` file."""
+    return dict(word.split("=", 1) for word in shlex.split(pathlib.Path(path).read_text(encoding="utf-8")))
+
+
+def is_alive(pid):
+    """Returns whether a process exists and is not a zombie."""
+    try:
+        with open(f"/proc/{pid}/stat", encoding="utf-8") as file:
+            return file.read().rsplit(")", 1)[1].split()[0] not in "ZX"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+class WritDev:
+    """A `writ dev` instance with its own temporary directory and ports.
+
+    `work` is a scratch directory, and `dir` is the data directory inside it. `env` is the environment of every command;
+    it includes `dev.env`. An argument called `who` or `token` names a sample principal, such as "DEVELOPER" or "DBA1";
+    "DIRECT" bypasses the edge.
+    """
+
+    def __init__(self, binary):
+        self.binary = os.path.abspath(binary)
+        self.work = pathlib.Path(tempfile.mkdtemp(prefix="writ-test-"))
+        self.work.chmod(0o755)  # PostgreSQL may run as another user.
+        self.dir = self.work / "dev"
+        self.env = dict(os.environ)
+        self.port_base = reserve_ports()
+        self.collector = None
+        self.keep_files = False
+        self._processes = []
+
+    # ---- life cycle ------------------------------------------------------------------------------------------------
+
+    def start(self, *options, traced=False):
+        """Runs `writ dev` with these options and waits until it is ready. With `traced`, `collector` receives its spans."""
+        if traced:
+            self.collector = Collector(self.work)
+            self.collector.start()
+            self.env.update(self.collector.variables)
+        self.run([self.binary, "dev", "--data-dir", self.dir, "--port-base", str(self.port_base), "--detach", *options],
+                 timeout=START_SECONDS_MAX)
+        self.read_env()
+        return self
+
+    def stop(self, check=True):
+        self.writ("dev", "stop", "--data-dir", self.dir, check=check)
+
+    def close(self):
+        """Stops all processes. Deletes the files unless `keep_files` or WRIT_TEST_KEEP is set."""
+        for process in self._processes:
+            process.kill()
+            process.wait()
+        if self.collector:
+            self.collector.stop()
+        self.stop(check=False)
+        if not (self.keep_files or os.environ.get("WRIT_TEST_KEEP")):
+            shutil.rmtree(self.work, ignore_errors=True)
+
+    def read_env(self):
+        self.env.update(read_env_file(self.dir / "dev.env"))
+
+    def kill(self, plane, how=signal.SIGKILL):
+        """Signals "EDGE", "LAKE" or "CONTROL_PLANE" and waits until it has exited. Needs `--separate`."""
+        pid = int(self.env[f"WRIT_PID_{plane}"])
+        os.kill(pid, how)
+        until("the process to end", lambda: not is_alive(pid))
+
+    def bring_back(self, plane, **variables):
+        """Starts "edge", "lake" or "control-plane" again, with these additional environment variables."""
+        self.writ("dev", "start", plane, "--data-dir", self.dir, env=variables)
+        self.read_env()
+
+    def recover(self):
+        """Restarts the processes that a failed test may have killed, and resumes a drained edge."""
+        def is_ready():
+            for plane in ("control-plane", "lake", "edge"):
+                self.writ("dev", "start", plane, "--data-dir", self.dir, check=False)
+            self.read_env()
+            self.writ("edges", "resume", "edge-1", token="ADMIN", check=False)
+            return self.psql("ADMIN", "SELECT 1", check=False).returncode == 0
+
+        if self.collector and self.collector.process.poll() is not None:
+            self.collector.start()
+        until("the instance to recover", is_ready, RECOVERY_SECONDS_MAX)
+
+    def spare_port(self, number):
+        """Returns one of ten reserved ports (0 to 9) that `writ dev` does not use."""
+        return self.port_base + 10 + number
+
+    def log_tails(self):
+        """Returns the last lines of each log file, by path."""
+        tails = {}
+        for path in sorted([*self.dir.glob("log/*"), *self.work.glob("*.log")]):
+            with open(path, "rb") as file:
+                file.seek(max(0, path.stat().st_size - 50_000))
+                lines = file.read().decode(errors="replace").splitlines()
+            tails[path] = "\n".join(line[:400] for line in lines[-LOG_LINES_SHOWN:])
+        return tails
+
+    # ---- commands --------------------------------------------------------------------------------------------------
+
+    def run(self, args, check=True, timeout=120, **variables):
+        """Runs a command in this instance's environment and captures its output."""
+        done = subprocess.run(args, capture_output=True, text=True, env={**self.env, **variables}, timeout=timeout)
+        if check and done.returncode != 0:
+            raise AssertionError(f"{args} failed ({done.returncode}):\n{done.stdout}\n{done.stderr}")
+        return done
+
+    def spawn(self, name, *command, **variables):
+        """Starts a background process that logs to NAME.log in `work`. `close` kills it."""
+        with open(self.work / f"{name}.log", "a", encoding="utf-8") as log:
+            self._processes.append(subprocess.Popen(list(map(str, command)), env={**self.env, **variables}, stdout=log, stderr=log))
+        return self._processes[-1]
+
+    def writ(self, *args, token=None, check=True, env=None):
+        """Runs the `writ` command, as the principal `token` if one is given."""
+        variables = {"WRIT_TOKEN": self.env[f"WRIT_TOKEN_{token}"]} if token else {}
+        return self.run([self.binary, *args], check=check, **variables, **(env or {}))
+
+    def url(self, who):
+        return self.env["WRIT_DIRECT_URL"] if who == "DIRECT" else self.env[f"WRIT_URL_{who}"]
+
+    def password(self, who):
+        """Returns the password in a principal's URL. For the edge this is a token, but not the one in WRIT_TOKEN_*."""
+        return urllib.parse.unquote(urllib.parse.urlsplit(self.url(who)).password)
+
+    def psql(self, who, *commands, check=True, args=(), stop=True):
+        """Runs commands in one psql session. Returns their output, or with `check=False` the completed process."""
+        line = ["psql", self.url(who), "-X", "-A", "-t", "-v", f"ON_ERROR_STOP={int(stop)}", "-v", "VERBOSITY=verbose", *args]
+        for command in commands:
+            line += ["-c", command]
+        done = self.run(line, check=check)
+        return done if not check else done.stdout.strip()
+
+    def direct(self, *commands):
+        """Runs commands on the database, bypassing the edge."""
+        return self.psql("DIRECT", *commands)
+
+    def connect(self, who="DEVELOPER", autocommit=True):
+        """Returns a psycopg2 connection and a cursor on it."""
+        connection = psycopg2.connect(self.url(who))
+        connection.autocommit = autocommit
+        return connection, connection.cursor()
+
+    def lake(self, query):
+        """Returns the rows of a query on the audit lake, as dictionaries."""
+        return json.loads(self.writ("audit", "sql", query, "--json").stdout)
+
+    def edge_page(self, path):
+        """Returns a page of the edge's HTTP port, such as /metrics."""
+        port = int(self.env["WRIT_EDGE"].split(":")[1]) + 4
+        return urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5).read().decode()
+
+    def pending(self):
+        """Returns the pending approval requests."""
+        return json.loads(self.writ("approvals", "list", "--json", token="DBA1").stdout)
+
+    def hold(self, *commands, who="DEVELOPER"):
+        """Starts commands in psql and returns when one of them waits for approval."""
+        return HeldStatement(self, commands, who)
+
+    def apply_policy(self, text):
+        """Replaces the custom policy and waits until the edge enforces it.
+
+        A marker rule shows when the new policy has arrived. It stays, and forbids the developer to read `payments`.
+        """
+        path = self.dir / "guardrails.cedar"
+        text = text or "// nothing beside the default pack\n"
+        path.write_text(text, encoding="utf-8")
+        self.writ("policy", "apply", path, token="ADMIN")
+        name = f"smoke.marker.{time.monotonic_ns()}"
+        marker = (f'@id("{name}") @reason("marker")\n'
+                  'forbid (principal == User::"dana", action == Action::"Read", resource == Table::"shop/public/payments");\n')
+        path.write_text(text + marker, encoding="utf-8")
+        self.writ("policy", "apply", path, token="ADMIN")
+        until("the policy", lambda: name in self.psql("DEVELOPER", "SELECT count(*) FROM payments", check=False).stderr, 10)
+
+
+class HeldStatement:
+    """A psql process whose statement waits for approval. `id` identifies the approval request."""
+
+    def __init__(self, dev, commands, who):
+        before = {a["id"] for a in dev.pending()}
+        line = ["psql", dev.url(who), "-X", "-A", "-t", "-v", "VERBOSITY=verbose"]
+        for command in commands:
+            line += ["-c", command]
+        self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=dev.env)
+        self.request = until("a request", lambda: next((a for a in dev.pending() if a["id"] not in before), None))
+        self.id = self.request["id"]
+
+    def end(self):
+        """Waits for psql to exit and returns its standard output and standard error."""
+        out, err = self.process.communicate(timeout=60)
+        return out.strip(), err

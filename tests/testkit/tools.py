@@ -1,0 +1,119 @@
+"""Installs third-party tools on first use and caches them.
+
+Fixtures call these functions, so a tool is installed only when a selected test needs it. Run as a module, this file
+prepares the environment of pytest itself and prints its interpreter.
+"""
+
+import contextlib
+import fcntl
+import importlib
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+
+from .paths import ROOT
+
+CACHE = pathlib.Path(os.environ.get("WRIT_TEST_TOOLS") or pathlib.Path.home() / ".cache/writ-test-tools").absolute()
+SYSTEM_PYTHON = "/usr/bin/python3"
+INSTALL_SECONDS_MAX = 3600
+# psycopg2 is not listed: the tests use Debian's build.
+PYTEST_PACKAGES = ["pytest>=8", "pytest-xdist>=3.8", "pytest-timeout>=2.3", "psycopg[binary]", "jsonschema[format-nongpl]"]
+
+
+@contextlib.contextmanager
+def _lock(name):
+    """Serialises an installation across pytest workers and concurrent runs."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(CACHE / f"{name}.lock", "w", encoding="utf-8") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def run(*command, **options):
+    """Runs an installation or build command and returns its standard output."""
+    done = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_SECONDS_MAX, **options)
+    if done.returncode != 0:
+        raise RuntimeError(f"{command} failed ({done.returncode}):\n{done.stdout[-3000:]}\n{done.stderr[-3000:]}")
+    return done.stdout.strip()
+
+
+def debian(*packages):
+    """Installs the Debian packages that are missing."""
+    with _lock("apt"):
+        run(ROOT / "deploy/install-deps", *packages)
+
+
+def jdbc():
+    """Installs a JDK and PostgreSQL's JDBC driver."""
+    debian("libpostgresql-jdbc-java", *([] if shutil.which("javac") else ["default-jdk-headless"]))
+
+
+def nodejs():
+    """Installs Node.js and npm."""
+    if not (shutil.which("node") and shutil.which("npm")):
+        debian("nodejs", "npm")
+
+
+def _cached(directory, packages, install):
+    """Calls `install` on an empty directory, unless the directory already has exactly these packages."""
+    stamp, wanted = directory / "installed.txt", "\n".join(packages)
+    with _lock(directory.name):
+        if not stamp.exists() or stamp.read_text() != wanted:
+            print(f"tests: installing {' '.join(packages)}", file=sys.stderr, flush=True)
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir()
+            install()
+            stamp.write_text(wanted)
+    return directory
+
+
+def python_of(name):
+    """Returns the interpreter of a virtual environment, whether or not it is installed yet."""
+    return str(CACHE / f"python-{name}/bin/python")
+
+
+def venv(name, *packages, system_packages=False):
+    """Creates a virtual environment with these PyPI packages and returns its interpreter."""
+    directory = CACHE / f"python-{name}"
+
+    def install():
+        run(SYSTEM_PYTHON, "-m", "venv", *(["--system-site-packages"] if system_packages else []), directory)
+        run(python_of(name), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *packages)
+
+    _cached(directory, packages, install)
+    return python_of(name)
+
+
+def importable(name, *packages):
+    """Like `venv`, and also lets this process import the packages."""
+    python = venv(name, *packages)
+    sys.path.insert(0, run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))"))
+    importlib.invalidate_caches()
+    return python
+
+
+def npm(name, *packages):
+    """Installs npm packages and returns the directory that contains their `node_modules`."""
+    nodejs()
+    directory = CACHE / f"node-{name}"
+    return _cached(directory, packages, lambda: run("npm", "install", "--prefix", directory, "--no-audit", "--no-fund", "--silent", *packages))
+
+
+def postgres(major):
+    """Installs another major version of the PostgreSQL server and returns its `bin` directory."""
+    nodejs()
+    with _lock(f"postgres-{major}"):
+        return run(ROOT / "tests/testkit/postgres-build", str(major))
+
+
+def postgres_tests(*options):
+    """Downloads PostgreSQL's regression tests and returns their directory."""
+    debian("bzip2")
+    with _lock("postgres-tests"):
+        return run(ROOT / "tests/regress/fetch-postgres-tests", *options)
+
+
+if __name__ == "__main__":
+    print(venv("pytest", *PYTEST_PACKAGES, system_packages=True))
