@@ -1,16 +1,16 @@
 #!/usr/bin/env python3
-"""Checks a pack of `writ evidence export` without Writ, without a network, with Python's standard library alone.
+"""Verifies an evidence pack from `writ evidence export` offline, using only Python's standard library.
 
     python3 verify-evidence.py DIR [--key checkpoint.pub] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
 
-It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
-by the pack's tables/*.sql, runs queries/*.sql, and writes every document again by documents/*.sql. It ends with 0, or names what differs (1).
+Checks the files against the manifest and the records against the signed checkpoints. Then loads the records into SQLite and re-creates every
+table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql). Exits with 0, or lists the differences and exits with 1.
 """
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
-
-# The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22"
+# A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
+KNOWN_SQL = "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab"
+FORMAT_1_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22"  # older packs are re-created with their own SQL
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
@@ -60,18 +60,18 @@ def signed_by(key, message, signature):
 
 # --- Records and checkpoints ---
 class Reader:
-    """Their bytes: numbers with seven bits a byte, texts and lists with their length in front."""
+    """Decodes the binary format: variable-length integers, and length-prefixed strings and lists."""
     def __init__(self, data):
         self.data, self.at = data, 0
 
     def read(self, shape):
-        """Values by the names of their kinds: `?text` may be there, `*text` is a list."""
+        """Reads one value per type name in `shape`. `?text` is optional and `*text` is a list."""
         return [field(self) for field in fields_of(shape)]
 
     def bytes(self, count):
         self.at += count
         if self.at > len(self.data):
-            raise ValueError("it ends too early")
+            raise ValueError("unexpected end of data")
         return self.data[self.at - count:self.at]
 
     def byte(self):
@@ -86,44 +86,44 @@ class Reader:
 FIELDS = {
     "byte": Reader.byte, "number": Reader.number, "count": lambda r: min(r.number(), COUNT_MAX), "hash": lambda r: r.bytes(32),
     "blob": lambda r: r.bytes(r.number()), "text": lambda r: r.bytes(r.number()).decode(), "texts": lambda r: ",".join(*r.read("*text")),
-    "time": lambda r: moment(int.from_bytes(r.bytes(8), "big", signed=True)), "rest": lambda r: r.data[r.at + 1:],  # after its length
-    "quote": lambda r: r.read({1: "text", 2: "none", 3: "none blob", 4: "none hash number"}[r.byte()])[0],  # a text, or what stands for one
+    "time": lambda r: moment(int.from_bytes(r.bytes(8), "big", signed=True)), "rest": lambda r: r.data[r.at + 1:],  # skips the length
+    "quote": lambda r: r.read({1: "text", 2: "none", 3: "none blob", 4: "none hash number"}[r.byte()])[0],  # SQL text or its placeholder
     "none": lambda r: None, "pair": lambda r: r.read("text text"), "head": lambda r: r.read("text number hash"),
     "column": lambda r: r.read("text ?text byte"), "relation": lambda r: r.read("text text *column"), "role": lambda r: r.read("text byte ?time"),
 }
 FIELDS |= {f"*{kind}": lambda r, one=one: [one(r) for _ in range(r.number())] for kind, one in FIELDS.items()}
 FIELDS |= {f"?{kind}": lambda r, one=one: one(r) if r.byte() else None for kind, one in FIELDS.items()}
 fields_of = functools.cache(lambda shape: [FIELDS[kind] for kind in shape.split()])
-repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements have one session, and one decision
+repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements share a session and a decision
 
 
 def lines(directory, name):
-    """Those of a gzip file that has one member, and no name in it: every program finds the same."""
+    """Yields the lines of a gzip file. Rejects extra members and header fields, which tools interpret differently."""
     inflater, rest, file = zlib.decompressobj(31), b"", (directory / name).open("rb")
     while packed := file.read(1 << 14):
         *whole, rest = (rest + inflater.decompress(packed)).split(b"\n")
         yield from map(bytes.decode, whole)
     if rest or inflater.unused_data or not inflater.eof or file.seek(3) and file.read(1) != b"\0":
-        wrong(name, "it is not packed as Writ packs it, or is cut short")
+        wrong(name, "gzip file is truncated, or has extra members or header fields")
 
 
 def checkpoint(text):
-    """What a signed checkpoint says, with the bytes that are signed, the key's name and the signature."""
+    """Decodes a checkpoint, including the signed bytes, the key name and the signature."""
     signed, key, signature = Reader(bytes.fromhex(text)).read("blob text rest")
     if (r := Reader(signed)).bytes(19) != b"writ checkpoint v1\n":
-        raise ValueError("no checkpoint")
+        raise ValueError("invalid checkpoint")
     content = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
     return {**content, "heads": {source: seq for source, seq, _ in content["heads"]}, "signed": signed, "key": key, "signature": signature}
 
 
 class Tree:
-    """The lake's Merkle tree: what is not shown stands in it as the root of a subtree."""
+    """The lake's Merkle tree: omitted records are represented by subtree roots."""
     def __init__(self):
         self.size, self.subtrees = 0, []
 
     def push(self, count, digest):
         if count & (count - 1) or self.size % count:
-            raise ValueError(f"what stands for record {self.size} is no part of the lake's tree")
+            raise ValueError(f"the subtree at record {self.size} is misaligned")
         self.size += count
         while self.subtrees and self.subtrees[-1][0] == count:
             count, digest = count * 2, sha256(b"\1", self.subtrees.pop()[1], digest)
@@ -134,17 +134,17 @@ class Tree:
 
 
 def apart(data):
-    """Which bytes of a record its hashes are over, what it says without texts and values, and these, where they lie beside it."""
+    """Splits a record into its hashed bytes, its content without SQL text and values, and the separately stored text and values."""
     if data[0] != 4:
         return data, data, b""
     end = 5 + int.from_bytes(data[1:5], "big")
     if data[end:] and sha256(data[end:]) != data[end - 32:end]:
-        raise ValueError("a record's text and values are not those that it was written with")
+        raise ValueError("a record's SQL text and values do not match their digest")
     return data[:end], data[5:end - 32], data[end:]
 
 
 def unproven(data, with_text):
-    """What the rest of a record is that stands beside the hash of the whole; None: a pack leaves nothing out of such a record, or not this."""
+    """Classifies a redacted record. Returns None if an export would not have redacted the record in this way."""
     _, kind, source, _, _ = (r := Reader(data)).read("byte byte text number time")
     writer = source.split(":")[0] if source.startswith(("control-plane:", "lake:")) else "edge"
     if (kind, writer, with_text) == (6, "edge", False):
@@ -174,7 +174,7 @@ def take_statement(r, index, at, source, seq, leaf, quoted):
 
 
 def take(index, data, leaf, beside, sources, settings, shapes):
-    """Puts a record into the database. `sources`: what each wrote since the first checkpoint; None for a record from before it."""
+    """Inserts a record. `sources` tracks each source since the first checkpoint, and is None for earlier records."""
     r, quoted = Reader(data), Reader(beside[16:]).read("quote")[0] if beside else None
     _, kind, source, seq, at = r.read("byte byte text number time")
     in_period = sources is not None and settings["period_start"] <= at < settings["period_end"]
@@ -196,23 +196,23 @@ def take(index, data, leaf, beside, sources, settings, shapes):
 
 
 def read_records(directory, setup, first, last, anchors):
-    """Puts the lake's tree together and compares its roots with those that are signed."""
+    """Rebuilds the Merkle tree and compares its roots with the signed checkpoints."""
     begin, with_text, settings, tree, roots, sources = first["size"] if first else 0, setup["with_text"], setup["settings"], Tree(), {}, {}
     wanted, shapes = {begin, last["size"], *(its["records"] for its in anchors)}, {n: its for n, *its in database.execute("SELECT * FROM shapes")}
     for index, count, digest, record in (LINE.fullmatch(line).groups() for line in lines(directory, "records.jsonl.gz")):
         if (index := index and int(index)) != tree.size:
-            raise ValueError(f"record {tree.size} should come, and record {index} does: what is between was removed, or something was put in")
+            raise ValueError(f"expected record {tree.size}, found record {index}: records were removed or inserted")
         if record is not None:
             hashed, data, beside = apart(base64.b64decode(record, validate=True))
             leaf, form = sha256(b"\0", hashed), "whole" if beside or hashed == data else "bare"
             if digest:
                 leaf, form = bytes.fromhex(digest), hashed == data and unproven(data, with_text)
                 if not form:
-                    raise ValueError(f"record {index} stands beside a hash that it does not have, and is none that this pack leaves a part out of")
+                    raise ValueError(f"record {index} does not match its hash and is not a valid redaction")
             counts[form] += 1
             take(index, data, leaf, beside, sources if index >= begin else None, settings, shapes)
         elif index >= begin:
-            raise ValueError(f"the records from {index} on are not shown, although they are of the period's time")
+            raise ValueError(f"the records from {index} on were withheld although they are within the period")
         tree.push(*((int(count), bytes.fromhex(digest)) if record is None else (1, leaf)))
         if tree.size in wanted:
             roots[tree.size] = tree.root()
@@ -221,13 +221,13 @@ def read_records(directory, setup, first, last, anchors):
             wrong("records.jsonl.gz", f"they are not the {content['size']} records that the lake's checkpoint {content['number']} signs")
     for anchor in anchors:
         if anchor["lake"] != last["lake"] or (anchor["records"] and roots.get(anchor["records"]) != anchor["root"]):
-            wrong("records.jsonl.gz", f"the lake did not grow out of your anchor of {anchor['records']} records, or the pack cannot tell")
+            wrong("records.jsonl.gz", f"the log does not extend your anchor of {anchor['records']} records, or the export lacked --anchor")
     database.executemany("INSERT INTO sources VALUES (?, ?, ?, ?, ?, ?, ?)", ((source, *wrote, not first) for source, wrote in sources.items()))
 
 
 # --- Tables and tests ---
 def said(value, *path):
-    """What an event has at a path, for tables/*.sql. SQLite's own functions for JSON end a text at its first zero."""
+    """Returns an event's value at a path, for tables/*.sql. SQLite's JSON functions would truncate strings at a NUL."""
     if isinstance(value, list):
         return bytes(value).hex() if all(type(item) is int for item in value) else ",".join(said(item, *path) for item in value)
     if path and isinstance(value, dict):
@@ -236,7 +236,7 @@ def said(value, *path):
 
 
 def plain(text, is_meant=lambda letter: letter.isprintable() or unicodedata.category(letter) == "Cn"):
-    """Letters by their numbers: versions of Unicode differ in which there are. One that cannot be seen is never taken for its number."""
+    """Escapes visible characters, on which Unicode versions disagree. An invisible character never equals its escape."""
     return re.sub(NO_SIGN, lambda letter: f"\\u{{{ord(letter[0]):x}}}" if is_meant(letter[0]) else letter[0], text)
 
 
@@ -246,12 +246,12 @@ def shown(text, most):
 
 
 def prepare(sql, tables, setup, last):
-    """The empty tables, what the manifest says, and the functions that the SQL needs: the first file of each directory names them."""
+    """Creates the tables, loads the export options and registers the functions listed in each SQL directory's first file."""
     parsed, settings = functools.lru_cache(16)(json.loads), setup["settings"]
     pack = f"https://writ.example/ns/evidence {last['lake']} {last['root'].hex()} {settings['period_start']} {settings['period_end']} "
     for name, function in {
         "said": lambda payload, *path: said(parsed(payload), *path), "person": lambda name: name.strip(" ").lower().removeprefix("user:"),
-        "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13],  # these three are DuckDB's, for queries/
+        "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13], "epoch_us": us,  # DuckDB functions, for queries/
         "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
         "shown": functools.lru_cache(4096)(shown), "short": lambda time: time and re.sub(r"(T00:00)?:00\.0+$|\.\d+$", "", time).replace("T", " "),
         "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
@@ -267,12 +267,12 @@ def prepare(sql, tables, setup, last):
 
 
 def compare(file, due, there):
-    """Names the first lines of a file that are not those that the records give, but for those that have only moved."""
+    """Reports the first lines that differ from the expected content, ignoring lines that only moved."""
     differ = [*itertools.islice((its for its in enumerate(itertools.zip_longest(due, there, fillvalue=""), 1) if its[1][0] != its[1][1]), 10_000)]
     dues, theres = ({"", *(pair[side] for _, pair in differ)} for side in (0, 1))
     for number, pair in differ[:1] + [(number, pair) for number, pair in differ[1:25] if pair[0] not in theres or pair[1] not in dues]:
         due, there = (line[max(len(os.path.commonprefix(pair)) - 100, 0):][:200].strip() for line in pair)
-        wrong(file, f"line {number} is not what the records give: it has {there!a}, and they give {due!a}")
+        wrong(file, f"line {number} does not match the records: found {there!a}, expected {due!a}")
 
 
 def compare_table(directory, table, columns):
@@ -294,7 +294,7 @@ def run_tests(sql, day):
 
 
 def parts_of(workbook):
-    """The files in it. Nothing is beside or behind them: who reads it from its begin finds what the list at its end names."""
+    """Yields the workbook's parts, and checks that the archive contains exactly what its central directory lists."""
     data, due, listed = workbook.read_bytes(), b"", b""
     for count, part in enumerate(zipfile.ZipFile(workbook).infolist(), 1):
         name, inflater = part.filename.encode(), zlib.decompressobj(-15)
@@ -304,11 +304,11 @@ def parts_of(workbook):
         listed, due = listed + b"PK\1\2\x14\0" + head + struct.pack("<10xI", len(due)) + name, due + b"PK\3\4" + head + name + packed
         yield f"report.xlsx/{part.filename}", text.decode()
     if not listed or data != due + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(due)):
-        wrong("report.xlsx", "it has other bytes beside its parts than Writ writes: programs may read another workbook in it")
+        wrong("report.xlsx", "archive has unexpected bytes, so programs may read different workbooks from it")
 
 
 def compare_documents(directory, names, sql):
-    """Each is what documents/*.sql makes of the tables and tests."""
+    """Re-creates each document with documents/*.sql and compares it with the stored file."""
     read = lambda name: (directory / name).read_bytes().decode("latin-1" if name.endswith(".pdf") else "utf-8")
     files = [*((name, read(name)) for name in names if not name.endswith((".gz", ".xlsx"))), *parts_of(directory / "report.xlsx")]
     database.executemany("INSERT INTO files VALUES (?, ?)", files)
@@ -319,24 +319,24 @@ def compare_documents(directory, names, sql):
 
 
 def check_files(directory):
-    """Whether the files are those of the list. Returns the manifest, and the names of the files."""
+    """Checks the files against the manifest. Returns the manifest and the file names."""
     text = (directory / "manifest.json").read_bytes()
     if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
-        wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
+        wrong("manifest.json", "file was changed: it does not match manifest.sha256")
     listed = {file["name"]: (file["sha256"], file["bytes"]) for file in json.loads(text)["files"]}
     there = {it.relative_to(directory).as_posix() + "@" * it.is_symlink() for it in directory.rglob("*") if it.is_symlink() or not it.is_dir()}
     for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
-        wrong(name, "it does not belong to the pack" if name in there else "it is missing")
+        wrong(name, "file does not belong to the pack" if name in there else "file is missing")
     for name in sorted(there & set(listed)):
         if (hashlib.file_digest((directory / name).open("rb"), "sha256").hexdigest(), (directory / name).stat().st_size) != listed[name]:
-            wrong(name, "its bytes were changed since the list of files was written")
+            wrong(name, "file was changed: its size or hash does not match the manifest")
     return json.loads(text), sorted(there)
 
 
 def confirm(options, last, trusted):
-    whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
-    whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
-    print("All {size} records are in their places by checkpoint {number} of {lake}, which names key {key}.".format(**last), f"The key {whose}.")
+    whose = "is the one that you provided" if options.key else "came from the pack; use --key FILE to check against a key that you trust"
+    whose = whose if trusted else "is not in the pack, so signatures were NOT checked. Use --key FILE"
+    print("Verified {size} records against checkpoint {number} of {lake} (key {key}).".format(**last), f"The key {whose}.")
     print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
     if options.seed is not None:
         drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), at) for at, leaf in database.execute("SELECT lake_index, leaf FROM statements"))
@@ -350,23 +350,23 @@ def check(directory, options):
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
     sql = {name: (directory / name).read_bytes().decode() for name in names if name.startswith(("documents/", "queries/", "tables/"))}
-    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() != KNOWN_SQL:
-        return wrong("documents/, queries/ or tables/", "this is not the SQL that this script knows, so none was run: it is of another version")
-    # Names of tables and columns come from the SQL that is known, never from the manifest.
+    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in (KNOWN_SQL, FORMAT_1_SQL):
+        return wrong("documents/, queries/ or tables/", "unrecognized SQL was not run; the pack was altered or needs another version of this script")
+    # Table and column names come from the pinned SQL, never from the manifest.
     loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))
     tables = {table: [list(column) for column in re.findall(r'"(\w+)": .(\w+)', columns)] for table, columns in loaded}
     if [*tables.items()] != [*manifest["tables"].items()]:
-        wrong("manifest.json", "its tables are not those that the tests are for")
+        wrong("manifest.json", "the table definitions do not match the tests")
     prepare(sql, tables, manifest["setup"], last)
     for place, its in (("first", first), ("last", last))[not first:]:
         insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"], its["at"], json.dumps(its["heads"]))
         keys = map(bytes.fromhex, {trusted, manifest["key"]} - {None})
         if not all(signed_by(key, its["signed"], its["signature"]) and sha256(key)[:8].hex() == its["key"] for key in keys):
-            wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it says {its['key']}")
+            wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it names key {its['key']}")
     try:
         read_records(directory, manifest["setup"], first, last, anchors)
     except ERRORS as error:
-        return wrong("records.jsonl.gz", f"it cannot be read to its end: {error}")
+        return wrong("records.jsonl.gz", f"cannot read file: {error}")
     database.executescript("".join(text for name, text in sql.items() if re.match("tables/(?!0-|day)", name)))
     for table, columns in tables.items():
         compare_table(directory, table, columns)
@@ -381,20 +381,20 @@ def check(directory, options):
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", metavar="DIR", type=pathlib.Path)
-    parser.add_argument("--key", type=pathlib.Path, help="the lake's public checkpoint key, from another place than the pack")
-    parser.add_argument("--anchor", action="append", default=[], help="a line of `writ evidence anchor` that you kept")
-    parser.add_argument("--seed", help="draw a sample of the statements by these words")
+    parser.add_argument("--key", type=pathlib.Path, help="the lake's public checkpoint key, obtained separately from the pack")
+    parser.add_argument("--anchor", action="append", default=[], help="earlier output of `writ evidence anchor`")
+    parser.add_argument("--seed", help="draw a sample of statements with this seed")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
     if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}\s*", options.key.read_bytes())):
-        parser.error(f"{options.key} is no checkpoint.pub: that is one line of 64 hexadecimal digits")
+        parser.error(f"{options.key} is not a checkpoint key: expected one line of 64 hexadecimal digits")
     for line in (" ".join(line.split()) for line in options.anchor):
         if f"{line[:-15]} check={sha256(line[:-15].encode()).hex()[:8]}" != line:
-            parser.error("the anchor was not copied right: its last word does not fit the others")
+            parser.error("anchor checksum does not match; check for a copying error")
     try:
         check(options.directory, options)
     except ERRORS as error:
-        wrong(options.directory, f"it cannot be read to its end: {error}")
+        wrong(options.directory, f"cannot read file: {error}")
     if found:
-        print(*(plain(line, bool) for line in found), "This pack is NOT as it was made.", sep="\n")
+        print(*(plain(line, bool) for line in found), "Verification FAILED.", sep="\n")
         raise SystemExit(1)

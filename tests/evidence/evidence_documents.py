@@ -64,4 +64,4 @@ def compare_reports(pack):
     for row in book["report"].iter_rows(min_row=3, max_row=7, values_only=True):
         assert f"{row[0]} {row[1]}" in text, f"{row} is not in {text[:2000]}"
     for test in tests:
-        assert f"{test['question'].split()[0]}" in text and f"{test['cases']:,}" in text, test
+        assert f"{test['title'].split()[0]}" in text and f"{test['cases']:,}" in text, test

@@ -137,7 +137,7 @@ def auditors_path(pack, key):
     run("bash", "-c", reaches)
     run(*alone, "bash", "-c", reaches, code=1)
     said = run(*alone, "bash", "-c", script)
-    assert "proof     leaf" in said and "DOES NOT HOLD" not in said, said
+    assert "proof     leaf" in said and "INVALID" not in said, said
 
 
 def replaced(pack):
@@ -190,7 +190,7 @@ def crashed():
     pack, _ = export("crashed", begin, now(), "")
     found = results(pack)
     assert not found["nobody-went-around"][1] and len(found["server-count-usable"][1]) == 1, found
-    assert "cannot be told" in (pack / "report.html").read_text()
+    assert "could not be reconciled" in (pack / "report.html").read_text()
 
 
 @pytest.fixture
@@ -247,7 +247,7 @@ def test_evidence_packs_report_what_happened(data):
     assert len(found["nobody-went-around"][1]) == 1 and not found["server-count-usable"][1], found
     counted_by_server, opened = sessions(pack)
     assert counted_by_server == opened + 1, f"one psql beside Writ: {counted_by_server} and {opened}"
-    assert f"counted {counted_by_server} sessions, {opened} came through Writ" in (pack / "report.html").read_text()
+    assert f"counted {counted_by_server} connections and Writ opened {opened}." in (pack / "report.html").read_text()
     assert found["refused-commands"][1] == {"user:dana set groups"}, found
     assert "shop postgres" in found["no-other-way-in"][1], found
     assert "user:ada shop.customers.ssn" in found["unmasked-reads"][1], found
@@ -271,7 +271,7 @@ def test_evidence_packs_report_what_happened(data):
     run(sys.executable, str(VERIFY_EVIDENCE), str(pack), *trusted)
     for checker in ([WRIT, "evidence", "verify"], [sys.executable, str(VERIFY_EVIDENCE)]):
         said = run(*checker, str(replaced(pack)), *trusted, code=1)
-        assert "stands beside a hash" in said, said
+        assert "does not match its hash" in said, said
         shutil.rmtree(pack.with_name("replaced"))
     papers = json.loads(run(WRIT, "--json", "evidence", "sample", str(pack), "--seed", "any words", "--size", "2", "--from", "approved"))["papers"]
     assert len(papers) == 1 and papers[0]["proven"] and papers[0]["approved"]["by_others"], papers

@@ -1,4 +1,4 @@
-//! Packs for auditors.
+//! Arguments of `writ evidence`.
 
 use std::path::PathBuf;
 
@@ -8,31 +8,31 @@ use super::LakeAddress;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Evidence {
-    /// Write what an auditor needs for a period, with the proof that nothing is missing
-    Export(Export),
-    /// Check a pack without asking any server
+    /// Export an evidence pack: a report and the audit records for a period
+    Export(Box<Export>),
+    /// Verify an evidence pack offline
     Verify {
-        /// The pack's directory
+        /// Directory of the evidence pack
         dir: PathBuf,
         #[command(flatten)]
         trusted: Trusted,
     },
-    /// Print a line to keep: whatever is exported later must have grown out of it
+    /// Print an anchor, a line that lets an auditor detect later changes to the audit log
     Anchor {
         #[command(flatten)]
         lake: LakeAddress,
     },
-    /// Draw statements from a pack by words of your own, each with its approval, outcome and proof
+    /// Draw a reproducible sample of statements, each with its approval, outcome and proof
     Sample {
-        /// The pack's directory
+        /// Directory of the evidence pack
         dir: PathBuf,
-        /// Any words; the same words draw the same statements
+        /// Any text; the same seed always selects the same statements
         #[arg(long, value_name = "WORDS")]
         seed: String,
-        /// How many
+        /// Number of statements to select
         #[arg(long, value_name = "N", default_value_t = 25)]
         size: usize,
-        /// What to draw from
+        /// Population to sample
         #[arg(long, value_enum, default_value_t = SampledFrom::Statements)]
         from: SampledFrom,
         #[command(flatten)]
@@ -40,18 +40,18 @@ pub(crate) enum Evidence {
     },
 }
 
-/// What the checker trusts beside the pack.
+/// Trust material obtained independently of the pack.
 #[derive(Debug, Args)]
 pub(crate) struct Trusted {
-    /// The lake's public checkpoint key, from another place than the pack
+    /// The lake's public checkpoint key, obtained separately from the pack
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// A line of `writ evidence anchor` that you kept
+    /// Earlier output of `writ evidence anchor` (repeatable)
     #[arg(long, value_name = "LINE")]
     pub(crate) anchor: Vec<String>,
 }
 
-/// A framework.
+/// A compliance framework.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Framework {
     Soc2,
@@ -60,41 +60,50 @@ pub(crate) enum Framework {
     Fedramp,
 }
 
-/// What a sample is drawn from.
+/// The population that a sample is drawn from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SampledFrom {
-    /// Every statement of the period
+    /// All statements in the period
     Statements,
-    /// Those that ran with an approval
+    /// Statements that ran with an approval
     Approved,
-    /// Those that created, altered, dropped or truncated something
+    /// CREATE, ALTER, DROP and TRUNCATE statements
     Changes,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// Whose controls the report is ordered by
+    /// Compliance framework to map the tests to
     #[arg(long, value_enum)]
     pub(crate) framework: Framework,
-    /// The period's first day, or a time (UTC)
+    /// Start of the period: a date or a UTC time
     #[arg(long, value_name = "TIME")]
     pub(crate) from: String,
-    /// The day, or the time, at which the period is over: its first moment is not in it any more
+    /// End of the period, exclusive: a date or a UTC time
     #[arg(long, value_name = "TIME")]
     pub(crate) to: String,
-    /// The directory to make; it must not be there, or be empty
+    /// Output directory; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
-    /// Who left: a CSV file with person, day and, where they came back, that day
+    /// Organization named on page 1 of the report [default: "Not stated"]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) organization: Option<String>,
+    /// System named on page 1 of the report [default: "PostgreSQL databases accessed through Writ"]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) system: Option<String>,
+    /// Preparer named on page 1 of the report [default: the signed-in user]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) preparer: Option<String>,
+    /// Termination list: a CSV file with user, last day and optional return date
     #[arg(long, value_name = "FILE")]
     pub(crate) leavers: Option<PathBuf>,
-    /// Put texts of statements and their values in, too
+    /// Include SQL text and parameter values
     #[arg(long)]
     pub(crate) with_text: bool,
-    /// A line of `writ evidence anchor` from before the period that the pack is to be held against
+    /// An auditor's anchor from before the period, to make the pack verifiable against it (repeatable)
     #[arg(long, value_name = "LINE")]
     pub(crate) anchor: Vec<String>,
-    /// The address at which the pack is to lie: FedRAMP's documents name evidence by address
+    /// URL where the pack will be published; the FedRAMP documents link to it
     #[arg(long, value_name = "URL")]
     pub(crate) published_at: Option<url::Url>,
     #[command(flatten)]
@@ -103,22 +112,22 @@ pub(crate) struct Export {
     pub(crate) lake: LakeAddress,
 }
 
-/// The organisation's own limits. They stand in the report.
+/// The organization's thresholds, which the report states.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct EvidenceLimits {
-    /// An account that was not used for longer is dormant [default: 90, but for FedRAMP]
+    /// Days without use after which an account is dormant [default: 90; required for FedRAMP]
     #[arg(long, value_name = "DAYS")]
     pub(crate) dormant_days: Option<u32>,
-    /// A leaver's account is to be shut within so many hours [default: 24, but for FedRAMP]
+    /// Hours allowed for disabling a terminated user [default: 24; required for FedRAMP]
     #[arg(long, value_name = "HOURS")]
     pub(crate) leaver_hours: Option<u32>,
-    /// Each account is to be reviewed at least every so many days [default: 92, but for FedRAMP]
+    /// Maximum days between access reviews [default: 92; required for FedRAMP]
     #[arg(long, value_name = "DAYS")]
     pub(crate) review_days: Option<u32>,
-    /// So many refused connections of one name within an hour are listed
+    /// Failed logins per user name and hour to list for review
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) refused_burst: u32,
-    /// So many rows at once are listed
+    /// Rows per statement to list as bulk retrieval
     #[arg(long, value_name = "ROWS", default_value_t = 1_000)]
     pub(crate) bulk_rows: u32,
 }

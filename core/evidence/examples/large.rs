@@ -1,4 +1,5 @@
-//! How long a large pack takes: `cargo run --release -p writ-evidence --example large -- 1000000 DIR` writes one of a made-up lake, and checks it.
+//! Benchmarks a large pack: `cargo run --release -p writ-evidence --example large -- 1000000 DIR` exports that many
+//! statements to DIR and verifies them.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -6,8 +7,8 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use writ_evidence::verify::{PackFiles, Trusted, verify};
-use writ_evidence::{PackWriter, Seals};
+use writ_evidence::verify::{PackFiles, TrustRoots, verify};
+use writ_evidence::{CheckpointRange, PackWriter};
 
 #[allow(dead_code)]
 #[path = "../tests/packs/lake.rs"]
@@ -15,7 +16,7 @@ mod lake;
 
 use lake::{Lake, VERSION, intent};
 
-/// So many statements come in a session.
+/// Number of statements per session.
 const AT_ONCE: u64 = 100;
 
 struct Directory(PathBuf);
@@ -40,10 +41,10 @@ impl PackFiles for Directory {
     }
 }
 
-/// Hands the lake's records on, a session at a time; the same each time.
+/// Generates the same records on every call, one session at a time.
 fn records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
     let mut lake = Lake::begin("2026-04-01");
-    // As edges write them: with their texts beside them.
+    // Edges store SQL text separately from the hashed record.
     lake.apart = true;
     for session in 0..count / (2 * AT_ONCE) {
         lake.opened(&format!("session-{session}"), "user:dana", true);
@@ -53,12 +54,12 @@ fn records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
         take(&mut lake);
         lake.records.clear();
     }
-    // A pack whose lake ends before its period is refused early, and would be quick.
+    // A pack that ends before its period fails early, which would distort the timing.
     lake.go_on("2026-07-01T02:00");
     lake
 }
 
-/// The most memory that this process had, as Linux says it.
+/// Returns this process's peak memory use, as reported by Linux.
 fn memory() -> String {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
@@ -68,7 +69,7 @@ fn memory() -> String {
 fn write(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
     let mut lake = records(count, |_| {});
     let last = lake.seal();
-    let seals = Seals { first: None, last, key: Some(lake.key.public()) };
+    let seals = CheckpointRange { first: None, last, key: Some(lake.key.public()) };
     let setup = lake::setup(false);
     let create = |name: &str| {
         let path = directory.join(name);
@@ -104,7 +105,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         write(&directory, count.parse()?)?;
     }
     let begun = Instant::now();
-    let trusted = Trusted { version: VERSION, ..Trusted::default() };
+    let trusted = TrustRoots { version: VERSION, ..TrustRoots::default() };
     let findings = verify(&Directory(directory), &trusted)?.findings;
     println!("checked in {:?}, {} findings, {}", begun.elapsed(), findings.len(), memory());
     Ok(())

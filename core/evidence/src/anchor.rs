@@ -1,4 +1,5 @@
-//! A line for an auditor's own working papers: where the lake was on a day. A later pack must have grown out of it, whoever holds the keys by then.
+//! Anchors: one-line summaries of a checkpoint that an auditor keeps. A later pack must extend the anchored log, even if
+//! the signing key was stolen.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,41 +7,41 @@ use std::str::FromStr;
 use sha2::{Digest, Sha256};
 use writ_audit::{Checkpoint, MerkleHash, KeyId};
 
-use crate::line::parse_hash;
+use crate::record_line::parse_hash;
 
-/// What the line begins with.
+/// The prefix of an anchor line.
 const BEGINS: &str = "writ-anchor";
-/// So many digits at its end tell that it was copied right.
+/// Length of the checksum that detects copying errors, in hexadecimal digits.
 const CHECK_DIGITS: usize = 8;
 
-/// Where a lake was.
+/// The state of a lake at one checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Anchor {
-    /// Which lake.
+    /// The lake's identifier.
     pub lake: String,
-    /// Which checkpoint.
+    /// The checkpoint number.
     pub checkpoint: u64,
-    /// How many records it is over.
+    /// The number of records that the checkpoint covers.
     pub records: u64,
-    /// The root over them.
+    /// The Merkle root of those records.
     pub root: MerkleHash,
-    /// The key that signed it.
+    /// The signing key.
     pub key: KeyId,
 }
 
-/// Why a line is no anchor.
+/// An error parsing an anchor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AnchorError {
-    /// Something else.
-    #[error("this is no line of `writ evidence anchor`; it begins with `{BEGINS}`")]
+    /// The line is not an anchor.
+    #[error("invalid anchor: the output of `writ evidence anchor` starts with `{BEGINS}`")]
     Other,
-    /// A slip in copying.
-    #[error("the anchor was not copied right: its last word does not fit the others")]
+    /// The checksum does not match.
+    #[error("anchor checksum does not match; check for a copying error")]
     Copied,
 }
 
 impl Anchor {
-    /// Where the lake was at a checkpoint that this key signed.
+    /// Creates the anchor for a checkpoint signed with `key`.
     #[must_use]
     pub fn of(checkpoint: &Checkpoint, key: &KeyId) -> Self {
         Self {

@@ -1,70 +1,91 @@
-//! The tests: each as SQL, and as the same in Rust, so that results can be had again without a database. `tests/packs/known.rs` holds both to known answers.
+//! The audit tests, each implemented in SQL and in Rust so that results can be reproduced without a database.
+//! `tests/packs/known.rs` checks them against known answers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::LazyLock;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use crate::moment::{HOUR_US, Moment};
-use crate::tables::{Access, Account, ServerDay, ServerRole, Statement, Tables};
-use crate::text::Text;
+use crate::moment::{DAY_US, HOUR_US, Moment};
+use crate::tables::{AccessRow, AccountRow, PopulationTables, ServerDay, ServerRole, StatementRow};
+use crate::text::SharedStr;
 
-/// What a result means.
+/// The kind of test, which determines how its items are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// Whether the others can be relied on at all.
+pub enum TestKind {
+    /// Tests whether the audit log can be relied on.
     Completeness,
-    /// Each item deviates from what should be.
+    /// Tests a control. Each item is an exception.
     Exception,
-    /// A list that a person has to judge: neither a pass nor a fail.
+    /// Lists items for a reviewer, and neither passes nor fails.
     Review,
 }
 
-/// A test.
+/// The definition of a test.
 #[derive(Debug)]
-pub struct Check {
-    /// Its name.
+pub struct TestDefinition {
+    /// The test's stable identifier.
     pub id: &'static str,
-    /// What its result means.
-    pub kind: Kind,
-    /// What it asks.
-    pub question: &'static str,
-    /// The table that it looks at.
+    /// The kind of test, which determines how its items are interpreted.
+    pub kind: TestKind,
+    /// The expectation tested, or the subject of a review list.
+    pub title: &'static str,
+    /// The table that the test reads.
     pub population: &'static str,
-    /// How many rows are such that something could be wrong with them: none is no pass.
+    /// SQL that counts the population. An empty population does not pass.
     pub cases: &'static str,
-    /// What is found, one item each.
+    /// SQL that returns one row per item found.
     pub sql: &'static str,
-    run: fn(&Tables) -> Found,
+    run: fn(&PopulationTables) -> TestFindings,
 }
 
-/// What a test found.
+/// The raw result of a test.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Found {
-    /// Rows of which something could be wrong.
+pub struct TestFindings {
+    /// The population size.
     pub cases: u64,
-    /// Those that it found.
+    /// The identifiers of the items found.
     pub items: BTreeSet<String>,
 }
 
-impl Check {
-    /// Runs it.
+/// The report's description of a test, from `data/documents/tests.json`.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub struct TestDescription {
+    /// The kind of row that the test counts, as a plural noun.
+    pub population: &'static str,
+    /// The test performed.
+    pub procedure: &'static str,
+}
+
+static DESCRIPTIONS: LazyLock<BTreeMap<&str, TestDescription>> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("../data/documents/tests.json")).unwrap_or_default()
+});
+
+impl TestDefinition {
+    /// Returns the population and the procedure in words.
     #[must_use]
-    pub fn run(&self, tables: &Tables) -> Found {
+    pub fn description(&self) -> TestDescription {
+        DESCRIPTIONS.get(self.id).copied().unwrap_or_default()
+    }
+
+    /// Runs the test.
+    #[must_use]
+    pub fn run(&self, tables: &PopulationTables) -> TestFindings {
         (self.run)(tables)
     }
 }
 
-/// The tests that need a list of leavers.
+/// The tests that need a termination list.
 pub const OF_LEAVERS: [&str; 2] = ["leaver-disabled", "leaver-silent"];
 
-/// Counts the cases among rows, and names those that deviate.
+/// Counts the rows that satisfy `is_case` and collects their items.
 fn among<'t, R: 't>(
     rows: impl IntoIterator<Item = &'t R>,
     is_case: impl Fn(&R) -> bool,
     item: impl Fn(&R) -> Option<String>,
-) -> Found {
-    let mut found = Found::default();
+) -> TestFindings {
+    let mut found = TestFindings::default();
     for row in rows.into_iter().filter(|row| is_case(row)) {
         found.cases += 1;
         found.items.extend(item(row));
@@ -72,54 +93,54 @@ fn among<'t, R: 't>(
     found
 }
 
-/// Whether two lists, separated by commas, have a member in common.
+/// Returns true if two comma-separated lists have a common member.
 fn meet(one: &str, other: &str) -> bool {
     one.split(',').any(|member| other.split(',').any(|its| its == member))
 }
 
-fn forwarded(row: &Statement) -> bool {
+fn forwarded(row: &StatementRow) -> bool {
     &*row.effect == "forwarded"
 }
 
-fn in_production(row: &Statement) -> bool {
+fn in_production(row: &StatementRow) -> bool {
     matches!(&*row.environment, "prod" | "production")
 }
 
-fn seen_in_clear(row: &Access) -> bool {
+pub(crate) fn seen_in_clear(row: &AccessRow) -> bool {
     &*row.effect == "forwarded" && row.tag.is_some() && !row.masked
 }
 
-fn is_enabled(row: &Account) -> bool {
+fn is_enabled(row: &AccountRow) -> bool {
     &*row.state_at_end == "enabled"
 }
 
-/// Whether a server's count can be compared with what edges opened.
+/// Returns true if the server's count can be compared with the edges' count.
 pub(crate) fn is_told(row: &ServerDay) -> bool {
     row.counter_reset == Some(false) && row.counted_by_server >= row.opened_by_edges
 }
 
-fn place_of(row: &ServerDay) -> String {
+pub(crate) fn place_of(row: &ServerDay) -> String {
     format!("{} {}", row.database, row.day)
 }
 
-fn id_of(row: &Statement) -> Option<String> {
+fn id_of(row: &StatementRow) -> Option<String> {
     Some(row.statement_id.to_string())
 }
 
-fn held_until_approved(tables: &Tables) -> Found {
+fn held_until_approved(tables: &PopulationTables) -> TestFindings {
     let granted: HashMap<&str, Option<Moment>> =
         tables.approvals.iter().map(|a| (&*a.approval_id, a.granted_at)).collect();
-    let before = |row: &Statement| {
+    let before = |row: &StatementRow| {
         let approval = row.approval_id.as_deref().and_then(|id| granted.get(id).copied());
         approval.flatten().is_some_and(|granted| granted <= row.time)
     };
-    let item = |row: &Statement| id_of(row).filter(|_| forwarded(row) && !before(row));
+    let item = |row: &StatementRow| id_of(row).filter(|_| forwarded(row) && !before(row));
     among(&tables.statements, |row| &*row.decision == "hold", item)
 }
 
-fn rules_then_data(tables: &Tables) -> Found {
-    // Somebody read after a change if their last such read is after it.
-    let mut last: HashMap<&Text, Moment> = HashMap::new();
+fn rules_then_data(tables: &PopulationTables) -> TestFindings {
+    // Only each user's last unmasked access matters.
+    let mut last: HashMap<&SharedStr, Moment> = HashMap::new();
     for read in tables.access.iter().filter(|row| seen_in_clear(row)) {
         let known = last.entry(&read.actor_user).or_insert(read.time);
         *known = read.time.max(*known);
@@ -134,25 +155,25 @@ fn rules_then_data(tables: &Tables) -> Found {
     )
 }
 
-fn guessing(tables: &Tables) -> Found {
+fn guessing(tables: &PopulationTables) -> TestFindings {
     let mut bursts: BTreeMap<(&str, i64), i64> = BTreeMap::new();
     for refused in &tables.connections_refused {
         let hour = refused.time.micros() / HOUR_US;
         *bursts.entry((&*refused.claimed_user, hour)).or_default() += 1;
     }
     let many = bursts.iter().filter(|(_, count)| **count >= tables.settings.refused_burst);
-    Found {
+    TestFindings {
         cases: tables.connections_refused.len() as u64,
         items: many.map(|((user, _), _)| (*user).to_owned()).collect(),
     }
 }
 
-/// All tests: completeness first, as all others rest on it.
-pub const CHECKS: &[Check] = &[
-    Check {
+/// All tests. Completeness tests come first because the others depend on them.
+pub const CHECKS: &[TestDefinition] = &[
+    TestDefinition {
         id: "nothing-lost",
-        kind: Kind::Completeness,
-        question: "Is every record of the period there?",
+        kind: TestKind::Completeness,
+        title: "No audit records were lost",
         population: "streams",
         cases: "SELECT count(*) AS cases FROM streams",
         sql: "SELECT source AS item FROM streams WHERE lost > 0 OR records <> last_seq - first_seq + 1",
@@ -167,36 +188,36 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "nothing-late",
-        kind: Kind::Completeness,
-        question: "Has every edge reported past the end of the period?",
+        kind: TestKind::Completeness,
+        title: "Every gateway reported through the end of the period",
         population: "streams",
         cases: "SELECT count(*) AS cases FROM streams WHERE reaches_period_end IS NOT NULL",
         sql: "SELECT source AS item FROM streams WHERE reaches_period_end = FALSE",
         run: |tables| {
-            let is_edge = |row: &crate::tables::Stream| row.reaches_period_end.is_some();
-            let late = |row: &crate::tables::Stream| row.reaches_period_end == Some(false);
+            let is_edge = |row: &crate::tables::StreamRow| row.reaches_period_end.is_some();
+            let late = |row: &crate::tables::StreamRow| row.reaches_period_end == Some(false);
             among(&tables.streams, is_edge, |row| late(row).then(|| row.source.to_string()))
         },
     },
-    Check {
+    TestDefinition {
         id: "outcome-known",
-        kind: Kind::Completeness,
-        question: "Is it known how every statement ended?",
+        kind: TestKind::Completeness,
+        title: "Every statement has a recorded outcome",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.time < s.outcome_before",
         sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.ended_at IS NULL AND st.time < s.outcome_before",
         run: |tables| {
             let before = tables.settings.outcome_before;
-            let is_case = |row: &Statement| forwarded(row) && row.time < before;
+            let is_case = |row: &StatementRow| forwarded(row) && row.time < before;
             among(&tables.statements, is_case, |row| id_of(row).filter(|_| row.ended_at.is_none()))
         },
     },
-    Check {
+    TestDefinition {
         id: "nobody-went-around",
-        kind: Kind::Completeness,
-        question: "Did all sessions that the databases counted come through Writ?",
+        kind: TestKind::Completeness,
+        title: "No connections bypassed Writ",
         population: "server_sessions",
         cases: "SELECT count(*) AS cases FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges",
         sql: "SELECT database || ' ' || day AS item FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server > opened_by_edges",
@@ -205,10 +226,10 @@ pub const CHECKS: &[Check] = &[
             among(&tables.server_sessions, is_told, |row| more(row).then(|| place_of(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "server-count-usable",
-        kind: Kind::Completeness,
-        question: "Can that be told for each day?",
+        kind: TestKind::Completeness,
+        title: "Connection counters are reliable for every day",
         population: "server_sessions",
         cases: "SELECT count(*) AS cases FROM server_sessions",
         sql: "SELECT database || ' ' || day AS item FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges",
@@ -216,31 +237,31 @@ pub const CHECKS: &[Check] = &[
             among(&tables.server_sessions, |_| true, |row| (!is_told(row)).then(|| place_of(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "denied-stays-denied",
-        kind: Kind::Exception,
-        question: "Did anything run that a rule refused?",
+        kind: TestKind::Exception,
+        title: "Denied statements did not run",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE decision = 'deny'",
         sql: "SELECT statement_id AS item FROM statements WHERE decision = 'deny' AND effect = 'forwarded'",
         run: |tables| {
-            let denied = |row: &Statement| &*row.decision == "deny";
+            let denied = |row: &StatementRow| &*row.decision == "deny";
             among(&tables.statements, denied, |row| id_of(row).filter(|_| forwarded(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "held-until-approved",
-        kind: Kind::Exception,
-        question: "Did everything that had to wait run only after its approval?",
+        kind: TestKind::Exception,
+        title: "Approval is obtained before execution",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE decision = 'hold'",
         sql: "SELECT st.statement_id AS item FROM statements st LEFT JOIN approvals a ON a.approval_id = st.approval_id WHERE st.decision = 'hold' AND st.effect = 'forwarded' AND (a.granted_at IS NULL OR a.granted_at > st.time)",
         run: held_until_approved,
     },
-    Check {
+    TestDefinition {
         id: "four-eyes",
-        kind: Kind::Exception,
-        question: "Was every approval given by somebody other than who asked and whom they act for?",
+        kind: TestKind::Exception,
+        title: "Approvers are independent of requesters",
         population: "approvals",
         cases: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL",
         sql: "SELECT approval_id AS item FROM approvals WHERE granted_at IS NOT NULL AND (coalesce(approved_by, '') = '' OR array_has_any(string_to_array(approved_by, ','), string_to_array(actor_user || ',' || coalesce(on_behalf_of, ''), ',')))",
@@ -257,10 +278,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "ran-as-approved",
-        kind: Kind::Exception,
-        question: "Is what ran, to the byte and with its values, what was approved?",
+        kind: TestKind::Exception,
+        title: "Statements ran exactly as approved",
         population: "approval_uses",
         cases: "SELECT count(*) AS cases FROM approval_uses",
         sql: "SELECT DISTINCT approval_id || ' ' || session_id AS item FROM approval_uses WHERE coalesce(approved_digest, '') <> coalesce(used_digest, '')",
@@ -275,28 +296,28 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "destruction-approved",
-        kind: Kind::Exception,
-        question: "Was every DROP, TRUNCATE and ALTER in production approved?",
+        kind: TestKind::Exception,
+        title: "Destructive production changes are approved",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         run: |tables| {
-            let is_case = |row: &Statement| {
+            let is_case = |row: &StatementRow| {
                 in_production(row)
                     && forwarded(row)
                     && meet(&row.statement_kinds, "drop,truncate,alter")
             };
             let unapproved =
-                |row: &Statement| row.approval_id.as_deref().unwrap_or_default().is_empty();
+                |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();
             among(&tables.statements, is_case, |row| id_of(row).filter(|_| unapproved(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "leaver-disabled",
-        kind: Kind::Exception,
-        question: "Was every leaver shut out in time?",
+        kind: TestKind::Exception,
+        title: "Terminated users are disabled on time",
         population: "accounts",
         cases: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.left_at IS NOT NULL AND (a.disabled_at IS NULL OR a.hours_to_disable > s.leaver_hours)",
@@ -313,10 +334,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "leaver-silent",
-        kind: Kind::Exception,
-        question: "Did anyone connect after leaving?",
+        kind: TestKind::Exception,
+        title: "Terminated users did not connect",
         population: "accounts",
         cases: "SELECT count(*) AS cases FROM accounts WHERE left_at IS NOT NULL",
         sql: "SELECT principal AS item FROM accounts WHERE sessions_after_leaving > 0",
@@ -328,10 +349,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "dormant",
-        kind: Kind::Exception,
-        question: "Is every enabled account in use?",
+        kind: TestKind::Exception,
+        title: "Enabled accounts are not dormant",
         population: "accounts",
         cases: "SELECT count(*) AS cases FROM accounts WHERE state_at_end = 'enabled'",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND coalesce(a.idle_days, 999999) > s.dormant_days",
@@ -343,25 +364,32 @@ pub const CHECKS: &[Check] = &[
             })
         },
     },
-    Check {
+    TestDefinition {
         id: "reviewed",
-        kind: Kind::Exception,
-        question: "Was every enabled account looked at within the review cycle?",
+        kind: TestKind::Exception,
+        title: "Accounts are reviewed periodically",
         population: "accounts",
-        cases: "SELECT count(*) AS cases FROM accounts WHERE state_at_end = 'enabled'",
+        cases: "SELECT count(*) AS cases FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND epoch_us(s.period_end) - epoch_us(a.added_at) >= (s.review_days + 1) * 86400000000",
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND coalesce(a.review_age_days, 999999) > s.review_days",
         run: |tables| {
             let days = tables.settings.review_days;
-            among(&tables.accounts, is_enabled, |row| {
-                let overdue = row.review_age_days.is_none_or(|age| age > days);
-                overdue.then(|| row.principal.to_string())
-            })
+            // An account younger than the interval is not due yet, so it is no evidence of a review.
+            let age_days =
+                |row: &AccountRow| tables.settings.period_end.since(row.added_at) / DAY_US;
+            among(
+                &tables.accounts,
+                |row| is_enabled(row) && age_days(row) > days,
+                |row| {
+                    let overdue = row.review_age_days.is_none_or(|age| age > days);
+                    overdue.then(|| row.principal.to_string())
+                },
+            )
         },
     },
-    Check {
+    TestDefinition {
         id: "agent-sponsored",
-        kind: Kind::Exception,
-        question: "Does every agent act for a named person?",
+        kind: TestKind::Exception,
+        title: "Every AI agent has a named sponsor",
         population: "accounts",
         cases: "SELECT count(*) AS cases FROM accounts WHERE kind = 'agent'",
         sql: "SELECT principal AS item FROM accounts WHERE kind = 'agent' AND coalesce(on_behalf_of, '') = ''",
@@ -373,10 +401,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "self-granted",
-        kind: Kind::Exception,
-        question: "Did anyone change their own account or groups?",
+        kind: TestKind::Exception,
+        title: "Users did not change their own access",
         population: "account_changes",
         cases: "SELECT count(*) AS cases FROM account_changes",
         sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject",
@@ -388,22 +416,23 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "named-actor",
-        kind: Kind::Exception,
-        question: "Does every statement that ran belong to a named actor?",
+        kind: TestKind::Exception,
+        title: "Every statement is attributed to an account",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded'",
         sql: "SELECT statement_id AS item FROM statements WHERE effect = 'forwarded' AND coalesce(actor_user, '') = ''",
         run: |tables| {
-            let nobody = |row: &Statement| row.actor_user.as_deref().unwrap_or_default().is_empty();
+            let nobody =
+                |row: &StatementRow| row.actor_user.as_deref().unwrap_or_default().is_empty();
             among(&tables.statements, forwarded, |row| id_of(row).filter(|_| nobody(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "encrypted",
-        kind: Kind::Exception,
-        question: "Was every client connection encrypted?",
+        kind: TestKind::Exception,
+        title: "Client connections are encrypted",
         population: "sessions",
         cases: "SELECT count(*) AS cases FROM sessions",
         sql: "SELECT session_id AS item FROM sessions WHERE tls IS NOT TRUE",
@@ -415,42 +444,42 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "unmasked-reads",
-        kind: Kind::Review,
-        question: "Who saw which sensitive column in clear?",
+        kind: TestKind::Review,
+        title: "Unmasked reads of sensitive data",
         population: "access",
         cases: "SELECT count(*) AS cases FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL",
         sql: "SELECT DISTINCT actor_user || ' ' || database || '.' || relation_name || '.' || column_name AS item FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE",
         run: |tables| {
-            let is_case = |row: &Access| {
+            let is_case = |row: &AccessRow| {
                 &*row.effect == "forwarded" && &*row.operation == "read" && row.tag.is_some()
             };
-            let column = |row: &Access| {
-                let Access { actor_user, database, relation_name, column_name, .. } = row;
+            let column = |row: &AccessRow| {
+                let AccessRow { actor_user, database, relation_name, column_name, .. } = row;
                 format!("{actor_user} {database}.{relation_name}.{column_name}")
             };
             among(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
         },
     },
-    Check {
+    TestDefinition {
         id: "rules-then-data",
-        kind: Kind::Review,
-        question: "Who changed the rules, and then used sensitive data in clear?",
+        kind: TestKind::Review,
+        title: "Configuration changes followed by unmasked access",
         population: "rule_changes",
         cases: "SELECT count(*) AS cases FROM rule_changes",
         sql: "SELECT DISTINCT CAST(r.event_seq AS varchar) AS item FROM rule_changes r JOIN (SELECT actor_user, max(time) AS last FROM access WHERE effect = 'forwarded' AND tag IS NOT NULL AND masked = FALSE GROUP BY actor_user) a ON a.actor_user = r.actor AND a.last > r.time",
         run: rules_then_data,
     },
-    Check {
+    TestDefinition {
         id: "by-hand",
-        kind: Kind::Review,
-        question: "Which definitions in production did a person change by hand, rather than a deployment?",
+        kind: TestKind::Review,
+        title: "Manual schema changes in production",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         run: |tables| {
-            let is_case = |row: &Statement| {
+            let is_case = |row: &StatementRow| {
                 in_production(row)
                     && forwarded(row)
                     && meet(&row.statement_kinds, "create,alter,drop,truncate")
@@ -460,16 +489,16 @@ pub const CHECKS: &[Check] = &[
             })
         },
     },
-    Check {
+    TestDefinition {
         id: "bulk",
-        kind: Kind::Review,
-        question: "Who took much data out at once?",
+        kind: TestKind::Review,
+        title: "Bulk data retrieval",
         population: "statements",
         cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
         sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.rows >= s.bulk_rows AND array_has_any(string_to_array(st.statement_kinds, ','), string_to_array('select,copy_out,cursor', ','))",
         run: |tables| {
             let many = tables.settings.bulk_rows;
-            let is_case = |row: &Statement| {
+            let is_case = |row: &StatementRow| {
                 forwarded(row) && meet(&row.statement_kinds, "select,copy_out,cursor")
             };
             among(&tables.statements, is_case, |row| {
@@ -477,19 +506,19 @@ pub const CHECKS: &[Check] = &[
             })
         },
     },
-    Check {
+    TestDefinition {
         id: "guessing",
-        kind: Kind::Review,
-        question: "Who was refused again and again within an hour?",
+        kind: TestKind::Review,
+        title: "Repeated failed logins",
         population: "connections_refused",
         cases: "SELECT count(*) AS cases FROM connections_refused",
         sql: "SELECT DISTINCT claimed_user AS item FROM (SELECT c.claimed_user, count(*) AS refused FROM connections_refused c GROUP BY c.claimed_user, date_trunc('hour', c.time)) hours CROSS JOIN settings s WHERE refused >= s.refused_burst",
         run: guessing,
     },
-    Check {
+    TestDefinition {
         id: "no-other-way-in",
-        kind: Kind::Review,
-        question: "Which roles could log in at the servers without Writ?",
+        kind: TestKind::Review,
+        title: "Database roles that can log in directly",
         population: "server_roles",
         cases: "SELECT count(*) AS cases FROM server_roles WHERE can_login = TRUE",
         sql: "SELECT DISTINCT database || ' ' || role AS item FROM server_roles WHERE can_login = TRUE AND used_by_writ = FALSE",
@@ -502,10 +531,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "refused-commands",
-        kind: Kind::Review,
-        question: "Who tried to administer what they may not?",
+        kind: TestKind::Review,
+        title: "Denied administrative commands",
         population: "refused_commands",
         cases: "SELECT count(*) AS cases FROM refused_commands",
         sql: "SELECT DISTINCT actor || ' ' || command AS item FROM refused_commands",
@@ -517,10 +546,10 @@ pub const CHECKS: &[Check] = &[
             )
         },
     },
-    Check {
+    TestDefinition {
         id: "log-readers",
-        kind: Kind::Review,
-        question: "Who read the audit records?",
+        kind: TestKind::Review,
+        title: "Access to the audit log",
         population: "record_reads",
         cases: "SELECT count(*) AS cases FROM record_reads",
         sql: "SELECT DISTINCT reader AS item FROM record_reads",
@@ -528,9 +557,9 @@ pub const CHECKS: &[Check] = &[
     },
 ];
 
-/// A test as a file: its question, how many cases there were, and what is found.
+/// Returns a test's SQL file: the title, the population query and the item query.
 #[must_use]
-pub fn file(check: &Check) -> String {
-    let Check { question, cases, sql, .. } = check;
-    format!("-- {question}\n{cases};\n{sql};\n")
+pub fn file(check: &TestDefinition) -> String {
+    let TestDefinition { title, cases, sql, .. } = check;
+    format!("-- {title}\n{cases};\n{sql};\n")
 }

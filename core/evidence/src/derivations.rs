@@ -1,15 +1,15 @@
-//! How tables and documents follow from the records, as SQL for SQLite: the same as `fold`, `report`, `oscal` and `fedramp` do, written a second
-//! time. Each pack has these files, and `deploy/verify-evidence.py` runs them if their digest is the one that it knows. `tests/packs/random.rs` holds
-//! both to the same bytes.
+//! A second implementation of `fold`, `report`, `oscal` and `fedramp`, in SQL for SQLite. Every pack includes these
+//! files, and `deploy/verify-evidence.py` runs them if it recognizes their digest. `tests/packs/random.rs` checks that
+//! both implementations produce the same bytes.
 
-/// The name in a pack and the text of a file in `data`.
+/// Pairs a file name with the content of that file in `data`.
 macro_rules! derivation {
     ($name:literal) => {
         ($name, include_str!(concat!("../data/", $name)))
     };
 }
 
-/// The name in a pack and the text of each.
+/// The name and content of each file.
 pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("tables/0-records.sql"),
     derivation!("tables/1-events.sql"),
@@ -39,5 +39,6 @@ pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("documents/7-summary.sql"),
     derivation!("documents/controls.json"),
     derivation!("documents/report.css"),
+    derivation!("documents/tests.json"),
     derivation!("documents/widths.json"),
 ];

@@ -1,112 +1,176 @@
-//! What a pack says: tables, results, doubts, and the files that are made of them.
+//! The content of a pack: populations, test results and integrity errors, and the files generated from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use serde::Serialize;
 use writ_audit::MerkleHash;
 
-use crate::checks::{self, CHECKS, Check, Found, Kind, OF_LEAVERS};
+use crate::checkpoints::{CheckpointRange, IntegrityError};
+use crate::checks::{
+    self, CHECKS, OF_LEAVERS, TestDefinition, TestDescription, TestFindings, TestKind,
+};
 use crate::derivations::DERIVATIONS;
+use crate::details::{self, ItemDetail};
 use crate::fedramp;
-use crate::fold::{Counts, DayValue, Folded};
+use crate::fold::{DailyResult, FoldOutput, RecordCounts};
 use crate::framework::Framework;
 use crate::moment::Moment;
+use crate::options::ExportOptions;
 use crate::oscal;
-use crate::pack::Entry;
+use crate::pack::ManifestEntry;
+use crate::redaction::RedactedKind;
 use crate::report;
-use crate::seals::{Doubt, Seals};
-use crate::setup::Setup;
-use crate::tables::{SHAPES, ServerDay, Tables, load_sql};
-use crate::travel::Unproven;
+use crate::tables::{PopulationTables, SHAPES, ServerDay, load_sql};
 
-/// All results, for programs.
+/// The file with machine-readable results.
 pub const RESULTS: &str = "results.json";
 const LOAD: &str = "queries/load.sql";
 
-/// A test with its result.
+/// The tests that rely on the databases' own connection counters.
+const COUNTER_TESTS: [&str; 2] = ["nobody-went-around", "server-count-usable"];
+/// Maximum number of names in one description of a gap.
+const GAP_NAMES_MAX: usize = 3;
+
+/// The verdict of one test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TestStatus {
+    /// The population was not empty, the evidence was sufficient, and nothing was found. This is the only passing status.
+    NoExceptions,
+    /// At least one row deviates from the expectation.
+    ExceptionsNoted,
+    /// Nothing was found, but the evidence is insufficient to pass.
+    Inconclusive,
+    /// The population was empty.
+    NotTested,
+    /// The test lists items for a reviewer and neither passes nor fails.
+    ManualReview,
+}
+
+/// A test and its result.
 #[derive(Debug, Serialize)]
-pub struct Outcome {
-    /// The test's name.
+pub struct TestResult {
+    /// The test's stable identifier.
     pub id: &'static str,
-    /// What the result means.
-    pub kind: Kind,
-    /// What it asks.
-    pub question: &'static str,
-    /// The table that it looks at.
+    /// The kind of test.
+    pub kind: TestKind,
+    /// The expectation tested, or the subject of a review list.
+    pub title: &'static str,
+    /// The population and the procedure in words.
+    #[serde(skip)]
+    pub description: TestDescription,
+    /// The table that the test reads.
     pub population: &'static str,
-    /// What it found.
+    /// The verdict.
+    pub status: TestStatus,
+    /// The population size and the items found.
     #[serde(flatten)]
-    pub found: Found,
+    pub found: TestFindings,
+    /// The user, time and object of each item, in the order of the items.
+    pub details: Vec<ItemDetail>,
+}
+
+impl TestResult {
+    fn new(check: &TestDefinition, tables: &PopulationTables, is_conclusive: bool) -> Self {
+        let found = check.run(tables);
+        let status = match check.kind {
+            TestKind::Review if found.cases > 0 => TestStatus::ManualReview,
+            _ if !found.items.is_empty() => TestStatus::ExceptionsNoted,
+            _ if !is_conclusive => TestStatus::Inconclusive,
+            _ if found.cases == 0 => TestStatus::NotTested,
+            _ => TestStatus::NoExceptions,
+        };
+        let details = details::resolve(tables, check, &found.items).into_values().collect();
+        let TestDefinition { id, kind, title, population, .. } = *check;
+        Self {
+            id,
+            kind,
+            title,
+            description: check.description(),
+            population,
+            status,
+            found,
+            details,
+        }
+    }
+}
+
+/// Joins the first few names with commas.
+fn first_names(names: &BTreeSet<String>) -> String {
+    let first: Vec<&str> = names.iter().take(GAP_NAMES_MAX).map(String::as_str).collect();
+    first.join(", ") + if names.len() > GAP_NAMES_MAX { ", …" } else { "" }
 }
 
 /// A test that could not be run.
 #[derive(Debug, Serialize)]
-pub struct NotShown {
-    /// Its name.
+pub struct SkippedTest {
+    /// The test's stable identifier.
     pub id: &'static str,
-    /// What it asks.
-    pub question: &'static str,
-    /// Why it could not.
+    /// The expectation that was not tested.
+    pub title: &'static str,
+    /// The reason that the pack has no evidence.
     pub why: &'static str,
-    /// Where such evidence is.
+    /// The system that holds the evidence.
     pub elsewhere: &'static str,
 }
 
-/// The databases' own counts of sessions against Writ's, over the days on which they can be compared.
+/// Connection totals over the days that could be reconciled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Around {
-    /// Sessions that the databases counted.
+pub struct ConnectionTotals {
+    /// Connections that the databases counted.
     pub counted: u64,
-    /// Those that came through Writ.
+    /// Connections that Writ opened.
     pub through: u64,
-    /// Those of them that were opened while the databases counted.
+    /// Connections attributed to Writ that started during a counter reading and may have been direct.
     pub unsure: u64,
 }
 
-/// All that a pack says.
+/// Everything that a pack reports.
 #[derive(Debug)]
 pub struct Evidence {
-    /// What was asked for.
-    pub setup: Setup,
-    /// What it is held against.
-    pub seals: Seals,
-    /// The tables.
-    pub tables: Tables,
-    /// Each test that could be run.
-    pub results: Vec<Outcome>,
-    /// For FedRAMP, what each of them found on each day.
-    pub days: Vec<DayValue>,
-    /// Those that could not.
-    pub not_shown: Vec<NotShown>,
-    /// Why it is not to be believed; empty: it is.
-    pub doubts: Vec<Doubt>,
-    /// How many records are in it.
-    pub counts: Counts,
-    /// How many records of each kind say what nothing proves: a part was left out.
-    pub unproven: BTreeMap<Unproven, usize>,
-    /// People on the list of leavers whom Writ does not know.
+    /// The export options.
+    pub setup: ExportOptions,
+    /// The signed checkpoints that enclose the period.
+    pub seals: CheckpointRange,
+    /// The populations.
+    pub tables: PopulationTables,
+    /// The results of the tests that ran.
+    pub results: Vec<TestResult>,
+    /// Daily results, computed for FedRAMP only.
+    pub days: Vec<DailyResult>,
+    /// The tests that could not be run.
+    pub not_shown: Vec<SkippedTest>,
+    /// Mismatches between the records and the checkpoints. The pack is reliable only if this is empty.
+    pub doubts: Vec<IntegrityError>,
+    /// Record counts by level of redaction.
+    pub counts: RecordCounts,
+    /// The number of redacted records of each kind.
+    pub unproven: BTreeMap<RedactedKind, usize>,
+    /// People on the termination list who have no account.
     pub unknown_leavers: Vec<String>,
     pub(crate) first_record: Option<Moment>,
-    /// The first events that are not here, though later ones are.
+    /// The first range of missing control plane events.
     pub(crate) events_missing: Option<(u64, u64)>,
+    /// Databases whose connection counter was not read after the period ended.
+    uncounted_databases: BTreeSet<String>,
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
 }
 
-/// What is written of the results.
+/// The content of `results.json`.
 #[derive(Serialize)]
-struct Results<'e> {
+struct ResultsFile<'e> {
     doubts: Vec<String>,
     incomplete: Vec<String>,
     not_proven: Vec<String>,
-    tests: &'e [Outcome],
-    not_shown: &'e [NotShown],
+    tests: &'e [TestResult],
+    not_shown: &'e [SkippedTest],
     leavers_without_account: &'e [String],
 }
 
 impl Evidence {
-    pub(crate) fn new(setup: Setup, seals: Seals, folded: Folded) -> Self {
-        let Folded {
+    pub(crate) fn new(setup: ExportOptions, seals: CheckpointRange, folded: FoldOutput) -> Self {
+        let FoldOutput {
             tables,
             days,
             streams,
@@ -117,24 +181,29 @@ impl Evidence {
             unknown_leavers,
             first_record,
             events_missing,
+            counted_databases,
         } = folded;
-        let can_run = |check: &&Check| setup.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
-        let outcome = |check: &Check| Outcome {
-            id: check.id,
-            kind: check.kind,
-            question: check.question,
-            population: check.population,
-            found: check.run(&tables),
+        let can_run =
+            |check: &&TestDefinition| setup.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
+        let doubts = seals.doubts(&roots, size, &streams, &setup.settings);
+        let used = tables.sessions.iter().map(|row| &*row.database);
+        let databases = used.chain(tables.server_sessions.iter().map(|row| &*row.database));
+        let uncounted = databases.filter(|name| !counted_databases.contains(*name));
+        let uncounted_databases: BTreeSet<String> = uncounted.map(str::to_owned).collect();
+        let is_reconciled = uncounted_databases.is_empty()
+            && tables.server_sessions.iter().all(|row| checks::is_told(row) && row.unsure == 0);
+        let outcome = |check: &TestDefinition| {
+            let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
+            TestResult::new(check, &tables, has_evidence && doubts.is_empty())
         };
         let results = CHECKS.iter().filter(can_run).map(outcome).collect();
-        let not_shown = CHECKS.iter().filter(|check| !can_run(check)).map(|check| NotShown {
+        let not_shown = CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
             id: check.id,
-            question: check.question,
-            why: "no list of leavers was given",
-            elsewhere: "the personnel system; export again with --leavers FILE",
+            title: check.title,
+            why: "No termination list was provided",
+            elsewhere: "HR system; export again with --leavers FILE",
         });
         let not_shown = not_shown.collect();
-        let doubts = seals.doubts(&roots, size, &streams, &setup.settings);
         Self {
             setup,
             seals,
@@ -148,86 +217,95 @@ impl Evidence {
             unknown_leavers,
             first_record,
             events_missing,
+            uncounted_databases,
             roots,
         }
     }
 
-    /// The result of a test.
+    /// Returns the result of the test `id`, if it ran.
     #[must_use]
-    pub fn result(&self, id: &str) -> Option<&Outcome> {
+    pub fn result(&self, id: &str) -> Option<&TestResult> {
         self.results.iter().find(|outcome| outcome.id == id)
     }
 
-    /// The results of one kind.
-    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Outcome> {
+    /// Returns the results of one kind of test.
+    pub(crate) fn of_kind(&self, kind: TestKind) -> impl Iterator<Item = &TestResult> {
         self.results.iter().filter(move |outcome| outcome.kind == kind)
     }
 
-    /// How many exceptions there are in all.
+    /// Returns the total number of exceptions in control tests.
     #[must_use]
     pub fn exceptions(&self) -> usize {
-        self.of_kind(Kind::Exception).map(|outcome| outcome.found.items.len()).sum()
+        self.of_kind(TestKind::Exception).map(|outcome| outcome.found.items.len()).sum()
     }
 
-    /// What the databases counted; `None`: on no day it can be told.
+    /// Returns the connection totals, or `None` if no day could be reconciled.
     #[must_use]
-    pub fn around(&self) -> Option<Around> {
+    pub fn around(&self) -> Option<ConnectionTotals> {
         let told = self.tables.server_sessions.iter().filter(|row| checks::is_told(row));
         let sum = |of: fn(&ServerDay) -> Option<i64>| {
             told.clone().filter_map(of).map(|count| u64::try_from(count).unwrap_or(0)).sum()
         };
-        told.clone().next().map(|_| Around {
+        told.clone().next().map(|_| ConnectionTotals {
             counted: sum(|row| row.counted_by_server),
             through: sum(|row| row.opened_by_edges),
             unsure: sum(|row| Some(row.unsure)),
         })
     }
 
-    /// What is missing of the period; empty: nothing.
+    /// Describes each reason that the audit log may be incomplete.
     #[must_use]
     pub fn incomplete(&self) -> Vec<String> {
         let start = self.setup.settings.period_start;
-        // Accounts and edges are known by events, which go as all records do.
         let gone = self.events_missing.map(|(first, last)| {
-            format!("accounts, edges and approvals of the control plane's events {first} to {last} are not known: the lake has them no more, or they were left out")
+            format!("administrative events {first} to {last} are missing, so some accounts, gateways and approvals may be unknown")
         });
         let begins = self.first_record.filter(|at| self.seals.first.is_none() && *at > start);
-        let begins = begins.map(|at| format!("records begin on {} only", at.short()));
-        let found = |id: &str, says: fn(&str, usize) -> String| {
-            let items = &self.result(id)?.found.items;
-            let names: Vec<&str> = items.iter().take(3).map(String::as_str).collect();
-            (!items.is_empty()).then(|| says(&names.join(", "), items.len()))
+        let begins = begins.map(|at| format!("the audit log only starts at {}", at.short()));
+        let list = |names: &BTreeSet<String>, gap: &str| {
+            (!names.is_empty()).then(|| format!("{gap} ({})", first_names(names)))
         };
+        let found = |id: &str, gap: &str| list(&self.result(id)?.found.items, gap);
+        let count = |count: u64, gap: &str| (count > 0).then(|| format!("{gap} ({count})"));
+        let open = self.result("outcome-known").map_or(0, |test| test.found.items.len() as u64);
+        let unsure = self.around().map_or(0, |counts| counts.unsure);
         let missing = [
             gone,
             begins,
-            found("nothing-lost", |names, _| format!("records were lost by {names}")),
-            found("nothing-late", |names, _| {
-                format!("nothing came from {names} after the period ended: idle or silent")
-            }),
-            found("outcome-known", |_, count| {
-                format!("of {count} statements it is not known how they ended")
-            }),
-            found("nobody-went-around", |names, _| format!("sessions went around Writ ({names})")),
-            found("server-count-usable", |names, count| {
-                let more = if count > 3 { ", …" } else { "" };
-                format!("whether any went around Writ cannot be told for {names}{more}")
-            }),
+            found("nothing-lost", "audit records were lost"),
+            found("nothing-late", "a gateway has not reported since the period ended"),
+            count(open, "some statements have no recorded outcome"),
+            found("nobody-went-around", "connections bypassed Writ"),
+            found("server-count-usable", "connection counts could not be reconciled"),
+            count(
+                unsure,
+                "some connections started while a counter was being read and could not be reconciled",
+            ),
+            list(
+                &self.uncounted_databases,
+                "a connection counter has not been read since the period ended",
+            ),
         ];
         missing.into_iter().flatten().collect()
     }
 
-    /// Which records say what nothing proves, and which of their fields; empty: none.
+    /// Describes the redacted records, one entry per kind.
     #[must_use]
     pub fn not_proven(&self) -> Vec<String> {
-        let line = |(kind, count): (&Unproven, &usize)| {
-            let (one, many, fields) = kind.words();
-            format!("{count} {} ({fields})", if *count == 1 { one } else { many })
+        let line = |(kind, count): (&RedactedKind, &usize)| {
+            let (one, many) = kind.words();
+            format!("{count} {}", if *count == 1 { one } else { many })
         };
         self.unproven.iter().map(line).collect()
     }
 
-    /// The files that are made of the records, in the order in which they are made: later ones name the hashes of earlier ones.
+    /// Returns the report's conclusion as plain text.
+    #[must_use]
+    pub fn conclusion(&self) -> String {
+        report::conclusion_text(self)
+    }
+
+    /// Returns the names of the generated files in the order of writing. Later files contain the hashes of earlier ones.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let framework = self.setup.framework;
@@ -241,8 +319,13 @@ impl Evidence {
         fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
     }
 
-    /// Writes the content of one of them, not packed. `files`: those that are there already.
-    pub fn write(&self, name: &str, files: &[Entry], out: &mut dyn Write) -> io::Result<()> {
+    /// Writes the uncompressed content of the file `name`. `files` lists the files already written.
+    pub fn write(
+        &self,
+        name: &str,
+        files: &[ManifestEntry],
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         if let Some((_, sql)) = DERIVATIONS.iter().find(|(its, _)| *its == name) {
             return out.write_all(sql.as_bytes());
         }
@@ -259,12 +342,12 @@ impl Evidence {
             }
             _ if name.starts_with(fedramp::DIRECTORY) => fedramp::write(self, name, out),
             _ if name.starts_with(oscal::DIRECTORY) => oscal::write(self, files, name, out),
-            _ => Err(io::Error::other(format!("a pack has no file `{name}`"))),
+            _ => Err(io::Error::other(format!("unknown pack file `{name}`"))),
         }
     }
 
     fn write_results(&self, out: &mut dyn Write) -> io::Result<()> {
-        let results = Results {
+        let results = ResultsFile {
             doubts: self.doubts.iter().map(ToString::to_string).collect(),
             incomplete: self.incomplete(),
             not_proven: self.not_proven(),

@@ -1,20 +1,20 @@
-//! What FedRAMP asks of a provider about each of its indicators: `keySecurityIndicators` for the provider's Security Decision Record, and each day's values.
-//! What is the assessor's stays empty, and whether an indicator is implemented the provider says.
+//! FedRAMP output: `keySecurityIndicators` for the provider's Security Decision Record, and daily values. The assessor's
+//! fields and the implementation status are left unset.
 
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use crate::checks::Kind;
-use crate::evidence::{Evidence, Outcome};
+use crate::evidence::{Evidence, TestResult};
 use crate::framework::Control;
+use crate::report::result_text;
 
 pub(crate) const DIRECTORY: &str = "fedramp/";
 const INDICATORS: &str = "fedramp/key-security-indicators.json";
 const DAYS: &str = "fedramp/daily-values.jsonl";
 pub(crate) const NAMES: [&str; 2] = [DAYS, INDICATORS];
 
-/// Writes one of them.
+/// Writes the document `name`.
 pub(crate) fn write(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
     let controls = &evidence.setup.framework.controls().shown;
     if name == DAYS {
@@ -26,7 +26,7 @@ pub(crate) fn write(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io:
     out.write_all(b"\n")
 }
 
-/// A line for each day, indicator and test.
+/// Writes one line per day, indicator and test.
 fn days(evidence: &Evidence, controls: &[Control], out: &mut dyn Write) -> io::Result<()> {
     for value in &evidence.days {
         for control in controls.iter().filter(|c| c.tests.iter().any(|test| test == value.test)) {
@@ -40,53 +40,49 @@ fn days(evidence: &Evidence, controls: &[Control], out: &mut dyn Write) -> io::R
     Ok(())
 }
 
-fn result(outcome: &Outcome) -> String {
-    let Outcome { id, kind, found, .. } = outcome;
-    let what = match kind {
-        Kind::Exception => "exceptions",
-        Kind::Completeness => "gaps",
-        Kind::Review => "for a person to judge",
-    };
-    let none = if found.cases == 0 { "; no case, so no pass" } else { "" };
-    format!("{id}: {} looked at, {} {what}{none}", found.cases, found.items.len())
+fn result(outcome: &TestResult) -> String {
+    format!("{}: population {}; {}", outcome.id, outcome.found.cases, result_text(outcome))
 }
 
 fn indicator(evidence: &Evidence, control: &Control) -> Value {
     let settings = &evidence.setup.settings;
     let period = format!("{} to {}", settings.period_start.short(), settings.period_end.short());
-    let outcomes: Vec<&Outcome> =
+    let outcomes: Vec<&TestResult> =
         control.tests.iter().filter_map(|id| evidence.result(id)).collect();
     let missing = control.tests.iter().filter(|id| evidence.result(id).is_none());
-    let missing = missing.map(|id| format!("{id}: not shown by this export"));
-    let doubts = evidence.doubts.iter().map(|doubt| format!("Do not rely on it: {doubt}"));
+    let missing = missing.map(|id| format!("{id}: not tested in this export"));
+    let doubts = evidence.doubts.iter().map(|doubt| format!("Do not rely on this pack: {doubt}"));
     let validation = doubts.chain(outcomes.iter().map(|outcome| result(outcome))).chain(missing);
     let validation: Vec<String> = validation.map(|what| format!("{period}: {what}")).collect();
-    let limit =
-        if control.limit.is_empty() { "databases behind Writ alone" } else { &control.limit };
+    let limit = if control.limit.is_empty() {
+        "applies only to databases accessed through Writ"
+    } else {
+        &control.limit
+    };
     let tests = outcomes.iter().map(|outcome| {
-        let Outcome { id, question, population, .. } = outcome;
+        let TestResult { id, title, population, .. } = outcome;
         format!(
-            "{id}: {question} Run over every row of {population}, for the period and for each day."
+            "{id}: {title}. Run over every row of {population}, for the period and for each day."
         )
     });
     json!({
         "ksiId": control.id,
         "ksiImplementation": [
-            format!("{} Of each connection that goes through Writ it decides and records every statement, and it records each approval and change of accounts and rules.", control.question),
-            format!("Limit: {limit}."),
+            format!("{} Writ authorizes and records every statement that passes through it, and records every approval, account change and policy change.", control.question),
+            format!("Limitation: {limit}."),
         ],
         "ksiValidation": validation,
         "ksiAssessment": [],
         "ksiTests": tests.collect::<Vec<String>>(),
         "ksiEvidence": [
-            proof(evidence, "Each test's values for each day", DAYS),
-            proof(evidence, "All results with what they found", "results.json"),
+            proof(evidence, "Daily values of each test", DAYS),
+            proof(evidence, "Test results with all exceptions", "results.json"),
             proof(evidence, "Every file with its hash, and the signed checkpoints", "manifest.json"),
         ],
     })
 }
 
-/// A piece of evidence. It is named by address alone, so without one its place in the pack is told in words.
+/// Returns an evidence entry. It has a location only if the pack has a publication URL.
 fn proof(evidence: &Evidence, what: &str, file: &str) -> Value {
     let updated = evidence.setup.made_at.day().short();
     let mut proof = json!({

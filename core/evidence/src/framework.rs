@@ -1,84 +1,85 @@
-//! What the records can say about the controls of each framework, and what they cannot. A claim is made for an objective, never for a control.
+//! Maps tests to the controls of each compliance framework. Findings apply to an objective, never to a whole control.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-/// A framework, by the name that the command line has for it.
+/// A compliance framework, serialized by its command-line name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Framework {
-    /// SOC 2, by the numbers of its criteria.
+    /// The SOC 2 Trust Services Criteria.
     #[serde(rename = "soc2")]
     Soc2,
     /// NIST SP 800-53, revision 5.
     #[serde(rename = "nist-800-53")]
     Nist80053,
-    /// FedRAMP 20x, by its key security indicators.
+    /// The FedRAMP 20x key security indicators.
     #[serde(rename = "fedramp")]
     Fedramp,
 }
 
-/// What a framework asks.
+/// The controls of one framework.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Controls {
-    /// Its name.
+pub struct ControlCatalog {
+    /// The framework's name.
     pub title: String,
-    /// Controls that records say something about.
+    /// Controls for which the audit log provides evidence.
     pub shown: Vec<Control>,
-    /// Controls that they say nothing about.
-    pub not_shown: Vec<Elsewhere>,
+    /// Controls that are out of scope.
+    pub not_shown: Vec<OutOfScopeControl>,
 }
 
 /// A control, criterion or indicator.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Control {
-    /// Its number.
+    /// The control's identifier.
     pub id: String,
-    /// Its title, where that is free to repeat.
+    /// The official title, if it may be reproduced.
     #[serde(default)]
     pub title: String,
-    /// What it comes to for databases, in our words.
+    /// Writ's interpretation of the control for database access.
     pub question: String,
-    /// The tests that say something about it.
+    /// The tests that provide evidence.
     pub tests: Vec<String>,
-    /// How far that goes.
+    /// The limitation of that evidence.
     #[serde(default)]
     pub limit: String,
-    /// The objectives of SP 800-53A that the tests are about.
+    /// The SP 800-53A objectives that the tests address.
     #[serde(default)]
     pub objectives: Vec<String>,
-    /// How many other objectives it has.
+    /// The number of objectives that they do not address.
     #[serde(default)]
     pub others: u32,
 }
 
-/// A control whose evidence is in another place.
+/// A control whose evidence is in another system.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Elsewhere {
-    /// Its number.
+pub struct OutOfScopeControl {
+    /// The control's identifier.
     pub id: String,
-    /// Why records do not show it.
+    /// The reason that the pack has no evidence.
     #[serde(default)]
     pub why: String,
-    /// Where such evidence is.
+    /// The system that holds the evidence.
     #[serde(default)]
     pub elsewhere: String,
 }
 
-static CONTROLS: LazyLock<BTreeMap<Framework, Controls>> = LazyLock::new(|| {
-    // A test reads it, so it can be read.
+static CONTROLS: LazyLock<BTreeMap<Framework, ControlCatalog>> = LazyLock::new(|| {
+    // A unit test checks that this file parses.
     serde_json::from_str(include_str!("../data/documents/controls.json")).unwrap_or_default()
 });
-static NONE: Controls = Controls { title: String::new(), shown: Vec::new(), not_shown: Vec::new() };
+static NONE: ControlCatalog =
+    ControlCatalog { title: String::new(), shown: Vec::new(), not_shown: Vec::new() };
 
 impl Framework {
-    /// What it asks.
+    /// Returns the framework's controls.
     #[must_use]
-    pub fn controls(self) -> &'static Controls {
+    pub fn controls(self) -> &'static ControlCatalog {
         CONTROLS.get(&self).unwrap_or(&NONE)
     }
 }

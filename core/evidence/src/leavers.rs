@@ -1,5 +1,5 @@
-//! The list of people who left, as personnel systems and Excel write it: a line each with the person, the day on which they left, and, where they came
-//! back, that day.
+//! Parses termination lists as exported by HR systems and Excel: one line per person, with the last day and an optional
+//! return date.
 
 use std::collections::BTreeMap;
 
@@ -7,48 +7,48 @@ use serde::{Deserialize, Serialize};
 
 use crate::moment::{DAY_US, Moment, day_of, parts};
 
-/// The day before Excel's day 1 as far as its calendar is right: it believes that there was a 29 February 1900.
+/// Excel's day 0, adjusted for its nonexistent 29 February 1900.
 const EXCEL_DAY_0: (i64, i64, i64) = (1899, 12, 30);
-/// Excel's numbers of the days from 1982 to 2119: other numbers are no dates.
+/// Excel's serial numbers for 1982 to 2119. Other numbers are not accepted as dates.
 const EXCEL_DAYS: std::ops::Range<f64> = 30_000.0..80_000.0;
 
-/// Somebody who left.
+/// A terminated employee or contractor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaver {
-    /// As the list has them.
+    /// The name as written in the list.
     pub person: String,
-    /// The first moment at which they were gone.
+    /// The time from which the person should have no access.
     pub left: Moment,
-    /// When they came back.
+    /// The time of rehiring, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<Moment>,
 }
 
-/// What is wrong with a list.
+/// An error parsing a termination list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaversError {
-    /// Not a text.
-    #[error("the list of leavers is no text in UTF-8; save it as `CSV UTF-8`")]
+    /// The file is not UTF-8.
+    #[error("the termination list is not UTF-8; save it as `CSV UTF-8`")]
     Encoding,
-    /// A line without a person or a day.
-    #[error("line {0} of the leavers has no person and day; write `dana,2026-06-10`")]
+    /// A line lacks a user or a date.
+    #[error("line {0} of the termination list needs a user and a date, such as `dana,2026-06-10`")]
     Line(usize),
-    /// A day that can be read in two ways, or in none.
+    /// A date is invalid or ambiguous.
     #[error(
-        "`{text}` in line {line} of the leavers is no date that can be told for certain; write 2026-06-10"
+        "`{text}` in line {line} of the termination list is invalid or ambiguous; use a date such as 2026-06-10"
     )]
     Date {
-        /// Which line.
+        /// The line number.
         line: usize,
-        /// What it says.
+        /// The date as written.
         text: String,
     },
-    /// A return before leaving.
-    #[error("line {0} of the leavers has somebody come back before they left")]
+    /// A return date precedes the termination.
+    #[error("line {0} of the termination list has a return date before the termination")]
     Order(usize),
 }
 
-/// Reads a list. Who is only said to have left on a day was there until its end.
+/// Parses a list. A termination date without a time means the end of that day.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
     let text = std::str::from_utf8(bytes).map_err(|_| LeaversError::Encoding)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -64,7 +64,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
         let (Some(person), Some(left)) = (cell(0), cell(1)) else {
             return Err(LeaversError::Line(line));
         };
-        // Titles have no digits, and every date has.
+        // Skip a header line: unlike a date, it has no digits.
         if line == 1 && !left.contains(|c: char| c.is_ascii_digit()) {
             continue;
         }
@@ -78,7 +78,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
     Ok(leavers)
 }
 
-/// The cells of a line of CSV; a quoted one may hold separators and doubled quotes.
+/// Splits a CSV line. Quoted cells may contain separators and doubled quotes.
 fn cells(row: &str, separator: char) -> Vec<String> {
     let (mut cells, mut cell, mut quoted) = (Vec::new(), String::new(), false);
     let mut letters = row.chars().peekable();
@@ -94,21 +94,21 @@ fn cells(row: &str, separator: char) -> Vec<String> {
     cells
 }
 
-/// A date; `ends`: a day without a time means its end.
+/// Parses a date. If `ends` is true, a date without a time means the end of the day.
 fn date(text: &str, ends: bool) -> Option<Moment> {
     let (day, clock) = parts(text).or_else(|| dotted(text)).or_else(|| of_excel(text))?;
     let rest = clock.unwrap_or(if ends { DAY_US } else { 0 });
     Some(Moment::at(day.saturating_add(rest)))
 }
 
-/// `10.06.2026`: with dots the day comes first everywhere. With slashes nobody can tell.
+/// Parses `10.06.2026`. Dotted dates always start with the day; dates with slashes are ambiguous.
 fn dotted(text: &str) -> Option<(i64, Option<i64>)> {
     let mut parts = text.split('.').map(|part| part.parse::<i64>().ok());
     let (day, month, year) = (parts.next()??, parts.next()??, parts.next()??);
     (parts.next().is_none() && year > 999).then(|| day_of(year, month, day))?.map(|at| (at, None))
 }
 
-/// `46183`, or `46183.375` with a time.
+/// Parses an Excel serial number such as `46183` or `46183.375`.
 fn of_excel(text: &str) -> Option<(i64, Option<i64>)> {
     let days: f64 = text.parse().ok()?;
     if !EXCEL_DAYS.contains(&days) {
@@ -121,17 +121,17 @@ fn of_excel(text: &str) -> Option<(i64, Option<i64>)> {
     Some((at, (rest > 0).then_some(rest * 1_000_000)))
 }
 
-/// What a person is known by, whoever writes it.
+/// Normalizes a user name for comparison.
 fn key(name: &str) -> String {
     let name = name.trim_matches(' ').to_lowercase();
     name.strip_prefix("user:").unwrap_or(&name).to_owned()
 }
 
-/// The leavers by person. Of somebody who left more than once the last time counts.
+/// Terminations by user name. Only a person's latest termination counts.
 #[derive(Debug, Default)]
-pub(crate) struct Gone<'l>(BTreeMap<String, &'l Leaver>);
+pub(crate) struct LeaverIndex<'l>(BTreeMap<String, &'l Leaver>);
 
-impl<'l> Gone<'l> {
+impl<'l> LeaverIndex<'l> {
     pub(crate) fn of(leavers: &'l [Leaver], before: Moment) -> Self {
         let mut gone = Self::default();
         for leaver in leavers.iter().filter(|leaver| leaver.left < before) {
@@ -143,12 +143,12 @@ impl<'l> Gone<'l> {
         gone
     }
 
-    /// When this principal left, if it is a person of the list.
+    /// Returns the termination of this principal, if any.
     pub(crate) fn find(&self, principal: &str) -> Option<&'l Leaver> {
         principal.starts_with("user:").then(|| self.0.get(&key(principal)).copied())?
     }
 
-    /// People of the list whom none of these principals is.
+    /// Returns the listed people who match none of these principals.
     pub(crate) fn unknown<'p>(&self, principals: impl Iterator<Item = &'p str>) -> Vec<String> {
         let known: Vec<String> = principals.map(key).collect();
         let is_unknown = |(name, _): &(&String, &&Leaver)| !known.contains(name);
@@ -187,7 +187,7 @@ mod tests {
             ("dana,06/10/2026", "`06/10/2026` in line 1"),
             ("dana,2026-06-10\neve,soon2", "`soon2` in line 2"),
             ("dana", "line 1"),
-            ("dana,2026-06-10,2026-06-01", "line 1 of the leavers has somebody come back"),
+            ("dana,2026-06-10,2026-06-01", "line 1 of the termination list has a return date"),
         ] {
             let refused = parse(text.as_bytes()).expect_err(text).to_string();
             assert!(refused.contains(error), "{refused}");
@@ -199,7 +199,7 @@ mod tests {
     fn people_are_found_however_they_are_written() {
         let leavers =
             parse(b"DANA,2026-06-10\nuser:dana,2026-03-01\nnobody,2026-06-10").expect("a list");
-        let gone = Gone::of(&leavers, Moment::at(i64::MAX));
+        let gone = LeaverIndex::of(&leavers, Moment::at(i64::MAX));
         let dana = gone.find("user:dana").expect("known");
         assert_eq!(dana.left.short(), "2026-06-11", "the last time counts");
         assert_eq!(gone.find("agent:dana"), None, "another one");

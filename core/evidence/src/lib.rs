@@ -1,34 +1,38 @@
-//! What an auditor gets of a lake: records with the proof that none is missing, the tables that they ask for, each test with its SQL and its result, and a
-//! report. All of it is made of the records alone, so it can be made again, and compared, without a server. Pure: records and checkpoints in, files out.
+//! Builds and verifies evidence packs for auditors.
+//!
+//! A pack contains audit records with a proof of completeness, population tables, test results and a report. Everything
+//! is derived deterministically from the records, so a verifier can re-create it offline. This crate performs no I/O of
+//! its own: callers supply readers and writers.
 
 pub mod anchor;
+pub mod checkpoints;
 pub mod checks;
 pub mod derivations;
+pub mod details;
 pub mod evidence;
 mod fedramp;
 mod fold;
 pub mod framework;
 pub mod leavers;
-pub mod line;
+pub mod merkle;
 pub mod moment;
+pub mod options;
 mod oscal;
 pub mod pack;
+pub mod record_line;
+mod redaction;
 mod report;
 pub mod sample;
-pub mod seals;
-pub mod setup;
 pub mod tables;
 pub mod text;
-mod travel;
-pub mod tree;
 pub mod verify;
 
 pub use anchor::Anchor;
+pub use checkpoints::{CheckpointRange, IntegrityError};
 pub use evidence::Evidence;
-pub use fold::{Broken, DayValue};
+pub use fold::{DailyResult, FoldError};
 pub use framework::Framework;
 pub use moment::Moment;
+pub use options::{ExportOptions, Thresholds};
 pub use pack::{PackWriter, StoredRecord};
-pub use seals::{Doubt, Seals};
-pub use setup::{Limits, Setup};
-pub use travel::Unproven;
+pub use redaction::RedactedKind;

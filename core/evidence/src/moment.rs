@@ -1,4 +1,4 @@
-//! Moments as every file of a pack writes them: UTC, to the microsecond, all of one length, so that texts sort as times do.
+//! Timestamps in the pack's format: UTC with microseconds and a fixed length, so that text order equals time order.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ pub const HOUR_US: i64 = 3_600 * SECOND_US;
 const SECOND_US: i64 = 1_000_000;
 /// The Julian day of 1970-01-01.
 const JULIAN_DAY_OF_1970: i32 = 2_440_588;
-/// The last moment that is shown, as in the lake's tables: in 2261.
+/// The latest representable time, in 2261, as in the lake's tables.
 const SHOWN_MAX: i64 = 9_214_646_399_999_999;
 
 /// Microseconds of Unix time, from 1970 to 2261.
@@ -22,37 +22,37 @@ const SHOWN_MAX: i64 = 9_214_646_399_999_999;
 pub struct Moment(i64);
 
 impl Moment {
-    /// The moment so many microseconds after 1970 began, or the nearest that is shown.
+    /// Creates a time from Unix microseconds, clamped to the supported range.
     #[must_use]
     pub fn at(micros: i64) -> Self {
         Self(micros.clamp(0, SHOWN_MAX))
     }
 
-    /// Microseconds of Unix time.
+    /// Returns Unix microseconds.
     #[must_use]
     pub fn micros(self) -> i64 {
         self.0
     }
 
-    /// So many microseconds later, or earlier.
+    /// Adds a signed number of microseconds.
     #[must_use]
     pub fn plus(self, micros: i64) -> Self {
         Self::at(self.0.saturating_add(micros))
     }
 
-    /// Microseconds from `earlier` to this.
+    /// Returns the microseconds elapsed since `earlier`.
     #[must_use]
     pub fn since(self, earlier: Self) -> i64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// When its day began.
+    /// Returns the start of the day.
     #[must_use]
     pub fn day(self) -> Self {
         Self(self.0 - self.0 % DAY_US)
     }
 
-    /// For people: `2026-07-01 09:30`, with seconds where it has some, or the day alone where it begins there.
+    /// Formats the time as `2026-07-01 09:30:15`, omitting zero seconds and a time of midnight.
     #[must_use]
     pub fn short(self) -> String {
         let text = self.to_string().replace('T', " ");
@@ -83,9 +83,9 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Why a text is no moment.
+/// An error parsing a time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no time; write a day (2026-07-01) or a time of UTC (2026-07-01T09:30:00Z)")]
+#[error("invalid time `{0}`; use a date (2026-07-01) or a UTC time (2026-07-01T09:30:00Z)")]
 pub struct MomentError(String);
 
 impl FromStr for Moment {
@@ -96,7 +96,7 @@ impl FromStr for Moment {
     }
 }
 
-/// When a day begins, and the time within it where the text says one; both in microseconds.
+/// Parses a date and an optional time of day, both as microseconds.
 pub(crate) fn parts(text: &str) -> Option<(i64, Option<i64>)> {
     let text = text.trim();
     let text = text.strip_suffix('Z').unwrap_or(text);
@@ -118,7 +118,7 @@ fn day(text: &str) -> Option<i64> {
     day_of(number(year, 4)?, number(month, 2)?, number(day, 2)?)
 }
 
-/// When a day of the calendar begins, in microseconds; `None`: there is no such day.
+/// Returns the start of a calendar day in microseconds, or `None` if the date is invalid.
 pub(crate) fn day_of(year: i64, month: i64, day: i64) -> Option<i64> {
     let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
     let day = u8::try_from(day).ok()?;

@@ -1,4 +1,4 @@
-//! Writes a pack: the records first, then what is made of them, and at last the list of all files with their hashes.
+//! Writes a pack: first the records, then the generated files, and finally the manifest.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -10,69 +10,69 @@ use sha2::{Digest, Sha256};
 use writ_audit::merkle::leaf;
 use writ_audit::{DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable};
 
+use crate::checkpoints::CheckpointRange;
 use crate::evidence::Evidence;
-use crate::fold::{Broken, Fold};
-use crate::line::Line;
-use crate::seals::Seals;
-use crate::setup::Setup;
+use crate::fold::{FoldError, RecordFold};
+use crate::merkle::OmittedRecords;
+use crate::options::ExportOptions;
+use crate::record_line::RecordLine;
+use crate::redaction;
 use crate::tables::SHAPES;
-use crate::travel;
-use crate::tree::Hidden;
 
-/// The form of a pack. Another one is another number.
-pub const FORMAT: u32 = 1;
-/// The list of all files.
+/// The format version written. Format 1 can still be verified.
+pub const FORMAT: u32 = 2;
+/// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
-/// Its hash, as `sha256sum -c` reads it.
+/// The file with the manifest's hash, in `sha256sum -c` format.
 pub const MANIFEST_HASH: &str = "manifest.sha256";
-/// The records.
+/// The file with the audit records.
 pub const RECORDS: &str = "records.jsonl.gz";
 
-/// A file of a pack.
+/// A file listed in the manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Entry {
-    /// Its name, from the pack's directory on.
+pub struct ManifestEntry {
+    /// The path relative to the pack.
     pub name: String,
-    /// Its length.
+    /// The size in bytes.
     pub bytes: u64,
-    /// SHA-256 of its bytes.
+    /// The SHA-256 of the content.
     pub sha256: String,
 }
 
-/// What a pack is made of beside its records, and what it consists of.
+/// The export options, checkpoints and file list of a pack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// [`FORMAT`].
+    /// The format version.
     pub format: u32,
-    /// What was asked for.
-    pub setup: Setup,
+    /// The export options.
+    pub setup: ExportOptions,
     first_checkpoint: Option<String>,
     last_checkpoint: String,
     key: Option<String>,
-    /// Columns of each table, for programs that load them.
+    /// Each table's columns, for programs that load the populations.
     tables: serde_json::Value,
-    /// All files but this list.
-    pub files: Vec<Entry>,
+    /// All files except the manifest and its hash.
+    pub files: Vec<ManifestEntry>,
 }
 
-/// Why a manifest is none.
+/// An error parsing a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// Not the JSON that it should be.
-    #[error("it cannot be read: {0}")]
+    /// The JSON is malformed.
+    #[error("invalid JSON: {0}")]
     Json(String),
-    /// Of another version.
-    #[error("it is of form {0}, and this program reads form {FORMAT}; use the `writ` that made it")]
+    /// The format version is not supported.
+    #[error("unsupported pack format {0}; this version reads formats 1 to {FORMAT}")]
     Format(u32),
-    /// A checkpoint or key that is none.
-    #[error("its checkpoints or key cannot be read: {0}")]
+    /// A checkpoint or the key is malformed.
+    #[error("invalid checkpoint or key: {0}")]
     Seal(String),
 }
 
 impl Manifest {
-    fn new(setup: &Setup, seals: &Seals, files: Vec<Entry>) -> Self {
+    fn new(setup: &ExportOptions, seals: &CheckpointRange, files: Vec<ManifestEntry>) -> Self {
         let hex = |signed: &SignedCheckpoint| hex::encode(signed.to_bytes());
         Self {
             format: FORMAT,
@@ -85,43 +85,43 @@ impl Manifest {
         }
     }
 
-    /// Its text.
+    /// Serializes the manifest.
     #[must_use]
     pub fn render(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }
 
-    /// Reads a text.
+    /// Parses a manifest of any supported format.
     pub fn parse(text: &str) -> Result<Self, ManifestError> {
-        /// What every form has.
+        /// The field that all formats share.
         #[derive(Deserialize)]
-        struct Any {
+        struct FormatHeader {
             format: u32,
         }
         let json = |error: serde_json::Error| ManifestError::Json(error.to_string());
-        let Any { format } = serde_json::from_str(text).map_err(json)?;
-        if format != FORMAT {
+        let FormatHeader { format } = serde_json::from_str(text).map_err(json)?;
+        if !(1..=FORMAT).contains(&format) {
             return Err(ManifestError::Format(format));
         }
         serde_json::from_str(text).map_err(json)
     }
 
-    /// What it holds the records against.
-    pub fn seals(&self) -> Result<Seals, ManifestError> {
+    /// Decodes the checkpoints and the key.
+    pub fn seals(&self) -> Result<CheckpointRange, ManifestError> {
         let seal = |error: &dyn ToString| ManifestError::Seal(error.to_string());
         let read = |text: &String| {
             let bytes = hex::decode(text).map_err(|error| seal(&error))?;
             SignedCheckpoint::decode(&bytes).map_err(|error| seal(&error))
         };
         let key = |text: &String| text.parse::<PublicKey>().map_err(|error| seal(&error));
-        Ok(Seals {
+        Ok(CheckpointRange {
             first: self.first_checkpoint.as_ref().map(read).transpose()?,
             last: read(&self.last_checkpoint)?,
             key: self.key.as_ref().map(key).transpose()?,
         })
     }
 
-    /// Whether its tables are those of this form.
+    /// Returns true if the manifest lists the expected tables and columns.
     pub(crate) fn knows_tables(&self) -> bool {
         self.tables == tables()
     }
@@ -137,34 +137,34 @@ fn tables() -> serde_json::Value {
     serde_json::Value::Object(SHAPES.iter().map(table).collect())
 }
 
-/// The line that `sha256sum -c` reads.
+/// Returns the content of `manifest.sha256`.
 #[must_use]
 pub fn manifest_hash(manifest: &str) -> String {
     format!("{}  {MANIFEST}\n", hex::encode(Sha256::digest(manifest)))
 }
 
-/// Why a pack could not be written.
+/// An error writing a pack.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     /// A file could not be written.
-    #[error("the pack cannot be written: {0}")]
+    #[error("cannot write the pack: {0}")]
     Io(#[from] io::Error),
-    /// The lake gave a record that cannot be read.
-    #[error("record {0} of the lake cannot be read: {1}")]
+    /// The lake returned a malformed record.
+    #[error("cannot decode record {0}: {1}")]
     Record(u64, DecodeError),
-    /// The lake gave its records otherwise than they are.
-    #[error("the lake's records cannot be put together: {0}")]
-    Broken(#[from] Broken),
+    /// The lake returned an inconsistent sequence of records.
+    #[error("the lake returned inconsistent records: {0}")]
+    Broken(#[from] FoldError),
 }
 
-/// Counts and hashes what is written.
-struct Hashed {
+/// A writer that counts and hashes its output.
+struct HashingWriter {
     out: Box<dyn Write>,
     sha256: Sha256,
     bytes: u64,
 }
 
-impl Write for Hashed {
+impl Write for HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.sha256.update(bytes.get(..written).unwrap_or_default());
@@ -176,64 +176,67 @@ impl Write for Hashed {
     }
 }
 
-impl Hashed {
+impl HashingWriter {
     fn new(out: Box<dyn Write>) -> Self {
         Self { out, sha256: Sha256::new(), bytes: 0 }
     }
 
-    fn finish(mut self, name: &str) -> io::Result<Entry> {
+    fn finish(mut self, name: &str) -> io::Result<ManifestEntry> {
         self.flush()?;
         let sha256 = hex::encode(self.sha256.finalize());
-        Ok(Entry { name: name.to_owned(), bytes: self.bytes, sha256 })
+        Ok(ManifestEntry { name: name.to_owned(), bytes: self.bytes, sha256 })
     }
 }
 
-/// A record as the lake gives it.
+/// A record as returned by the lake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRecord {
-    /// Its place.
+    /// The record's index in the lake.
     pub index: u64,
-    /// Its leaf.
+    /// The record's leaf hash.
     pub leaf: MerkleHash,
-    /// Its canonical bytes, or those of what is shown of it; `None`: it is not for the pack.
+    /// The canonical bytes, possibly redacted by the lake, or `None` to omit the record.
     pub bytes: Option<Vec<u8>>,
 }
 
-/// Makes a file of the pack, with its directory.
-pub type Create<'c> = Box<dyn FnMut(&str) -> io::Result<Box<dyn Write>> + 'c>;
+/// Creates a file in the pack, including its parent directory.
+pub type FileFactory<'c> = Box<dyn FnMut(&str) -> io::Result<Box<dyn Write>> + 'c>;
 
-/// Takes the lake's records, from the first to that of the last checkpoint.
+/// Writes a pack from the lake's records, up to the last checkpoint.
 pub struct PackWriter<'p> {
-    setup: &'p Setup,
-    seals: &'p Seals,
-    create: Create<'p>,
-    records: GzEncoder<Hashed>,
-    hidden: Hidden,
-    fold: Fold<'p>,
+    setup: &'p ExportOptions,
+    seals: &'p CheckpointRange,
+    create: FileFactory<'p>,
+    records: GzEncoder<HashingWriter>,
+    hidden: OmittedRecords,
+    fold: RecordFold<'p>,
 }
 
 impl<'p> PackWriter<'p> {
-    /// Begins a pack. At each of the `borders` the root can be told later.
+    /// Starts a pack. A verifier will be able to compute the Merkle root at each size in `borders`.
     pub fn new(
-        setup: &'p Setup,
-        seals: &'p Seals,
+        setup: &'p ExportOptions,
+        seals: &'p CheckpointRange,
         mut borders: BTreeSet<u64>,
-        mut create: Create<'p>,
+        mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
-        let fold = Fold::new(setup, seals, BTreeSet::new());
+        let fold = RecordFold::new(setup, seals, BTreeSet::new());
         borders.insert(seals.begin());
-        let records = GzEncoder::new(Hashed::new(create(RECORDS)?), Compression::fast());
-        Ok(Self { setup, seals, create, records, hidden: Hidden::new(borders), fold })
+        let records = GzEncoder::new(HashingWriter::new(create(RECORDS)?), Compression::fast());
+        Ok(Self { setup, seals, create, records, hidden: OmittedRecords::new(borders), fold })
     }
 
-    /// Goes on after records that the lake has no more: a rule took them, and left these roots.
+    /// Adds the subtree roots of records that retention removed.
     pub fn go_on_after(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
-        let mut lines =
-            gone.subtrees().map(|(index, level, hash)| Line::Elsewhere { index, level, hash });
+        let mut lines = gone.subtrees().map(|(index, level, hash)| RecordLine::Elsewhere {
+            index,
+            level,
+            hash,
+        });
         lines.try_for_each(|line| self.line(line))
     }
 
-    /// Takes the next record.
+    /// Adds the next record.
     pub fn push(&mut self, stored: StoredRecord) -> Result<(), PackError> {
         let StoredRecord { index, leaf: its, bytes } = stored;
         let Some(bytes) = bytes else {
@@ -242,38 +245,38 @@ impl<'p> PackWriter<'p> {
         };
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
         let bare = detachable::bare(&bytes).filter(|bare| leaf(bare) == its);
-        let line = match travel::partial(&record, self.setup.with_text) {
-            // What is left is proven by itself.
+        let line = match redaction::partial(&record, self.setup.with_text) {
+            // The record is verifiable without its text.
             Some(_) if bare.is_some() => {
-                Line::Whole { index, record: bare.unwrap_or_default().to_vec() }
+                RecordLine::Whole { index, record: bare.unwrap_or_default().to_vec() }
             }
-            Some(left) => Line::Partial { index, leaf: its, record: left.to_bytes() },
-            None if leaf(&bytes) == its => Line::Whole { index, record: bytes },
-            // The lake shows less than it has.
-            None => Line::Partial { index, leaf: its, record: bytes },
+            Some(left) => RecordLine::Partial { index, leaf: its, record: left.to_bytes() },
+            None if leaf(&bytes) == its => RecordLine::Whole { index, record: bytes },
+            // The lake redacted this record.
+            None => RecordLine::Partial { index, leaf: its, record: bytes },
         };
         self.take_hidden()?;
         self.line(line)
     }
 
     fn take_hidden(&mut self) -> Result<(), PackError> {
-        let lines: Vec<Line> = self.hidden.take().collect();
+        let lines: Vec<RecordLine> = self.hidden.take().collect();
         lines.into_iter().try_for_each(|line| self.line(line))
     }
 
-    fn line(&mut self, line: Line) -> Result<(), PackError> {
+    fn line(&mut self, line: RecordLine) -> Result<(), PackError> {
         line.write(&mut self.records)?;
         Ok(self.fold.push(line)?)
     }
 
-    /// Writes all other files.
+    /// Writes the generated files and the manifest.
     pub fn finish(mut self) -> Result<Evidence, PackError> {
         self.take_hidden()?;
         let Self { setup, seals, mut create, records, fold, .. } = self;
         let mut files = vec![records.finish()?.finish(RECORDS)?];
         let evidence = Evidence::new(setup.clone(), seals.clone(), fold.finish());
         for name in evidence.names() {
-            let mut file = Hashed::new(create(&name)?);
+            let mut file = HashingWriter::new(create(&name)?);
             if name.ends_with(".gz") {
                 let mut packed = GzEncoder::new(file, Compression::fast());
                 evidence.write(&name, &files, &mut packed)?;
@@ -284,7 +287,7 @@ impl<'p> PackWriter<'p> {
             files.push(file.finish(&name)?);
         }
         let manifest = Manifest::new(setup, seals, files).render();
-        // The list comes last: a pack without it is none.
+        // The manifest is written last, so an interrupted export is not a valid pack.
         for (name, text) in [(MANIFEST_HASH, &manifest_hash(&manifest)), (MANIFEST, &manifest)] {
             let mut file = create(name)?;
             file.write_all(text.as_bytes())?;

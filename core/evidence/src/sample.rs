@@ -1,4 +1,4 @@
-//! Samples that an auditor draws once a pack is there, by words of their own: nobody could choose what they get, and anybody can draw again.
+//! Reproducible sampling. The auditor chooses the seed after the export, so the preparer cannot influence the selection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,26 +8,26 @@ use writ_audit::MerkleHash;
 use writ_audit::merkle::{leaf, verify_inclusion};
 
 use crate::evidence::Evidence;
-use crate::line::Line;
-use crate::tables::{Approval, ApprovalUse, Statement};
-use crate::tree::Tree;
+use crate::merkle::MerkleTree;
+use crate::record_line::RecordLine;
+use crate::tables::{ApprovalRow, ApprovalUse, StatementRow};
 use crate::verify::{PackFiles, records};
 
-/// What is drawn from.
+/// The population that a sample is drawn from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Population {
-    /// Every statement of the period.
+    /// All statements in the period.
     Statements,
-    /// Those that used an approval.
+    /// Statements that used an approval.
     Approved,
-    /// Those that created, altered, dropped or truncated something, and ran.
+    /// Executed CREATE, ALTER, DROP and TRUNCATE statements.
     Changes,
 }
 
 const CHANGES: [&str; 4] = ["create", "alter", "drop", "truncate"];
 
 impl Population {
-    fn has(self, row: &Statement) -> bool {
+    fn has(self, row: &StatementRow) -> bool {
         let forwarded = &*row.effect == "forwarded";
         match self {
             Self::Statements => true,
@@ -39,48 +39,48 @@ impl Population {
     }
 }
 
-/// What was asked about an approval, and whether it is so.
+/// The checks performed on a sampled statement's approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Approved {
+pub struct ApprovalCheck {
     /// The approval.
-    pub approval: Approval,
-    /// Whether it was granted before the statement ran.
+    pub approval: ApprovalRow,
+    /// True if the approval was granted before the statement ran.
     pub before: bool,
-    /// Whether nobody approved who asked, or whom they act for.
+    /// True if no approver was the requester or someone the requester acted for.
     pub by_others: bool,
-    /// Whether what ran is what was approved; `None`: the pack has no use of it.
+    /// True if the statement ran as approved. `None` if the pack records no use of the approval.
     pub same_digest: Option<bool>,
 }
 
 /// The working paper for one statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Paper {
+pub struct WorkingPaper {
     /// The statement with its outcome.
-    pub statement: Statement,
-    /// Its approval, where it used one.
-    pub approved: Option<Approved>,
-    /// The record's leaf.
+    pub statement: StatementRow,
+    /// The statement's approval, if it used one.
+    pub approved: Option<ApprovalCheck>,
+    /// The record's leaf hash.
     pub leaf: String,
-    /// The hashes that lead from the leaf to the root of the last checkpoint.
+    /// The inclusion proof from the leaf to the last checkpoint's root.
     pub proof: Vec<String>,
-    /// Whether they do.
+    /// True if the inclusion proof is valid.
     pub proven: bool,
-    /// Whether the leaf is that of what the statement says here; else its text was left out, and what it says is the exporter's word.
+    /// True if the proof covers the statement's content. False for a redacted record.
     pub says_proven: bool,
 }
 
-/// A sample, and from how many it was drawn.
+/// A sample of statements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Sample {
-    /// The words that drew it.
+    /// The seed that selected the sample.
     pub seed: String,
-    /// How many there were to draw from.
+    /// The population size.
     pub population: usize,
-    /// What was drawn, in that order.
-    pub papers: Vec<Paper>,
+    /// The selected statements, in selection order.
+    pub papers: Vec<WorkingPaper>,
 }
 
-/// The places of the first `size` leaves by SHA-256 of the seed, a zero byte and the leaf.
+/// Returns the indexes of the first `size` leaves, ordered by SHA-256 of the seed, a zero byte and the leaf.
 #[must_use]
 pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<u64> {
     let key = |leaf: &MerkleHash| {
@@ -92,16 +92,16 @@ pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<
     drawn.into_iter().take(size).map(|(_, index)| index).collect()
 }
 
-/// The leaf of a line's record.
-fn leaf_of(line: &Line) -> Option<MerkleHash> {
+/// Returns the leaf hash of a line's record.
+fn leaf_of(line: &RecordLine) -> Option<MerkleHash> {
     match line {
-        Line::Whole { record, .. } => Some(leaf(record)),
-        Line::Partial { leaf, .. } => Some(*leaf),
-        Line::Elsewhere { .. } => None,
+        RecordLine::Whole { record, .. } => Some(leaf(record)),
+        RecordLine::Partial { leaf, .. } => Some(*leaf),
+        RecordLine::Elsewhere { .. } => None,
     }
 }
 
-/// Draws from a pack that was verified: `evidence` is what came of it.
+/// Draws a sample. `evidence` must be the result of verifying the same pack.
 pub fn sample(
     files: &dyn PackFiles,
     evidence: &Evidence,
@@ -110,24 +110,24 @@ pub fn sample(
     size: usize,
 ) -> Result<Sample, String> {
     let rows = evidence.tables.statements.iter().filter(|row| population.has(row));
-    let rows: BTreeMap<u64, &Statement> = rows.map(|row| (row.lake_index, row)).collect();
+    let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
     let (mut leaves, mut whole) = (BTreeMap::new(), BTreeSet::new());
     records(files, |line| {
         let index = line.index();
         if rows.contains_key(&index) {
             leaves.extend(leaf_of(&line).map(|leaf| (index, leaf)));
-            whole.extend(matches!(line, Line::Whole { .. }).then_some(index));
+            whole.extend(matches!(line, RecordLine::Whole { .. }).then_some(index));
         }
         Ok(())
     })?;
     let drawn = draw(&leaves, seed, size);
-    let mut tree = Tree::proving(drawn.iter().copied().collect::<BTreeSet<u64>>());
+    let mut tree = MerkleTree::proving(drawn.iter().copied().collect::<BTreeSet<u64>>());
     records(files, |line| {
         let (level, hash) = match (&line, leaf_of(&line)) {
-            (Line::Elsewhere { level, hash, .. }, _) => (*level, *hash),
-            (_, leaf) => (0, leaf.ok_or("it has no leaf")?),
+            (RecordLine::Elsewhere { level, hash, .. }, _) => (*level, *hash),
+            (_, leaf) => (0, leaf.ok_or("line has no leaf hash")?),
         };
-        tree.push(level, hash).ok_or_else(|| "it is not in its place".to_owned())
+        tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
     })?;
     let root = evidence.seals.last.content.root;
     let records = tree.size();
@@ -135,7 +135,7 @@ pub fn sample(
     let paper = |index: u64| {
         let (statement, proof) = (*rows.get(&index)?, proofs.get(&index)?);
         let proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
-        Some(Paper {
+        Some(WorkingPaper {
             statement: statement.clone(),
             approved: approved(evidence, statement),
             leaf: proof.leaf.to_string(),
@@ -148,7 +148,7 @@ pub fn sample(
     Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
 }
 
-fn approved(evidence: &Evidence, statement: &Statement) -> Option<Approved> {
+fn approved(evidence: &Evidence, statement: &StatementRow) -> Option<ApprovalCheck> {
     let id = statement.approval_id.as_ref()?;
     let approval = evidence.tables.approvals.iter().find(|row| row.approval_id == *id)?;
     let four_eyes = evidence.result("four-eyes")?;
@@ -157,7 +157,7 @@ fn approved(evidence: &Evidence, statement: &Statement) -> Option<Approved> {
             && (row.statement_id == statement.statement_id || row.statement_id.is_empty())
     };
     let used = evidence.tables.approval_uses.iter().find(is_its);
-    Some(Approved {
+    Some(ApprovalCheck {
         before: approval.granted_at.is_some_and(|granted| granted <= statement.time),
         by_others: approval.granted_at.is_some() && !four_eyes.found.items.contains(&**id),
         same_digest: used.map(|row| row.approved_digest == row.used_digest),

@@ -1,164 +1,164 @@
-//! The tables that auditors ask for: what a row is, and the columns as DuckDB and SQLite are told of them. Each is a file of JSON lines.
+//! The population tables: their row types and SQL schemas. Each table is stored as JSON Lines.
 
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
 use crate::moment::Moment;
-use crate::text::Text;
+use crate::text::SharedStr;
 
-/// The period, and the organisation's own limits: every query runs again without parameters.
+/// The period and the thresholds, stored as a table so that the queries need no parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
-    /// The first moment of the period.
+pub struct PeriodSettings {
+    /// The start of the period.
     pub period_start: Moment,
-    /// The first moment after it.
+    /// The end of the period, exclusive.
     pub period_end: Moment,
-    /// An account that was not used for longer is dormant.
+    /// Days without use after which an account is dormant.
     pub dormant_days: i64,
-    /// A leaver's account is shut within so many hours.
+    /// Hours allowed for disabling a terminated user.
     pub leaver_hours: i64,
-    /// An account is reviewed at least every so many days.
+    /// Maximum number of days between access reviews.
     pub review_days: i64,
-    /// So many refused connections of one name within an hour are a burst.
+    /// Failed logins per user name and hour that are listed for review.
     pub refused_burst: i64,
-    /// So many rows at once are much.
+    /// Rows per statement that count as bulk retrieval.
     pub bulk_rows: i64,
-    /// Statements from before this should have ended.
+    /// Statements that started before this time must have an outcome.
     pub outcome_before: Moment,
 }
 
 /// A statement that a client sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)] // documented in docs/lake-tables.md, whose names these are
-pub struct Statement {
+pub struct StatementRow {
     pub time: Moment,
     #[serde(default)]
     pub lake_index: u64,
-    pub statement_id: Text,
-    pub actor_user: Option<Text>,
-    pub actor_kind: Text,
-    pub on_behalf_of: Text,
-    pub environment: Text,
-    pub database: Text,
-    pub statement_text: Option<Text>,
-    pub statement_kinds: Text,
-    pub decision: Text,
-    pub effect: Text,
-    pub rules: Text,
+    pub statement_id: SharedStr,
+    pub actor_user: Option<SharedStr>,
+    pub actor_kind: SharedStr,
+    pub on_behalf_of: SharedStr,
+    pub environment: SharedStr,
+    pub database: SharedStr,
+    pub statement_text: Option<SharedStr>,
+    pub statement_kinds: SharedStr,
+    pub decision: SharedStr,
+    pub effect: SharedStr,
+    pub rules: SharedStr,
     pub epoch: i64,
-    pub approval_id: Option<Text>,
+    pub approval_id: Option<SharedStr>,
     pub rows: Option<i64>,
-    pub sqlstate: Option<Text>,
+    pub sqlstate: Option<SharedStr>,
     pub ended_at: Option<Moment>,
-    pub source: Text,
+    pub source: SharedStr,
     pub seq: u64,
 }
 
 /// A column that a statement used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Access {
+pub struct AccessRow {
     pub time: Moment,
     #[serde(default)]
     pub lake_index: u64,
-    pub statement_id: Text,
-    pub actor_user: Text,
-    pub environment: Text,
-    pub database: Text,
-    pub relation_name: Text,
-    pub column_name: Text,
-    pub operation: Text,
-    pub tag: Option<Text>,
+    pub statement_id: SharedStr,
+    pub actor_user: SharedStr,
+    pub environment: SharedStr,
+    pub database: SharedStr,
+    pub relation_name: SharedStr,
+    pub column_name: SharedStr,
+    pub operation: SharedStr,
+    pub tag: Option<SharedStr>,
     pub masked: bool,
-    pub effect: Text,
+    pub effect: SharedStr,
 }
 
-/// A session.
+/// A client session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Session {
+pub struct SessionRow {
     pub time: Moment,
     #[serde(default)]
     pub lake_index: u64,
-    pub session_id: Text,
-    pub actor_user: Text,
-    pub environment: Text,
-    pub database: Text,
-    pub authentication: Text,
+    pub session_id: SharedStr,
+    pub actor_user: SharedStr,
+    pub environment: SharedStr,
+    pub database: SharedStr,
+    pub authentication: SharedStr,
     pub tls: Option<bool>,
     pub ended_at: Option<Moment>,
 }
 
-/// A client that was turned away.
+/// A failed login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Refused {
+pub struct FailedLoginRow {
     pub time: Moment,
     #[serde(default)]
     pub lake_index: u64,
-    pub client_address: Text,
-    pub claimed_user: Text,
-    pub database: Text,
-    pub sqlstate: Text,
+    pub client_address: SharedStr,
+    pub claimed_user: SharedStr,
+    pub database: SharedStr,
+    pub sqlstate: SharedStr,
 }
 
-/// A question that somebody asked the lake.
+/// A query against the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct RecordRead {
     pub time: Moment,
     #[serde(default)]
     pub lake_index: u64,
-    pub reader: Text,
-    pub statement_text: Option<Text>,
+    pub reader: SharedStr,
+    pub statement_text: Option<SharedStr>,
 }
 
-/// An approval.
+/// An approval request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Approval {
-    pub approval_id: Text,
+pub struct ApprovalRow {
+    pub approval_id: SharedStr,
     pub time: Moment,
-    pub status: Text,
-    pub actor_user: Text,
-    pub on_behalf_of: Text,
-    pub statement_text: Option<Text>,
-    pub approved_by: Option<Text>,
+    pub status: SharedStr,
+    pub actor_user: SharedStr,
+    pub on_behalf_of: SharedStr,
+    pub statement_text: Option<SharedStr>,
+    pub approved_by: Option<SharedStr>,
     pub granted_at: Option<Moment>,
     pub used_at: Option<Moment>,
 }
 
-/// A statement that ran with an approval: the digests bind text, values, session, role, search path and what names stand for.
+/// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct ApprovalUse {
-    pub approval_id: Text,
-    pub session_id: Text,
+    pub approval_id: SharedStr,
+    pub session_id: SharedStr,
     #[serde(default)]
-    pub statement_id: Text,
+    pub statement_id: SharedStr,
     pub used_at: Moment,
-    pub approved_digest: Option<Text>,
-    pub used_digest: Option<Text>,
+    pub approved_digest: Option<SharedStr>,
+    pub used_digest: Option<SharedStr>,
 }
 
-/// A principal that there was in the period.
+/// An account that existed during the period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Account {
-    pub principal: Text,
-    pub kind: Text,
-    pub groups: Text,
-    pub on_behalf_of: Text,
-    pub state_at_end: Text,
+pub struct AccountRow {
+    pub principal: SharedStr,
+    pub kind: SharedStr,
+    pub groups: SharedStr,
+    pub on_behalf_of: SharedStr,
+    pub state_at_end: SharedStr,
     pub added_at: Moment,
-    pub added_by: Text,
+    pub added_by: SharedStr,
     pub disabled_at: Option<Moment>,
     pub idle_days: Option<i64>,
     pub left_at: Option<Moment>,
     pub hours_to_disable: Option<i64>,
     pub sessions_after_leaving: i64,
-    /// Days since somebody signed for it, or since it was added.
+    /// Days since the last access review, or since creation if there was none.
     #[serde(default)]
     pub review_age_days: Option<i64>,
 }
@@ -169,11 +169,11 @@ pub struct Account {
 pub struct AccountChange {
     pub time: Moment,
     pub event_seq: u64,
-    pub kind: Text,
-    pub subject: Text,
-    pub actor: Text,
-    pub before: Text,
-    pub after: Text,
+    pub kind: SharedStr,
+    pub subject: SharedStr,
+    pub actor: SharedStr,
+    pub before: SharedStr,
+    pub after: SharedStr,
 }
 
 /// A change to policies, classifications, databases or environments.
@@ -182,91 +182,91 @@ pub struct AccountChange {
 pub struct RuleChange {
     pub time: Moment,
     pub event_seq: u64,
-    pub kind: Text,
-    pub actor: Text,
-    pub summary: Text,
+    pub kind: SharedStr,
+    pub actor: SharedStr,
+    pub summary: SharedStr,
 }
 
-/// A command that somebody was refused.
+/// A denied administrative command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct RefusedCommand {
     pub time: Moment,
     pub event_seq: u64,
-    pub actor: Text,
-    pub command: Text,
-    pub reason: Text,
+    pub actor: SharedStr,
+    pub command: SharedStr,
+    pub reason: SharedStr,
     pub unnamed: u64,
 }
 
-/// A stream of records that should reach into the period.
+/// A source of audit records that was active in the period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub struct Stream {
-    pub source: Text,
+pub struct StreamRow {
+    pub source: SharedStr,
     pub first_seq: u64,
     pub last_seq: u64,
     pub records: u64,
     pub lost: u64,
     pub unclean_starts: u64,
-    /// NULL where nothing tells a quiet source from a silent one: the control plane and the lake.
+    /// NULL for the control plane and the lake, where an idle source cannot be distinguished from a failed one.
     pub reaches_period_end: Option<bool>,
 }
 
-/// A database on a day: how many sessions its server counted, and how many of them edges opened.
+/// The session counts of one database on one day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct ServerDay {
-    pub database: Text,
-    pub day: Text,
+    pub database: SharedStr,
+    pub day: SharedStr,
     pub counted_by_server: Option<i64>,
     pub opened_by_edges: Option<i64>,
-    /// So many were opened while it was counted, and count as edges'.
+    /// Connections attributed to Writ that started during a counter reading and may have been direct.
     #[serde(default)]
     pub unsure: i64,
-    /// NULL where nobody counted.
+    /// NULL if the counter was not read.
     pub counter_reset: Option<bool>,
 }
 
-/// A role of a database's server that can log in there.
+/// A login role on a database server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct ServerRole {
-    pub database: Text,
-    pub role: Text,
+    pub database: SharedStr,
+    pub role: SharedStr,
     pub can_login: bool,
     pub superuser: bool,
     pub used_by_writ: bool,
     pub valid_until: Option<Moment>,
 }
 
-/// All of them.
+/// All population tables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Tables {
-    pub settings: Settings,
-    pub statements: Vec<Statement>,
-    pub access: Vec<Access>,
-    pub sessions: Vec<Session>,
-    pub connections_refused: Vec<Refused>,
-    pub approvals: Vec<Approval>,
+pub struct PopulationTables {
+    pub settings: PeriodSettings,
+    pub statements: Vec<StatementRow>,
+    pub access: Vec<AccessRow>,
+    pub sessions: Vec<SessionRow>,
+    pub connections_refused: Vec<FailedLoginRow>,
+    pub approvals: Vec<ApprovalRow>,
     pub approval_uses: Vec<ApprovalUse>,
-    pub accounts: Vec<Account>,
+    pub accounts: Vec<AccountRow>,
     pub account_changes: Vec<AccountChange>,
     pub rule_changes: Vec<RuleChange>,
     pub refused_commands: Vec<RefusedCommand>,
-    pub streams: Vec<Stream>,
+    pub streams: Vec<StreamRow>,
     pub server_sessions: Vec<ServerDay>,
     pub server_roles: Vec<ServerRole>,
     pub record_reads: Vec<RecordRead>,
 }
 
-/// A table as SQL knows it.
+/// The SQL schema of a table.
 #[derive(Debug, Serialize)]
 pub struct TableShape {
-    /// Its name, and that of its file.
+    /// The name of the table and its file.
     pub name: &'static str,
-    /// Name and SQL type of each column, in their order.
+    /// The name and SQL type of each column, in order.
     pub columns: &'static [(&'static str, &'static str)],
 }
 
@@ -275,7 +275,7 @@ const TEXT: &str = "VARCHAR";
 const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
-/// The tables of a pack, in the order in which people read them.
+/// The schemas of all tables, in presentation order.
 pub const SHAPES: &[TableShape] = &[
     TableShape {
         name: "settings",
@@ -478,15 +478,15 @@ pub const SHAPES: &[TableShape] = &[
     },
 ];
 
-/// The rows of a table, whatever they are.
-pub(crate) trait Rows {
-    /// How many there are.
+/// Type-erased access to a table's rows.
+pub(crate) trait TableRows {
+    /// Returns the number of rows.
     fn count(&self) -> usize;
-    /// Writes the first of them as JSON lines.
+    /// Writes up to `most` rows as JSON Lines.
     fn write(&self, most: usize, out: &mut dyn Write) -> io::Result<()>;
 }
 
-impl<T: Serialize> Rows for Vec<T> {
+impl<T: Serialize> TableRows for Vec<T> {
     fn count(&self) -> usize {
         self.len()
     }
@@ -495,7 +495,7 @@ impl<T: Serialize> Rows for Vec<T> {
     }
 }
 
-impl Rows for Settings {
+impl TableRows for PeriodSettings {
     fn count(&self) -> usize {
         1
     }
@@ -505,15 +505,15 @@ impl Rows for Settings {
 }
 
 fn line(row: &impl Serialize, out: &mut dyn Write) -> io::Result<()> {
-    // In one piece: what packs it has work with each.
+    // Write each line at once, because the compressor has a cost per call.
     let mut line = serde_json::to_vec(row)?;
     line.push(b'\n');
     out.write_all(&line)
 }
 
-impl Tables {
-    /// The rows of a table.
-    pub(crate) fn rows(&self, table: &str) -> io::Result<&dyn Rows> {
+impl PopulationTables {
+    /// Returns the rows of the named table.
+    pub(crate) fn rows(&self, table: &str) -> io::Result<&dyn TableRows> {
         Ok(match table {
             "settings" => &self.settings,
             "statements" => &self.statements,
@@ -530,17 +530,17 @@ impl Tables {
             "server_sessions" => &self.server_sessions,
             "server_roles" => &self.server_roles,
             "record_reads" => &self.record_reads,
-            other => return Err(io::Error::other(format!("there is no table `{other}`"))),
+            other => return Err(io::Error::other(format!("unknown table `{other}`"))),
         })
     }
 
-    /// Writes the rows of one table as JSON lines.
+    /// Writes one table as JSON Lines.
     pub fn write(&self, table: &str, out: &mut dyn Write) -> io::Result<()> {
         self.rows(table)?.write(usize::MAX, out)
     }
 }
 
-/// What loads all of them into DuckDB, from within the pack's directory.
+/// Returns SQL that loads all tables into DuckDB from the pack's directory.
 #[must_use]
 pub fn load_sql() -> String {
     let mut sql = String::from("-- In the pack's directory: duckdb -init queries/load.sql\n");

@@ -1,4 +1,4 @@
-//! Texts that many rows have in common, kept once.
+//! Interned strings for values that many rows share.
 
 use std::borrow::Borrow;
 use std::collections::HashSet;
@@ -8,87 +8,87 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A text that is cheap to copy.
+/// A reference-counted string.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text(Arc<str>);
+pub struct SharedStr(Arc<str>);
 
-impl Deref for Text {
+impl Deref for SharedStr {
     type Target = str;
     fn deref(&self) -> &str {
         &self.0
     }
 }
 
-impl Borrow<str> for Text {
+impl Borrow<str> for SharedStr {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
-impl Default for Text {
+impl Default for SharedStr {
     fn default() -> Self {
         Self::from("")
     }
 }
 
-impl From<&str> for Text {
+impl From<&str> for SharedStr {
     fn from(text: &str) -> Self {
         Self(text.into())
     }
 }
 
-impl From<String> for Text {
+impl From<String> for SharedStr {
     fn from(text: String) -> Self {
         Self(text.into())
     }
 }
 
-impl fmt::Display for Text {
+impl fmt::Display for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Debug for Text {
+impl fmt::Debug for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl Serialize for Text {
+impl Serialize for SharedStr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Text {
+impl<'de> Deserialize<'de> for SharedStr {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer).map(Self::from)
     }
 }
 
-/// Names that come again and again.
+/// A set of interned strings.
 #[derive(Debug, Default)]
-pub(crate) struct Names(HashSet<Text>);
+pub(crate) struct StringInterner(HashSet<SharedStr>);
 
-impl Names {
-    /// The one copy of a name.
-    pub(crate) fn get(&mut self, name: &str) -> Text {
+impl StringInterner {
+    /// Interns a string.
+    pub(crate) fn get(&mut self, name: &str) -> SharedStr {
         if let Some(known) = self.0.get(name) {
             return known.clone();
         }
-        let new = Text::from(name);
+        let new = SharedStr::from(name);
         self.0.insert(new.clone());
         new
     }
 
-    /// The one copy of a list, separated by commas.
-    pub(crate) fn list<T: ToString>(&mut self, items: impl IntoIterator<Item = T>) -> Text {
+    /// Interns a comma-separated list.
+    pub(crate) fn list<T: ToString>(&mut self, items: impl IntoIterator<Item = T>) -> SharedStr {
         self.get(&joined(items))
     }
 }
 
-/// A list as one text, separated by commas.
+/// Joins items with commas.
 pub(crate) fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     texts.join(",")

@@ -1,4 +1,4 @@
-//! A pack's directory: read as it is, and written beside its place until all of it is there.
+//! Reads pack directories, and writes them atomically through a staging directory.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
@@ -8,13 +8,13 @@ use writ_evidence::verify::PackFiles;
 
 use crate::failure::{Failure, Result, file};
 
-/// A pack has directories in its directory, and none in those.
+/// Maximum directory depth when listing a pack.
 const DEPTH_MAX: usize = 4;
 
-/// A pack that is there.
-pub(super) struct Directory(PathBuf);
+/// An existing pack on disk.
+pub(super) struct PackDirectory(PathBuf);
 
-impl Directory {
+impl PackDirectory {
     pub(super) fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
@@ -22,13 +22,13 @@ impl Directory {
 
 fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) -> io::Result<()> {
     if depth == 0 {
-        return Err(io::Error::other("it has directories within directories"));
+        return Err(io::Error::other("directories are nested too deeply"));
     }
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = format!("{before}{}", entry.file_name().to_string_lossy());
         if entry.file_type()?.is_symlink() {
-            // It may lead to something else by the time that somebody reads it.
+            // A symlink's target can change after verification.
             found.push(format!("{name} (a link)"));
         } else if entry.file_type()?.is_dir() {
             names(&entry.path(), &format!("{name}/"), depth - 1, found)?;
@@ -39,7 +39,7 @@ fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) 
     Ok(())
 }
 
-impl PackFiles for Directory {
+impl PackFiles for PackDirectory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut found = Vec::new();
         names(&self.0, "", DEPTH_MAX, &mut found)?;
@@ -51,14 +51,14 @@ impl PackFiles for Directory {
     }
 }
 
-/// Where a pack is written: beside its place, under a name that says so. It goes away unless it is done.
-pub(super) struct Beside {
+/// A temporary sibling of the output directory. It is removed on drop unless it was committed.
+pub(super) struct StagingDirectory {
     place: PathBuf,
     path: PathBuf,
 }
 
-impl Beside {
-    /// A new directory beside `place`, where nothing may be.
+impl StagingDirectory {
+    /// Creates the staging directory. Fails unless `place` is empty or does not exist.
     pub(super) fn of(place: &Path) -> Result<Self> {
         let is_free = match fs::read_dir(place) {
             Ok(mut entries) => entries.next().is_none(),
@@ -66,7 +66,9 @@ impl Beside {
         };
         let name = place.file_name().filter(|_| is_free).ok_or_else(|| {
             let place = place.display();
-            Failure::usage(format!("{place} is not empty, or no directory; give --out a new one"))
+            Failure::usage(format!(
+                "{place} is not empty or is not a directory; choose a new directory for --out"
+            ))
         })?;
         let unfinished = format!(".{}.unfinished-{}", name.to_string_lossy(), std::process::id());
         let beside = Self { path: place.with_file_name(unfinished), place: place.to_owned() };
@@ -74,16 +76,16 @@ impl Beside {
         Ok(beside)
     }
 
-    /// Makes a file of the pack.
+    /// Creates a file in the pack, including its parent directory.
     pub(super) fn create(&self, name: &str) -> io::Result<Box<dyn Write>> {
         let path = self.path.join(name);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        Ok(Box::new(Kept(BufWriter::new(File::create_new(path)?))))
+        Ok(Box::new(SyncedFile(BufWriter::new(File::create_new(path)?))))
     }
 
-    /// Puts the pack into its place.
+    /// Renames the staging directory to the output directory.
     pub(super) fn done(self) -> Result<()> {
         let sync = |path: &Path| File::open(path).and_then(|directory| directory.sync_all());
         sync(&self.path)
@@ -95,17 +97,17 @@ impl Beside {
     }
 }
 
-impl Drop for Beside {
+impl Drop for StagingDirectory {
     fn drop(&mut self) {
-        // Once it is done there is nothing there any more.
+        // After a commit, the path no longer exists.
         let _gone = fs::remove_dir_all(&self.path);
     }
 }
 
-/// A file that is on the disk once it is flushed.
-struct Kept(BufWriter<File>);
+/// A file that is synced to disk on flush.
+struct SyncedFile(BufWriter<File>);
 
-impl Write for Kept {
+impl Write for SyncedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -124,20 +126,20 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let place = directory.path().join("pack");
         let there = || fs::read_dir(directory.path()).expect("read").count();
-        let beside = Beside::of(&place).expect("free");
+        let beside = StagingDirectory::of(&place).expect("free");
         beside.create("a/b.txt").expect("made").write_all(b"x").expect("written");
         assert!(!place.exists(), "until it is done");
         drop(beside);
         assert_eq!(there(), 0, "what was given up leaves nothing");
         fs::create_dir(&place).expect("an empty one may be there");
-        let beside = Beside::of(&place).expect("free");
+        let beside = StagingDirectory::of(&place).expect("free");
         beside.create("a/b.txt").expect("made").write_all(b"x").expect("written");
         beside.done().expect("in its place");
         assert_eq!(
-            (Directory::new(&place).names().expect("read"), there()),
+            (PackDirectory::new(&place).names().expect("read"), there()),
             (vec!["a/b.txt".to_owned()], 1)
         );
-        let refused = Beside::of(&place).err().expect("it is taken").to_string();
+        let refused = StagingDirectory::of(&place).err().expect("it is taken").to_string();
         assert!(refused.contains("not empty"), "{refused}");
     }
 }

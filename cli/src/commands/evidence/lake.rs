@@ -1,4 +1,4 @@
-//! What a pack needs of the lake, asked in SQL as any auditor may: each question is a record too.
+//! Reads records and checkpoints from the lake through SQL, with an auditor's privileges. The lake logs each query.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -10,13 +10,15 @@ use writ_audit::{
     RecordBody, ChainHash, Checkpoint, CheckpointHash, ControlEvent, MerkleFrontier, MerkleHash, KeyId, Record,
     Retirement, SignedCheckpoint, SignedRetirement, SourceHead,
 };
+use writ_evidence::checkpoints::BEFORE_US;
 use writ_evidence::moment::DAY_US;
-use writ_evidence::seals::BEFORE_US;
-use writ_evidence::tables::Settings as Period;
-use writ_evidence::{Anchor, Evidence, Moment, PackWriter, Seals, Setup, StoredRecord};
+use writ_evidence::tables::PeriodSettings as Period;
+use writ_evidence::{
+    Anchor, CheckpointRange, Evidence, ExportOptions, Moment, PackWriter, StoredRecord,
+};
 use writ_model::Timestamp;
 
-use super::directory::Beside;
+use super::directory::StagingDirectory;
 use crate::args::LakeAddress;
 use crate::commands::audit;
 use crate::failure::{Failure, Result};
@@ -24,29 +26,29 @@ use crate::pg_client;
 use crate::output::note;
 use crate::settings::ClientSettings;
 
-/// So many records are asked for at once.
+/// Number of records fetched per query.
 const RECORDS_AT_ONCE: u64 = 20_000;
-/// How often it is said how far it is.
+/// Interval between progress messages.
 const SAID_EVERY: Duration = Duration::from_secs(5);
-/// How long the lake may take to sign what it has now. It signs every few seconds.
+/// Maximum wait for the lake's next checkpoint. The lake normally signs every few seconds.
 const SIGNED_WITHIN: Duration = Duration::from_secs(60);
 const ASKED_EVERY: Duration = Duration::from_secs(1);
-/// Records of the period's last moments come later; in microseconds.
+/// Time allowed for late records to arrive after the period ends, in microseconds.
 const AFTER_US: i64 = DAY_US;
-/// A checkpoint, without the heads of its sources.
+/// Selects checkpoints without their source heads.
 const CHECKPOINT: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
 
 /// A connection to a lake.
-pub(super) struct Lake {
+pub(super) struct LakeReader {
     client: tokio_postgres::Client,
-    /// Stands in the first question, and so in the lake's records.
+    /// Included in the first query, so that the audit log records the purpose.
     purpose: String,
 }
 
-/// What the lake answered is not what it should be.
+/// Returns the error for a missing or malformed column.
 fn strange(what: &str) -> Failure {
     Failure::no(format!(
-        "the lake's answer has no {what}; is it an older version? Upgrade it first"
+        "the lake's response has no valid {what}; upgrade the lake if it runs an older version"
     ))
 }
 
@@ -58,7 +60,7 @@ fn number(row: &SimpleQueryRow, column: &str) -> Result<u64> {
     text(row, column)?.parse().map_err(|_| strange(column))
 }
 
-/// Bytes as PostgreSQL writes them, or hexadecimal digits alone.
+/// Decodes hexadecimal digits, with or without PostgreSQL's `bytea` prefix.
 fn bytes(text: &str, column: &str) -> Result<Vec<u8>> {
     hex::decode(text.strip_prefix("\\x").unwrap_or(text)).map_err(|_| strange(column))
 }
@@ -67,14 +69,14 @@ fn hash(text: &str, column: &str) -> Result<[u8; 32]> {
     bytes(text, column)?.try_into().map_err(|_| strange(column))
 }
 
-/// A time as the lake writes it, with its zone.
+/// Parses a UTC timestamp column.
 fn time(row: &SimpleQueryRow, column: &str) -> Result<Timestamp> {
     let text = text(row, column)?;
     let moment: Moment = text.trim_end_matches("+00").parse().map_err(|_| strange(column))?;
     Ok(Timestamp(moment.micros()))
 }
 
-/// A record as the lake shows it. Of events that say where databases are it shows less than it has.
+/// Converts a row to a record. The lake redacts events that contain database addresses.
 fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let (index, leaf) = (number(row, "lake_index")?, MerkleHash(hash(text(row, "leaf")?, "leaf")?));
     let given = |column: &str| row.try_get(column).ok().flatten();
@@ -100,8 +102,8 @@ fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
     Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes()) })
 }
 
-impl Lake {
-    /// Connects as who asks.
+impl LakeReader {
+    /// Connects as the signed-in user, who must be allowed to read all records.
     pub(super) async fn connect(
         settings: &ClientSettings,
         lake: &LakeAddress,
@@ -110,13 +112,13 @@ impl Lake {
         let client = audit::connect(settings, lake).await?;
         if let Some(scope) = audit::scope(&client).await {
             return Err(Failure::no(format!(
-                "you read only what is {scope}, and evidence is of all records: members of `auditors` and `admins` may"
+                "you can read only records that are {scope}, but evidence needs all records; members of `auditors` and `admins` may export it"
             )));
         }
         Ok(Self { client, purpose: format!("writ evidence: {purpose}") })
     }
 
-    /// Hands each row of an answer on, one at a time.
+    /// Streams the rows of a query to `take`.
     async fn each(
         &self,
         query: &str,
@@ -132,7 +134,7 @@ impl Lake {
         Ok(())
     }
 
-    /// The first number of an answer; `None`: there is none.
+    /// Returns the first number in the query's result, if any.
     async fn one(&self, query: &str) -> Result<Option<u64>> {
         let mut found = None;
         let take = |row: &SimpleQueryRow| {
@@ -143,7 +145,18 @@ impl Lake {
         Ok(found)
     }
 
-    /// A checkpoint that meets a condition, put together with the heads of its sources, and the lake's key.
+    /// Returns the principal that this connection is authenticated as.
+    pub(super) async fn current_user(&self) -> Result<Option<String>> {
+        let mut user = None;
+        let take = |row: &SimpleQueryRow| {
+            user = row.get(0).map(str::to_owned);
+            Ok(())
+        };
+        self.each("SELECT current_user", take).await?;
+        Ok(user)
+    }
+
+    /// Returns the first checkpoint that matches `condition`, and the lake's public key.
     async fn checkpoint(
         &self,
         condition: &str,
@@ -172,7 +185,7 @@ impl Lake {
         Ok(found)
     }
 
-    /// What proves the records that the lake's rule removed; `None`: all are there.
+    /// Returns the proof for records removed by retention, if any were removed.
     async fn retired(&self) -> Result<Option<Retirement>> {
         if self.one("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
             return Ok(None);
@@ -184,11 +197,11 @@ impl Lake {
             Ok(())
         };
         self.each("SELECT proof FROM retirement", take).await?;
-        let signed = found.ok_or_else(|| strange("proof of the records that it has no more"))?;
+        let signed = found.ok_or_else(|| strange("proof for the records removed by retention"))?;
         Ok(Some(signed.content))
     }
 
-    /// The last record of each source among the first `records`, of which some may be gone.
+    /// Returns each source's last record among the first `records`, including removed ones.
     async fn heads(&self, records: u64, gone: Option<&Retirement>) -> Result<Vec<SourceHead>> {
         let mut heads = Vec::new();
         let query = format!(
@@ -212,19 +225,19 @@ impl Lake {
         Ok(heads)
     }
 
-    /// Waits until the lake has signed all that it has now, and something that came after `end`.
+    /// Waits for a checkpoint that covers all current records and is dated `end` or later.
     async fn signed(&self, end: Moment) -> Result<()> {
         let purpose = self.purpose.replace('\'', "''");
-        // It stands in the lake's records with the name of who asks.
+        // The lake logs this query with the user's name.
         let count = format!("SELECT max(lake_index) + 1, '{purpose}' AS purpose FROM records");
         let records = self.one(&count).await?.unwrap_or(0);
-        // This question is a record too, so there will be one.
+        // This query is itself logged, so a new checkpoint will follow.
         let signed = format!("SELECT max(tree_size) FROM checkpoints WHERE time >= '{end}'");
         let begun = Instant::now();
         while self.one(&signed).await?.unwrap_or(0) < records {
             if begun.elapsed() > SIGNED_WITHIN {
                 return Err(Failure::no(
-                    "the lake has not signed its last records, or you may not read its checkpoints: members of `auditors` and `admins` may",
+                    "timed out waiting for a signed checkpoint; only members of `auditors` and `admins` may read checkpoints",
                 ));
             }
             tokio::time::sleep(ASKED_EVERY).await;
@@ -232,7 +245,7 @@ impl Lake {
         Ok(())
     }
 
-    /// Where the lake is now.
+    /// Returns an anchor for the latest checkpoint.
     pub(super) async fn anchor(&self) -> Result<Anchor> {
         self.signed(Moment::at(0)).await?;
         let newest = self.checkpoint("ORDER BY number DESC").await?;
@@ -240,8 +253,8 @@ impl Lake {
         Ok(Anchor::of(&signed.content, &signed.key))
     }
 
-    /// The checkpoints around a period, and what stands for records that the lake has no more.
-    pub(super) async fn seals(&self, period: &Period) -> Result<(Seals, MerkleFrontier)> {
+    /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
+    pub(super) async fn seals(&self, period: &Period) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.signed(period.period_end).await?;
         let retired = self.retired().await?;
         let gone = retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
@@ -254,10 +267,10 @@ impl Lake {
         if first.is_none() && gone.size() > 0 {
             let next = self.checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
             let since = next.map_or_else(String::new, |(next, _)| {
-                format!(", and has all since {}", Moment::from(next.content.at).short())
+                format!("; the log is complete from {}", Moment::from(next.content.at).short())
             });
             return Err(Failure::no(format!(
-                "the lake has removed records of this period by its rule{since}; choose a later --from"
+                "retention has removed records of this period{since}; choose a later --from"
             )));
         }
         let last =
@@ -272,16 +285,16 @@ impl Lake {
             first.content.heads = self.heads(first.content.tree_size, retired.as_ref()).await?;
         }
         let key = key.map(|key| key.parse().map_err(|_| strange("public_key"))).transpose()?;
-        Ok((Seals { first, last, key }, gone))
+        Ok((CheckpointRange { first, last, key }, gone))
     }
 
-    /// Writes a pack of all records between two checkpoints, and of those before that it rests on.
+    /// Writes a pack with all records between the checkpoints and the earlier records that the tests need.
     pub(super) async fn pack(
         &self,
-        setup: &Setup,
-        (seals, gone): (&Seals, &MerkleFrontier),
+        setup: &ExportOptions,
+        (seals, gone): (&CheckpointRange, &MerkleFrontier),
         borders: BTreeSet<u64>,
-        beside: &Beside,
+        beside: &StagingDirectory,
     ) -> Result<Evidence> {
         let failed = |error: writ_evidence::pack::PackError| Failure::no(error.to_string());
         let create = Box::new(|name: &str| beside.create(name));

@@ -1,4 +1,4 @@
-//! `writ evidence`: packs for auditors, checked and sampled without a server.
+//! `writ evidence`: exports, verifies and samples evidence packs.
 
 mod directory;
 mod lake;
@@ -9,29 +9,30 @@ use std::path::Path;
 use serde_json::json;
 use writ_audit::PublicKey;
 use writ_evidence::sample::{Population, sample};
-use writ_evidence::verify::{self, Trusted, Verdict};
-use writ_evidence::{Anchor, Evidence, Framework, Limits, Moment, Setup, leavers};
+use writ_evidence::verify::{self, TrustRoots, VerificationReport};
+use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers};
 
-use self::directory::{Beside, Directory};
+use self::directory::{PackDirectory, StagingDirectory};
 use crate::args;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::{OutputFormat, now_micros, say, sentence};
 use crate::settings::ClientSettings;
 
-/// This program, as packs name it.
+/// This program's name and version, as recorded in packs.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
-/// Common practice where the organisation says nothing. FedRAMP has each provider set its own.
+/// Default thresholds. FedRAMP requires each provider to set its own.
 const DORMANT_DAYS: u32 = 90;
 const LEAVER_HOURS: u32 = 24;
 const REVIEW_DAYS: u32 = 92;
 
-/// Runs one of them.
+/// Runs a subcommand.
 pub(crate) async fn run(settings: &ClientSettings, command: args::Evidence) -> Result<CommandOutcome> {
     match command {
         args::Evidence::Export(export) => self::export(settings, &export).await,
         args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
         args::Evidence::Anchor { lake } => {
-            let anchor = lake::Lake::connect(settings, &lake, "anchor").await?.anchor().await?;
+            let anchor =
+                lake::LakeReader::connect(settings, &lake, "anchor").await?.anchor().await?;
             sentence(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
             Ok(CommandOutcome::Done)
         }
@@ -44,9 +45,9 @@ pub(crate) async fn run(settings: &ClientSettings, command: args::Evidence) -> R
             let verdict = checked(&dir, &trusted)?;
             let Some(evidence) = verdict.evidence.filter(|_| verdict.findings.is_empty()) else {
                 verdict.findings.iter().for_each(|finding| say!("{finding}"));
-                return Err(Failure::no("nothing is drawn from a pack that is not as it was made"));
+                return Err(Failure::no("cannot sample a pack that failed verification"));
             };
-            let drawn = sample(&Directory::new(&dir), &evidence, from, &seed, size);
+            let drawn = sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
             papers::show(settings.format, &drawn.map_err(Failure::no)?);
             Ok(CommandOutcome::Done)
         }
@@ -65,18 +66,18 @@ fn anchors(lines: &[String]) -> Result<Vec<Anchor>> {
     lines.iter().map(read).collect()
 }
 
-/// What was asked for, as a pack has it.
-fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
+/// Validates the arguments and converts them to export options.
+fn setup(export: &args::Export, now: Moment) -> Result<ExportOptions> {
     let (from, to) = (moment(&export.from)?, moment(&export.to)?);
     if from >= to {
         return Err(Failure::usage(
-            "the period ends before it begins; --to is the day after its last",
+            "--to must be later than --from; --to is the day after the period's last day",
         ));
     }
     if to > now {
         let (to, now) = (to.short(), now.short());
         return Err(Failure::usage(format!(
-            "the period is not over: it ends {to}, and now it is {now} (UTC)"
+            "the period has not ended: it ends {to}, and the time is {now} (UTC)"
         )));
     }
     let args::EvidenceLimits { dormant_days, leaver_hours, review_days, refused_burst, bulk_rows } =
@@ -88,10 +89,10 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
     };
     if !usual && [dormant_days, leaver_hours, review_days].contains(&None) {
         return Err(Failure::usage(
-            "FedRAMP has you set your own limits: give --dormant-days, --leaver-hours and --review-days",
+            "FedRAMP requires your own thresholds: set --dormant-days, --leaver-hours and --review-days",
         ));
     }
-    let limits = Limits {
+    let limits = Thresholds {
         dormant_days: dormant_days.unwrap_or(DORMANT_DAYS),
         leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS),
         review_days: review_days.unwrap_or(REVIEW_DAYS),
@@ -102,28 +103,38 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
         let bytes = std::fs::read(path).map_err(|error| file(path, error))?;
         leavers::parse(&bytes).map_err(|error| Failure::usage(error.to_string()))
     };
-    let setup = Setup {
+    let setup = ExportOptions {
         framework,
         settings: limits.settings(from, to),
         with_text: export.with_text,
         leavers: export.leavers.as_ref().map(read).transpose()?,
         published_at: export.published_at.as_ref().map(ToString::to_string),
+        organization: export.organization.clone(),
+        system: export.system.clone(),
+        preparer: export.preparer.clone(),
         made_at: now,
         made_by: VERSION.to_owned(),
     };
     setup
         .fault()
-        .map_or(Ok(setup), |fault| Err(Failure::usage(format!("no pack is made: {fault}"))))
+        .map_or(Ok(setup), |fault| Err(Failure::usage(format!("invalid export options: {fault}"))))
 }
 
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
-    let setup = setup(export, Moment::at(now_micros()))?;
+    let mut setup = setup(export, Moment::at(now_micros()))?;
     let borders = anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
-    let beside = Beside::of(&export.out)?;
+    let beside = StagingDirectory::of(&export.out)?;
     let period = &setup.settings;
     let purpose = format!("export for {} to {}", period.period_start, period.period_end);
-    let lake = lake::Lake::connect(settings, &export.lake, &purpose).await?;
+    let lake = lake::LakeReader::connect(settings, &export.lake, &purpose).await?;
     let (seals, gone) = lake.seals(period).await?;
+    if setup.preparer.is_none() {
+        setup.preparer = lake.current_user().await?;
+        if setup.fault().is_some() {
+            // The user name is too long for the report.
+            setup.preparer = None;
+        }
+    }
     let evidence = lake.pack(&setup, (&seals, &gone), borders, &beside).await?;
     beside.done()?;
     summary(settings.format, &export.out, &evidence);
@@ -134,71 +145,91 @@ fn summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
     let incomplete = evidence.incomplete();
     let exceptions = evidence.exceptions();
     let doubts: Vec<String> = evidence.doubts.iter().map(ToString::to_string).collect();
-    let complete = match (doubts.first(), incomplete.is_empty()) {
-        (Some(doubt), _) => format!("DO NOT RELY ON IT: {doubt}"),
-        (None, true) => "every record of the period is in it".to_owned(),
-        (None, false) => format!("not complete: {}", incomplete.join("; ")),
-    };
     let records = evidence.seals.end() - evidence.seals.begin();
-    let text = format!(
-        "{}: {records} records, {exceptions} exceptions; {complete}",
-        out.join("report.html").display()
-    );
-    let json = json!({"out": out, "records": records, "exceptions": exceptions, "incomplete": incomplete, "doubts": doubts});
+    let conclusion = evidence.conclusion();
+    let mut lines = vec![format!("Exported {records} audit records to {}.", out.display())];
+    lines.extend(doubts.iter().map(|doubt| format!("DO NOT RELY ON THIS PACK: {doubt}")));
+    lines.push(format!("Conclusion: {conclusion}"));
+    if !incomplete.is_empty() {
+        lines.push(format!("Completeness: {}.", incomplete.join("; ")));
+    }
+    lines.push(format!("Report: {} (also .html and .xlsx)", out.join("report.pdf").display()));
+    let text = lines.join("\n");
+    let json = json!({"out": out, "records": records, "conclusion": conclusion, "exceptions": exceptions, "incomplete": incomplete, "doubts": doubts});
     sentence(format, &text, &json);
 }
 
-/// What comes of checking a pack with what somebody trusts.
-fn checked(dir: &Path, trusted: &args::Trusted) -> Result<Verdict> {
+/// Verifies a pack against the given key and anchors.
+fn checked(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
     let key = |path: &std::path::PathBuf| {
         let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
         text.parse::<PublicKey>().map_err(|error| file(path, error))
     };
     let keys: Vec<PublicKey> = trusted.key.iter().map(key).collect::<Result<_>>()?;
     let anchors = anchors(&trusted.anchor)?;
-    let trusted = Trusted { keys: &keys, anchors: &anchors, version: VERSION };
-    verify::verify(&Directory::new(dir), &trusted)
-        .map_err(|error| Failure::no(format!("{} is no pack: {error}", dir.display())))
+    let trusted = TrustRoots { keys: &keys, anchors: &anchors, version: VERSION };
+    verify::verify(&PackDirectory::new(dir), &trusted).map_err(|error| {
+        Failure::no(format!("cannot read evidence pack {}: {error}", dir.display()))
+    })
 }
 
 fn verify(settings: &ClientSettings, dir: &Path, trusted: &args::Trusted) -> Result<CommandOutcome> {
     let verdict = checked(dir, trusted)?;
     let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
-    let sound = findings.is_empty();
+    let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
-        Some(evidence) if sound => {
-            let last = &evidence.seals.last;
-            let whose = match (&trusted.key, &evidence.seals.key) {
-                (Some(_), _) => "The key is yours.",
-                (None, Some(_)) => {
-                    "The key is the one in the pack; with --key FILE it is one that you trust."
-                }
-                (None, None) => {
-                    "The key is not in the pack: the signature was NOT checked. Give it with --key FILE."
-                }
-            };
-            let not_proven = match evidence.not_proven() {
-                which if which.is_empty() => String::new(),
-                which => format!(
-                    "\nNOT proven, but the word of whoever exported it, is what these say, and that they are of this kind: {}. A part of them was left out.",
-                    which.join("; ")
-                ),
-            };
-            let erased = match evidence.counts.bare {
-                count if count > 0 && evidence.setup.with_text => format!(
-                    "\nRecords without their texts and values: {count}. That the lake erased them is NOT proven here: see its table `erasures`."
-                ),
-                _ => String::new(),
-            };
-            format!(
-                "All {} records are in their places by checkpoint {} of {}, which names key {}; everything else follows from them.{not_proven}{erased}\n{whose}",
-                last.content.tree_size, last.content.number, last.content.lake, last.key
-            )
+        Some(evidence) if is_intact => {
+            verified_text(evidence, &verdict.unverified_files, trusted.key.is_some())
         }
-        _ => format!("{}\nThis pack is NOT as it was made.", findings.join("\n")),
+        _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
     let not_proven = verdict.evidence.as_ref().map(Evidence::not_proven).unwrap_or_default();
-    let json = json!({ "intact": sound, "findings": findings, "not_proven": not_proven });
+    let json = json!({
+        "intact": is_intact,
+        "findings": findings,
+        "not_proven": not_proven,
+        "unverified_files": verdict.unverified_files,
+    });
     sentence(settings.format, &text, &json);
-    Ok(if sound { CommandOutcome::Done } else { CommandOutcome::No })
+    Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Describes what a successful verification proved, and what it did not.
+fn verified_text(evidence: &Evidence, unverified_files: &[String], has_key: bool) -> String {
+    let last = &evidence.seals.last;
+    let mut lines = vec![format!(
+        "Verified {} records against checkpoint {} of {} (key {}). The populations and test results match the records.",
+        last.content.tree_size, last.content.number, last.content.lake, last.key
+    )];
+    lines.push(if unverified_files.is_empty() {
+        "Every document matches the records.".to_owned()
+    } else {
+        format!(
+            "NOT verified: this is a format 1 pack, so these documents were compared only with its unsigned manifest: {}. Run verify-evidence.py to re-create them from the records.",
+            unverified_files.join(", ")
+        )
+    });
+    let redacted = evidence.not_proven().join("; ");
+    if !redacted.is_empty() {
+        lines.push(format!(
+            "NOT verified: the type and content of these redacted records rely on the preparer: {redacted}."
+        ));
+    }
+    if evidence.counts.bare > 0 && evidence.setup.with_text {
+        lines.push(format!(
+            "NOT verified: {} records lack their SQL text and values. Compare this number with the lake's table `erasures`.",
+            evidence.counts.bare
+        ));
+    }
+    let key = match (has_key, evidence.seals.key.is_some()) {
+        (true, _) => "The signatures match the key that you provided.",
+        (false, true) => {
+            "The key came from the pack. Use --key FILE to check against a key that you trust."
+        }
+        (false, false) => {
+            "The pack contains no key, so signatures were NOT checked. Use --key FILE."
+        }
+    };
+    lines.push(key.to_owned());
+    lines.join("\n")
 }

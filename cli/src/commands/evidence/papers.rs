@@ -1,7 +1,7 @@
-//! Samples as working papers.
+//! Prints samples as audit working papers.
 
 use serde_json::json;
-use writ_evidence::sample::{Approved, Paper, Sample};
+use writ_evidence::sample::{ApprovalCheck, Sample, WorkingPaper};
 
 use crate::output::{OutputFormat, document, say};
 
@@ -9,17 +9,17 @@ fn yes(is: bool) -> &'static str {
     if is { "yes" } else { "NO" }
 }
 
-/// Prints what was drawn: for people, or with the hashes of each proof.
+/// Prints a sample. The JSON form includes the hashes of each proof.
 pub(super) fn show(format: OutputFormat, sample: &Sample) {
     if format == OutputFormat::Json {
         return document(&json!(sample));
     }
     let Sample { seed, population, papers } = sample;
-    say!("{} of {population} statements, drawn by `{seed}`", papers.len());
+    say!("{} of {population} statements, selected with seed `{seed}`", papers.len());
     papers.iter().for_each(paper);
 }
 
-fn paper(paper: &Paper) {
+fn paper(paper: &WorkingPaper) {
     let row = &paper.statement;
     let who = row.actor_user.as_deref().unwrap_or("nobody");
     let for_whom = match &*row.on_behalf_of {
@@ -27,37 +27,35 @@ fn paper(paper: &Paper) {
         others => format!(" for {others}"),
     };
     say!("\n{}  (record {})", row.statement_id, row.lake_index);
-    say!("  asked     {} by {who}{for_whom}", row.time.short());
-    say!("  what      {} on {} ({})", row.statement_kinds, row.database, row.environment);
+    say!("  submitted {} by {who}{for_whom}", row.time.short());
+    say!("  statement {} on {} ({})", row.statement_kinds, row.database, row.environment);
     if let Some(text) = &row.statement_text {
         say!("  text      {text}");
     }
-    say!("  decided   {}, {} by {}", row.decision, row.effect, row.rules);
+    say!("  decision  {}, {} by {}", row.decision, row.effect, row.rules);
     match &paper.approved {
         None => say!("  approval  none was used"),
-        Some(Approved { approval, before, by_others, same_digest }) => {
+        Some(ApprovalCheck { approval, before, by_others, same_digest }) => {
             let by = approval.approved_by.as_deref().unwrap_or("nobody");
-            let same = same_digest.map_or("not told", yes);
+            let same = same_digest.map_or("unknown", yes);
             say!("  approval  {} by {by}", approval.approval_id);
             say!(
-                "            before it ran: {}; by somebody else: {}; ran as approved: {same}",
+                "            before it ran: {}; independent approver: {}; ran as approved: {same}",
                 yes(*before),
                 yes(*by_others)
             );
         }
     }
     let ended = match (&row.sqlstate, row.ended_at) {
-        (_, None) => "not known".to_owned(),
+        (_, None) => "unknown".to_owned(),
         (Some(state), Some(at)) => format!("error {state}, {}", at.short()),
         (None, Some(at)) => format!("{} rows, {}", row.rows.unwrap_or(0), at.short()),
     };
     say!("  outcome   {ended}");
     let holds = match (paper.proven, paper.says_proven) {
-        (false, _) => "DOES NOT HOLD",
-        (true, true) => "holds",
-        (true, false) => {
-            "holds for the record; without its text, what it says is the exporter's word"
-        }
+        (false, _) => "INVALID",
+        (true, true) => "valid",
+        (true, false) => "valid, but the record is redacted, so its content is not verified",
     };
     say!("  proof     leaf {}, {} hashes: {holds}", paper.leaf, paper.proof.len());
 }

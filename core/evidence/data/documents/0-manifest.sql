@@ -1,19 +1,21 @@
--- What day.sql made goes.
+-- Drops the temporary tables of day.sql.
 PRAGMA temp_store = DEFAULT;
 
--- The manifest has these fields and no others, each of its kind: a limit that is a text would be met by every number, and a time that is any
--- text would stand in the report as it is. In the pattern @ is a time, # a number, % a text and & hexadecimal digits.
+-- The manifest must have exactly these fields and types: a threshold given as text would compare wrongly, and free text would appear in the report.
+-- In the pattern, @ is a time, # a number, % a string, ~ a name and & hexadecimal digits.
 WITH shape (pattern) AS (
-    SELECT '\A{"format":1,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
+    SELECT '\A{"format":2,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
         || '"leaver_hours":#,"review_days":#,"refused_burst":#,"bulk_rows":#,"outcome_before":@},"with_text":(true|false),'
-        || '"leavers":(null|\[({"person":%,"left":@(,"returned":@)?},?)*\]),("published_at":"https?://[^"]*",)?"made_at":@,'
+        || '"leavers":(null|\[({"person":%,"left":@(,"returned":@)?},?)*\]),("published_at":"https?://[^"]*",)?'
+        || '("organization":~,)?("system":~,)?("preparer":~,)?"made_at":@,'
         || '"made_by":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|&),"tables":{[^{}]*},'
         || '"files":\[({"name":%,"bytes":\d+,"sha256":&},?)*\]}\Z'
 ), written (pattern) AS (
-    SELECT replace(replace(replace(replace(pattern, '@', '"[0-9T:.-]{26}"'), '#', '[0-9]{1,10}'), '%', '"([^"\\]|\\.)*"'), '&', '"[0-9a-f]+"')
+    SELECT replace(replace(replace(replace(replace(pattern, '~', '"([^"\\]|\\["\\]){1,120}"'),
+        '@', '"[0-9T:.-]{26}"'), '#', '[0-9]{1,10}'), '%', '"([^"\\]|\\.)*"'), '&', '"[0-9a-f]+"')
     FROM shape
 )
-SELECT wrong(name, 'it is not written as `writ` writes it')
+SELECT wrong(name, 'file is not in canonical form')
 FROM files, written
 WHERE name = 'manifest.json' AND (
     replaced(json(text), pattern, '') <> ''

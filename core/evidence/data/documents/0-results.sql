@@ -1,29 +1,29 @@
--- The files of this directory say how the report, results.json and the documents for OSCAL and FedRAMP follow from the tables. They are for
--- SQLite: verify-evidence.py runs them in the order of their names, after those of tables/ and queries/, and holds each row of `documents`
--- against the pack. It gives them these functions beside those of tables/:
---   shown(text, most)           at most so many letters of a text, as HTML has them; what the PDF has no sign for is written as \u{65e5}
---   short(time)                 a time as people read it
---   replaced(text, pattern, by) with a regular expression of Python
---   matches(text, pattern)      what it finds, or the groups of that, as a list in JSON
---   pretty(json)                with two spaces for each level
---   digest(text)                SHA-256, in hex
---   own()                       that of the script itself
---   id(name)                    the UUID that this pack has for a name
--- A text that comes from a record is given to them as a BLOB: as TEXT it would end at its first zero.
+-- The files in this directory derive the report, results.json and the OSCAL and FedRAMP documents from the tables. verify-evidence.py runs them in
+-- SQLite in name order, after tables/ and queries/, and compares each row of `documents` with the pack. It adds these functions:
+--   shown(text, most)           truncates and HTML-escapes text; characters that the PDF fonts lack become \u{65e5}
+--   short(time)                 formats a time for display
+--   replaced(text, pattern, by) replaces matches of a Python regular expression
+--   matches(text, pattern)      returns the matches or their groups as a JSON array
+--   pretty(json)                indents JSON by two spaces
+--   digest(text)                SHA-256 in hexadecimal
+--   own()                       the script's own SHA-256
+--   id(name)                    the pack's UUID for a name
+-- Text from records is passed as a BLOB, because TEXT would end at the first NUL.
 
--- What a file has to be; `there`: what of it is compared, where that is not all of it.
+-- The expected content of each file. `there` is the value to compare it with, if that is not the whole file.
 CREATE TABLE documents (file, due, there);
 
 CREATE TABLE pack AS
 SELECT manifest.text ->> '$.setup.framework' AS framework, manifest.text ->> '$.setup.made_at' AS made_at,
     manifest.text ->> '$.setup.made_by' AS made_by, manifest.text ->> '$.setup.published_at' AS published_at,
     manifest.text ->> '$.setup.with_text' AS with_text, json_type(manifest.text, '$.setup.leavers') = 'array' AS has_leavers,
-    short(period_start) || ' to ' || short(period_end) AS period
+    manifest.text ->> '$.setup.organization' AS organization, manifest.text ->> '$.setup.system' AS system,
+    manifest.text ->> '$.setup.preparer' AS preparer, short(period_start) || ' to ' || short(period_end) AS period
 FROM files manifest, settings WHERE name = 'manifest.json';
 
 INSERT INTO documents SELECT name, pretty(text), NULL FROM files WHERE name = 'manifest.json';
 
--- What the result of each test means, and which table it looks at; in the order of the report.
+-- The kind and table of each test, in report order.
 CREATE TABLE kinds (id, kind, population);
 INSERT INTO kinds VALUES
     ('nothing-lost', 'completeness', 'streams'),
@@ -53,31 +53,91 @@ INSERT INTO kinds VALUES
     ('refused-commands', 'review', 'refused_commands'),
     ('log-readers', 'review', 'record_reads');
 
--- What each test found in the whole period, numbered.
+-- The items of each test for the whole period, numbered.
 CREATE TABLE items AS SELECT id, item, row_number() OVER (PARTITION BY id ORDER BY item) AS n FROM found WHERE day IS NULL;
 CREATE INDEX items_by_test ON items (id, n);
 
--- A test's file has a line each for its question, its cases and what it finds.
+-- A test's file has three lines: the title, the population query and the item query.
 CREATE TABLE checks AS
-SELECT kinds.rowid AS n, id, kind, population, replaced(text, '-- (.*)\n.*\n.*\n', '\1') AS question,
+SELECT kinds.rowid AS n, id, kind, population, replaced(text, '-- (.*)\n.*\n.*\n', '\1') AS title,
+    (SELECT text -> printf('$."%s"', kinds.id) ->> 'population' FROM files WHERE name = 'documents/tests.json') AS unit,
+    (SELECT text -> printf('$."%s"', kinds.id) ->> 'procedure' FROM files WHERE name = 'documents/tests.json') AS procedure,
     replaced(text, '.*\n.*\n(.*);\n', '\1') AS sql, has_leavers OR id NOT GLOB 'leaver-*' AS is_run,
     (SELECT cases FROM cases WHERE id = kinds.id AND day IS NULL) AS cases, (SELECT count(*) FROM items WHERE id = kinds.id) AS items
 FROM kinds JOIN files ON name = 'queries/' || id || '.sql', pack ORDER BY n;
 
+-- Databases whose connection counter was not read after the period ended: a late direct connection is not counted yet.
+CREATE TABLE uncounted AS
+SELECT database FROM sessions UNION SELECT database FROM server_sessions
+EXCEPT SELECT database FROM readings WHERE server IN (SELECT server FROM readings, settings WHERE counted IS NOT NULL AND at >= us(period_end))
+ORDER BY 1;
+
 CREATE TABLE tests AS
+WITH judged AS (
+    SELECT *, CASE WHEN kind = 'review' AND cases > 0 THEN 'manual_review'
+                   WHEN items > 0 THEN 'exceptions_noted'
+                   WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted) OR EXISTS (
+                       SELECT 1 FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges OR unsure > 0))
+                       THEN 'inconclusive'
+                   ELSE iif(cases = 0, 'not_tested', 'no_exceptions') END AS status
+    FROM checks WHERE is_run
+)
 SELECT *,
-    CASE WHEN items = 0 AND cases = 0 THEN 'no case'
-         WHEN kind = 'review' THEN iif(items = 0, 'nothing', printf('%,d', items)) || ' to judge'
-         WHEN kind = 'exception' THEN iif(items = 0, 'no', printf('%,d', items)) || iif(items > 1, ' exceptions', ' exception')
-         ELSE iif(items = 0, 'yes', printf('no (%,d listed)', items)) END AS result,
-    CASE WHEN items = 0 THEN iif(cases = 0 OR kind = 'review', 'soft', 'good') ELSE iif(kind = 'review', 'look', 'bad') END AS tone
-FROM checks WHERE is_run ORDER BY n;
+    CASE status WHEN 'no_exceptions' THEN 'No exceptions noted' WHEN 'inconclusive' THEN 'Inconclusive' WHEN 'not_tested' THEN 'No occurrences'
+        WHEN 'exceptions_noted' THEN printf('%,d %s%s noted', items, iif(kind = 'exception', 'exception', 'gap'), iif(items > 1, 's', ''))
+        ELSE iif(items = 0, 'Nothing', printf('%,d item%s', items, iif(items > 1, 's', ''))) || ' to review' END AS result,
+    CASE WHEN status = 'no_exceptions' THEN 'good' WHEN status = 'exceptions_noted' THEN 'bad'
+         WHEN status = 'inconclusive' OR items > 0 THEN 'look' ELSE 'soft' END AS tone
+FROM judged ORDER BY n;
+
+-- The user, time and object of each item. If several rows match an item, the earliest is used.
+CREATE TABLE details AS
+WITH candidates (population, test, item, time, user, object) AS (
+    SELECT 'statements', NULL, statement_id, time, actor_user,
+        'Database ' || database || ': ' || statement_kinds || ' (statement ' || statement_id || ')'
+    FROM statements WHERE statement_id IN (SELECT item FROM items)
+    UNION ALL SELECT 'sessions', NULL, session_id, time, actor_user, 'Database ' || database || ' (session ' || session_id || ')' FROM sessions
+    UNION ALL SELECT 'access', NULL, actor_user || ' ' || database || '.' || relation_name || '.' || column_name, time, actor_user,
+        'Column ' || database || '.' || relation_name || '.' || column_name
+    FROM access WHERE effect = 'forwarded' AND operation = 'read' AND tag IS NOT NULL AND masked = FALSE
+    UNION ALL SELECT 'connections_refused', NULL, claimed_user, time, claimed_user, 'Database ' || database || ', from ' || client_address
+    FROM connections_refused
+    UNION ALL SELECT 'record_reads', NULL, reader, time, reader, 'Audit log' FROM record_reads
+    UNION ALL SELECT 'approvals', NULL, approval_id, time, actor_user,
+        'Request ' || approval_id || ', approved by ' || coalesce(nullif(approved_by, ''), 'nobody') FROM approvals
+    UNION ALL SELECT 'approval_uses', NULL, approval_id || ' ' || session_id, uses.used_at, approvals.actor_user,
+        'Statement run under request ' || approval_id || ' (session ' || session_id || ')'
+    FROM approval_uses uses LEFT JOIN approvals USING (approval_id)
+    UNION ALL SELECT 'account_changes', NULL, event_seq || '', time, actor, 'Account ' || subject || ': ' || replace(kind, '_', ' ')
+    FROM account_changes
+    UNION ALL SELECT 'rule_changes', NULL, event_seq || '', time, actor, 'Configuration (' || replace(kind, '_', ' ') || '): ' || summary
+    FROM rule_changes
+    UNION ALL SELECT 'refused_commands', NULL, actor || ' ' || command, time, actor, 'Command: ' || command FROM refused_commands
+    UNION ALL SELECT 'accounts', id, principal, iif(id GLOB 'leaver-*', left_at, period_end), principal, CASE id
+        WHEN 'leaver-disabled' THEN 'Account not disabled' || coalesce(' until ' || short(disabled_at), '')
+        WHEN 'leaver-silent' THEN printf('Account used after termination (sessions: %d)', sessions_after_leaving)
+        WHEN 'dormant' THEN printf('Account unused for %d days', idle_days)
+        WHEN 'reviewed' THEN printf('Account not reviewed for %d days', review_age_days)
+        ELSE 'Agent account created by ' || added_by END
+    FROM accounts, settings, kinds WHERE population = 'accounts'
+    UNION ALL SELECT 'streams', NULL, source, period_end, 'System', 'Audit log of ' || source FROM streams, settings
+    UNION ALL SELECT 'server_sessions', NULL, database || ' ' || day, max(day || 'T00:00:00.000000', period_start), '',
+        'Database ' || database || '; see its server log for that day' FROM server_sessions, settings
+    UNION ALL SELECT 'server_roles', NULL, database || ' ' || role, period_end, role, 'Login role on database ' || database
+    FROM server_roles, settings
+), ranked AS (
+    SELECT items.id, items.n, time, coalesce(nullif(user, ''), 'Unidentified') AS user, object,
+        row_number() OVER (PARTITION BY items.id, items.n ORDER BY time, coalesce(nullif(user, ''), 'Unidentified'), object) AS rank
+    FROM candidates JOIN items USING (item) JOIN kinds ON kinds.id = items.id
+    WHERE kinds.population = candidates.population AND coalesce(test, items.id) = items.id
+)
+SELECT id, n, time, user, object FROM ranked WHERE rank = 1 ORDER BY id, n;
 
 CREATE TABLE tests_not_run AS
-SELECT id, question, 'no list of leavers was given' AS why, 'the personnel system; export again with --leavers FILE' AS elsewhere
+SELECT id, title, 'No termination list was provided' AS why, 'HR system; export again with --leavers FILE' AS elsewhere
 FROM checks WHERE NOT is_run ORDER BY n;
 
--- The framework, with the controls that records say something about, and the others.
+-- The framework, with its in-scope and out-of-scope controls.
 CREATE TABLE framework AS
 SELECT value ->> 'title' AS title, value AS json FROM files, json_each(text), pack WHERE name = 'documents/controls.json' AND key = framework;
 
@@ -92,34 +152,41 @@ CREATE TABLE other_controls AS
 SELECT value ->> 'id' AS id, coalesce(value ->> 'why', '') AS why, coalesce(value ->> 'elsewhere', '') AS elsewhere
 FROM framework, json_each(framework.json, '$.not_shown');
 
--- Why the period is not complete; no row: it is.
+-- The reasons that the audit log may be incomplete.
 CREATE TABLE incomplete AS
-SELECT printf('accounts, edges and approvals of the control plane''s events %d to %d are not known: the lake has them no more, or they were left out',
+SELECT printf('administrative events %d to %d are missing, so some accounts, gateways and approvals may be unknown',
               before + 1, max(event_seq - 1, 0)) AS words
 FROM (SELECT * FROM events_missing ORDER BY event_seq LIMIT 1)
 UNION ALL
-SELECT 'records begin on ' || short(earliest) || ' only'
+SELECT 'the audit log only starts at ' || short(earliest)
 FROM (SELECT min(earliest) AS earliest FROM sources WHERE is_from_the_begin), settings WHERE earliest > period_start
 UNION ALL
-SELECT CASE id WHEN 'nothing-lost' THEN 'records were lost by ' || names
-               WHEN 'nothing-late' THEN 'nothing came from ' || names || ' after the period ended: idle or silent'
-               WHEN 'outcome-known' THEN 'of ' || items || ' statements it is not known how they ended'
-               WHEN 'nobody-went-around' THEN 'sessions went around Writ (' || names || ')'
-               ELSE 'whether any went around Writ cannot be told for ' || names || iif(items > 3, ', …', '') END
+SELECT CASE id WHEN 'nothing-lost' THEN 'audit records were lost'
+               WHEN 'nothing-late' THEN 'a gateway has not reported since the period ended'
+               WHEN 'outcome-known' THEN 'some statements have no recorded outcome'
+               WHEN 'nobody-went-around' THEN 'connections bypassed Writ'
+               ELSE 'connection counts could not be reconciled' END
+    || ' (' || iif(id = 'outcome-known', items, names || iif(items > 3, ', …', '')) || ')'
 FROM (SELECT *, (SELECT group_concat(item, ', ') FROM items WHERE id = tests.id AND n <= 3) AS names FROM tests)
-WHERE kind = 'completeness' AND items > 0;
+WHERE kind = 'completeness' AND items > 0
+UNION ALL
+SELECT printf('some connections started while a counter was being read and could not be reconciled (%d)', unsure)
+FROM (SELECT sum(unsure) AS unsure FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges) WHERE unsure > 0
+UNION ALL
+SELECT 'a connection counter has not been read since the period ended (' || names || iif(total > 3, ', …', '') || ')'
+FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM uncounted) WHERE total > 0;
 
--- Records that stand in the pack without a part, by what the script calls them.
+-- Counts of redacted records.
 CREATE TABLE not_proven AS
-WITH called (what, one, many, fields) AS (VALUES
-    ('statement', 'statement', 'statements', 'who, for whom, when, where, what was used, the decision, the approval'),
-    ('question', 'question to the lake', 'questions to the lake', 'who, when'),
-    ('approval_requested', 'request for approval', 'requests for approval', 'who, for whom, when, the digest of what was asked for'),
-    ('password_set', 'password that was set', 'passwords that were set', 'whose, by whom, when'),
-    ('database_set', 'change to a database', 'changes to databases', 'which, by whom, when'))
-SELECT count, printf('%d %s (%s)', count, iif(count = 1, one, many), fields) AS words FROM called CROSS JOIN counts USING (what);
+WITH called (what, one, many) AS (VALUES
+    ('statement', 'SQL statement', 'SQL statements'),
+    ('question', 'audit log query', 'audit log queries'),
+    ('approval_requested', 'approval request', 'approval requests'),
+    ('password_set', 'password change', 'password changes'),
+    ('database_set', 'database configuration change', 'database configuration changes'))
+SELECT count, printf('%d %s', count, iif(count = 1, one, many)) AS words FROM called CROSS JOIN counts USING (what);
 
--- Of somebody who is on the list more than once, as it is written for the last time that they left.
+-- People on the termination list who have no account, as spelled in their latest entry.
 CREATE TABLE unknown_leavers AS
 SELECT written FROM (
     SELECT *, row_number() OVER (PARTITION BY person ORDER BY left_at DESC, leavers.rowid) AS n FROM leavers, settings WHERE left_at < period_end
@@ -130,7 +197,10 @@ INSERT INTO documents SELECT 'results.json', pretty(json_object(
     'doubts', json_array(),
     'incomplete', (SELECT json_group_array(words) FROM incomplete),
     'not_proven', (SELECT json_group_array(words) FROM not_proven),
-    'tests', (SELECT json_group_array(json_object('id', id, 'kind', kind, 'question', question, 'population', population, 'cases', cases,
-                                                  'items', (SELECT json_group_array(item) FROM items WHERE id = tests.id))) FROM tests),
-    'not_shown', (SELECT json_group_array(json_object('id', id, 'question', question, 'why', why, 'elsewhere', elsewhere)) FROM tests_not_run),
+    'tests', (SELECT json_group_array(json_object(
+        'id', id, 'kind', kind, 'title', title, 'population', population, 'status', status, 'cases', cases,
+        'items', (SELECT json_group_array(item) FROM items WHERE id = tests.id),
+        'details', (SELECT json_group_array(json_object('time', time, 'user', user, 'object', object)) FROM details WHERE id = tests.id)))
+        FROM tests),
+    'not_shown', (SELECT json_group_array(json_object('id', id, 'title', title, 'why', why, 'elsewhere', elsewhere)) FROM tests_not_run),
     'leavers_without_account', (SELECT json_group_array(written) FROM unknown_leavers))), NULL;

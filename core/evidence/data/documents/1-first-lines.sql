@@ -1,4 +1,4 @@
--- The first lines of the report, in pieces of one tone each. Those without a word are its first sentence.
+-- Page 1 of the report, as styled spans. `word` is the label; the introduction has none.
 CREATE TABLE pieces (word, tone, text);
 
 CREATE TABLE sizes AS
@@ -8,74 +8,63 @@ SELECT (SELECT count(*) FROM accounts) AS accounts, (SELECT count(*) FROM sessio
     (SELECT coalesce(sum(count), 0) FROM counts WHERE what = 'bare') AS bare,
     (SELECT sum(iif(place = 'last', size, -size)) FROM checkpoints) AS records;
 
-WITH told AS (
-    SELECT count(*) AS days, sum(counted_by_server) AS counted, sum(opened_by_edges) AS through, sum(unsure) AS unsure
-    FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges
-), days AS (
-    SELECT id, (SELECT group_concat(item, ', ') FROM items WHERE id = tests.id AND n <= 5) || iif(items > 5, printf(' and %d more', items - 5), '')
-        AS named FROM tests WHERE items > 0
-), untold AS (
-    SELECT named FROM days, told WHERE id = 'server-count-usable' AND days > 0
-)
 INSERT INTO pieces
-SELECT '', 'bad', 'Whether anybody reached a database without Writ cannot be told: no server''s own count of sessions can be compared.'
-FROM told WHERE days = 0
-UNION ALL SELECT '', iif(counted = through, iif(unsure > 0, 'look', 'good'), 'bad'),
-    printf('The databases counted %,d sessions, %,d came through Writ', counted, through)
-FROM told WHERE days > 0
-UNION ALL SELECT '', NULL, '.' || coalesce((SELECT ' The others went around it (database, day): ' || named || '.' FROM days
-                                            WHERE id = 'nobody-went-around'), '') FROM told WHERE days > 0
-UNION ALL SELECT '', NULL, printf(' Not sure: %,d, opened while the count was read; so many could have gone around unseen.', unsure)
-FROM told WHERE unsure > 0
-UNION ALL SELECT '', 'bad', ' It cannot be told for ' || named FROM untold
-UNION ALL SELECT '', NULL, ': a counter was reset or fell, nobody counted, or a pooler is between.' FROM untold;
+SELECT '', NULL, 'This report tests the controls over access to the databases in scope. It was generated from the audit log of Writ, a gateway '
+    || 'that authorizes and records each database statement. It is evidence for an audit, not an auditor''s opinion.'
+UNION ALL SELECT 'Organization', NULL, coalesce(organization, 'Not stated') FROM pack
+UNION ALL SELECT 'System', NULL, coalesce(system, 'PostgreSQL databases accessed through Writ') FROM pack
+UNION ALL SELECT 'Period', NULL, period || ' (UTC, end exclusive)' FROM pack;
 
-INSERT INTO pieces SELECT 'Period', NULL, period || ', the end excluded (UTC)' FROM pack;
-
-WITH databases AS (SELECT DISTINCT database FROM sessions WHERE database <> '' ORDER BY database)
+WITH databases AS (SELECT database FROM sessions UNION SELECT database FROM server_sessions EXCEPT SELECT '' ORDER BY 1)
 INSERT INTO pieces
-SELECT 'Scope', NULL, printf('databases %s%s; %,d %s, %,d %s, %,d %s',
+SELECT 'Scope', NULL, printf('Databases: %s%s. Activity: %,d account%s, %,d client session%s, %,d SQL statement%s.',
     coalesce((SELECT group_concat(substr(database, 1, 120) || iif(length(database) > 120, '…', ''), ', ') FROM (SELECT * FROM databases LIMIT 6)),
              'none'),
-    (SELECT iif(count(*) > 6, printf(' and %d more', count(*) - 6), '') FROM databases), accounts, iif(accounts = 1, 'account', 'accounts'),
-    sessions, iif(sessions = 1, 'session of a client', 'sessions of clients'), statements, iif(statements = 1, 'statement', 'statements'))
-FROM sizes;
+    (SELECT iif(count(*) > 6, printf(' and %d more', count(*) - 6), '') FROM databases), accounts, iif(accounts = 1, '', 's'),
+    sessions, iif(sessions = 1, '', 's'), statements, iif(statements = 1, '', 's'))
+FROM sizes
+UNION ALL SELECT 'Prepared by', NULL, coalesce(preparer, 'Not stated') || ', on ' || substr(made_at, 1, 10) FROM pack;
 
-WITH whole AS (
-    SELECT *, (SELECT group_concat(words, '; ') FROM incomplete) AS missing, printf('%,d source%s', streams, iif(streams = 1, '', 's')) AS sources
-    FROM sizes
-)
-INSERT INTO pieces
-SELECT 'Complete', iif(missing IS NULL, 'good', 'bad'), iif(missing IS NULL, 'Yes', 'Not fully') FROM whole
-UNION ALL SELECT 'Complete', NULL, iif(missing IS NULL, printf(': all %,d records that %s wrote are here, none is missing', records, sources),
-                                       ': ' || missing || printf('. Otherwise all %,d records of %s are here', records, sources)) FROM whole
-UNION ALL SELECT 'Complete', NULL, '; ' FROM whole WHERE partial > 0
-UNION ALL SELECT 'Complete', 'look', printf('%,d on trust', partial) FROM whole WHERE partial > 0;
-
-WITH exceptions AS (
-    SELECT sum(items) AS items, sum(items > 0) AS failed, sum(cases > 0) AS tried, sum(cases = 0) AS idle FROM tests WHERE kind = 'exception'
-)
-INSERT INTO pieces
-SELECT 'Exceptions', iif(items = 0, 'good', 'bad'), iif(items = 0, 'none', printf('%,d', items)) FROM exceptions WHERE items + tried > 0
-UNION ALL SELECT 'Exceptions', NULL, CASE WHEN items > 0 THEN printf(', found by %d of %d tests', failed, tried)
-                                          WHEN tried > 0 THEN printf(' in %d test%s', tried, iif(tried = 1, '', 's'))
-                                          ELSE 'not told' END FROM exceptions
-UNION ALL SELECT 'Exceptions', NULL, printf('; for %d test%s there was no case, which is no pass', idle, iif(idle = 1, '', 's'))
-FROM exceptions WHERE idle > 0;
+CREATE TABLE overall AS
+SELECT sum(items) AS items, sum(items > 0) AS failed, sum(cases > 0) AS tested, sum(cases = 0) AS empty,
+    group_concat('"' || title || '" (' || items || ')', '; ') FILTER (WHERE items > 0) AS list,
+    (SELECT group_concat(words, '; ') FROM incomplete) AS gaps
+FROM tests WHERE kind = 'exception';
 
 INSERT INTO pieces
-SELECT 'Not shown', NULL, question || ' (' || why || '). ' FROM tests_not_run
-UNION ALL SELECT 'Not shown', NULL, printf('Access to databases says nothing about the controls %s%s; a table below says where to look',
+SELECT 'Conclusion', CASE WHEN failed > 0 THEN 'bad' WHEN tested > 0 AND gaps IS NULL THEN 'good' ELSE 'look' END,
+    CASE WHEN failed > 0 THEN 'Exceptions noted.' WHEN tested = 0 THEN 'No conclusion.' WHEN gaps IS NULL THEN 'No exceptions noted.'
+         ELSE 'Qualified: the evidence is incomplete.' END FROM overall
+UNION ALL SELECT 'Conclusion', NULL, printf(' Testing found %s %d control test%s. %s',
+    iif(items = 0, 'no exceptions in', printf('%,d exception%s in %d of', items, iif(items = 1, '', 's'), failed)),
+    tested, iif(tested = 1, '', 's'),
+    iif(gaps IS NULL, 'No gaps were found in the audit log.', 'The audit log may not cover all database activity; see Completeness below.'))
+FROM overall
+UNION ALL SELECT 'Exceptions', NULL, coalesce('These tests failed: ' || list || '. Section 1 gives the user, time and object of each exception.', 'None.')
+FROM overall
+UNION ALL SELECT 'Completeness', iif(gaps IS NULL, 'good', 'bad'), iif(gaps IS NULL, 'Complete', 'Incomplete') FROM overall
+UNION ALL SELECT 'Completeness', NULL, coalesce(': ' || gaps, '')
+    || printf('. Signed checkpoints cover %,d audit records from %,d source%s.', records, streams, iif(streams = 1, '', 's')) FROM overall, sizes
+UNION ALL SELECT 'Direct access', tone, result FROM tests WHERE id = 'nobody-went-around'
+UNION ALL SELECT 'Direct access', NULL, iif(count(*) = 0, ' in the test for connections that bypassed Writ. No day could be reconciled.',
+    printf(' in the test for connections that bypassed Writ. On reconciled days, the databases counted %,d connections and Writ opened %,d.',
+           sum(counted_by_server), sum(opened_by_edges)))
+FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server >= opened_by_edges
+UNION ALL SELECT 'Manual review', NULL, printf('%,d %s a reviewer''s judgment (section 4). These are not exceptions.', sum(items),
+    iif(sum(items) = 1, 'item needs', 'items need')) FROM tests WHERE kind = 'review'
+UNION ALL SELECT 'Not tested', NULL,
+    trim(iif(empty > 0, printf('%d control test%s had no occurrences to test in the period.', empty, iif(empty = 1, '', 's')), '')
+         || iif(has_leavers, '', ' Access removal was not tested: no termination list was provided.'))
+FROM overall, pack WHERE empty > 0 OR NOT has_leavers
+UNION ALL SELECT 'Out of scope', NULL, printf('Controls %s%s need evidence from other systems (section 6).',
     group_concat(id, ', ') FILTER (WHERE rowid <= 9), iif(count(*) > 9, printf(' and %d more', count(*) - 9), '')) FROM other_controls
-UNION ALL SELECT 'To be judged', NULL, printf('%d list%s for a person to read: neither pass nor fail', count(*), iif(count(*) = 1, '', 's'))
-FROM tests WHERE kind = 'review' AND items > 0
-UNION ALL SELECT 'On trust', 'look', 'Not proven' FROM sizes WHERE partial > 0
-UNION ALL SELECT 'On trust', NULL, ': ' || (SELECT group_concat(words, '; ') FROM not_proven)
-    || '. A part of these records was left out. That there is a record in each one''s place is proven; its kind and what it says are the word of '
-    || 'whoever exported this pack.' || iif(with_text, '', ' A pack made --with-text leaves out less.') FROM sizes, pack WHERE partial > 0
-UNION ALL SELECT 'Erased', 'look', printf('Records without their texts and values: %,d', bare) FROM sizes, pack WHERE with_text AND bare > 0
-UNION ALL SELECT 'Erased', NULL, '. The lake''s table `erasures` says by which orders; that whoever exported this pack left out no others is not '
-    || 'proven here.' FROM sizes, pack WHERE with_text AND bare > 0;
+UNION ALL SELECT 'Unverified', 'look', 'Redacted records' FROM sizes WHERE partial > 0
+UNION ALL SELECT 'Unverified', NULL, ': ' || (SELECT group_concat(words, '; ') FROM not_proven)
+    || '. Sensitive fields were removed from these records on export. Their existence is verified; their type and content rely on the preparer.'
+FROM sizes WHERE partial > 0
+UNION ALL SELECT 'Erased', 'look', printf('Records without SQL text and values: %,d', bare) FROM sizes, pack WHERE with_text AND bare > 0
+UNION ALL SELECT 'Erased', NULL, '. Compare this number with the erasure orders in the audit log (table `erasures`); this report does not verify it.'
+FROM sizes, pack WHERE with_text AND bare > 0;
 
 CREATE TABLE first_lines AS
 SELECT word, group_concat(text, '') AS text,
@@ -83,4 +72,4 @@ SELECT word, group_concat(text, '') AS text,
 FROM (SELECT rowid AS n, *, shown(CAST(text AS BLOB), NULL) AS html FROM pieces)
 GROUP BY word ORDER BY min(n);
 
-CREATE VIEW title AS SELECT 'Access to databases: evidence for ' || title AS title FROM framework;
+CREATE VIEW title AS SELECT 'Database Access Evidence Report: ' || title AS title FROM framework;

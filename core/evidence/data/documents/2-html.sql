@@ -1,106 +1,114 @@
--- report.html, byte for byte. `page` has what a reader sees of it, a row for each part.
+-- report.html, byte for byte. `page` holds the body, one row per fragment.
 CREATE TABLE page (html);
 
 INSERT INTO page
 SELECT '<h1>' || title || '</h1>' FROM title
-UNION ALL SELECT '<p class="lead">' || html || '</p>' || char(10) || '<dl class="facts">' FROM first_lines WHERE word = ''
-UNION ALL SELECT '<dt>' || word || '</dt><dd>' || html || '</dd>' FROM first_lines WHERE word <> ''
+UNION ALL SELECT CASE WHEN word IN ('', 'Conclusion')
+    THEN iif(word = '', '', '</dl>' || char(10) || '<h2>Conclusion</h2>' || char(10))
+        || '<p class="lead">' || html || '</p>' || char(10) || '<dl class="facts">'
+    ELSE '<dt>' || word || '</dt><dd>' || html || '</dd>' END FROM first_lines
 UNION ALL SELECT '</dl>';
 
--- The first twenty of each list, with the dates that they have. That of leavers without an account has no id.
-CREATE TABLE listed AS
-SELECT id, group_concat('<code>' || shown(CAST(item AS BLOB), 120) || '</code>' || coalesce('<span class="soft"> (' || date || ')</span>', ''),
-                        '<span class="soft"> · </span>')
-    || iif(items > 20, printf('<span class="soft"> and %,d more in results.json</span>', items - 20), '') AS html
+-- The first twenty items of each test, as one table for exceptions and gaps and one for review items.
+CREATE TABLE item_tables AS
+SELECT is_review, '<table>
+<tr><th>Test</th><th>User</th><th>Time (UTC)</th><th>Object</th></tr>
+' || group_concat('<tr><td>' || title || '</td><td>' || user || '</td><td>' || time || '</td><td>' || object || '</td></tr>' || char(10), '')
+    || '</table>' AS html
 FROM (
-    SELECT id, item, items, CASE population
-        WHEN 'statements' THEN (SELECT short(min(time)) FROM statements WHERE statement_id = item)
-        WHEN 'sessions' THEN (SELECT short(min(time)) FROM sessions WHERE session_id = item)
-        WHEN 'approvals' THEN (SELECT 'asked ' || short(time) FROM approvals WHERE approval_id = item)
-        WHEN 'account_changes' THEN (SELECT short(min(time)) FROM account_changes WHERE event_seq = item + 0)
-        WHEN 'rule_changes' THEN (SELECT short(min(time)) FROM rule_changes WHERE event_seq = item + 0)
-        WHEN 'accounts' THEN (SELECT 'counts as gone from ' || short(left_at) FROM accounts WHERE principal = item AND tests.id GLOB 'leaver-*')
-        END AS date
-    FROM tests CROSS JOIN items USING (id) WHERE items.n <= 20
-    UNION ALL
-    SELECT '', written, (SELECT count(*) FROM unknown_leavers), NULL FROM unknown_leavers WHERE rowid <= 20
+    SELECT kind = 'review' AS is_review, title, iif(details.n <= 20, shown(CAST(user AS BLOB), 120), '') AS user,
+        iif(details.n <= 20, short(time), '') AS time,
+        iif(details.n <= 20, shown(CAST(object AS BLOB), 120), printf('%,d more in results.json', items - 20)) AS object
+    FROM tests JOIN details USING (id) WHERE details.n <= 21 ORDER BY is_review, kind = 'completeness', tests.n, details.n
 )
-GROUP BY id;
+GROUP BY is_review;
 
-WITH sections (kind, title, about) AS (VALUES
-    ('completeness', 'Is anything missing?', 'What is found here limits all that follows.'),
-    ('exception', 'Exceptions', 'Every row was tested, none was sampled. Each exception is to be explained.'),
-    ('review', 'To be judged by a person', 'Whether these are right is not for a program to say.'))
-INSERT INTO page
-SELECT printf('<h2>%s</h2>
-<p><span class="soft">%s</span></p>
-<table>
-<tr><th>Question</th><th>Looked at</th><th>Result</th></tr>
-%s</table>', title, about, (
-    SELECT group_concat(printf('<tr id="%s"><td>%s<span class="soft"> (%s)</span>%s</td><td>%,d<small>in %s</small></td>'
+CREATE TABLE test_tables AS
+SELECT kind, '<table>
+<tr><th>Test performed</th><th>Population</th><th>Result</th></tr>
+' || group_concat(printf('<tr id="%s"><td><b>%s</b><small>%s</small><small>Test ID: %s</small></td><td>%,d<small>%s</small></td>'
         || '<td><span class="%s">%s</span><small><a href="queries/%s.sql">SQL</a></small></td></tr>' || char(10),
-        id, shown(question, NULL), id, (SELECT '<small>' || html || '</small>' FROM listed WHERE id = tests.id),
-        cases, population, tone, result, id), '')
-    FROM tests WHERE kind = sections.kind))
-FROM sections
-UNION ALL SELECT '<p>People on the list of leavers without an account in Writ: ' || html || '</p>' FROM listed WHERE id = '';
+        id, title, procedure, id, cases, unit, tone, result, id), '') || '</table>' AS html
+FROM (SELECT * FROM tests ORDER BY kind, n) GROUP BY kind;
 
 INSERT INTO page
-SELECT printf('<h2>What this says about %s</h2>
-<p><span class="soft">These results are evidence for a control, not a verdict on it. They hold for databases behind Writ alone.</span></p>
+SELECT '<h2 class="page">1. Exceptions and gaps noted</h2>
+<p><span class="soft">Each entry needs a response from management. For a terminated user, the time is the termination; for any other account, '
+    || 'the end of the period.</span></p>'
+UNION ALL SELECT coalesce((SELECT html FROM item_tables WHERE NOT is_review), '<p>No items.</p>')
+UNION ALL SELECT '<h2>2. Tests of controls</h2>
+<p><span class="soft">Each test covers its whole population; no sampling was used. A test with no occurrences is not a pass.</span></p>'
+UNION ALL SELECT html FROM test_tables WHERE kind = 'exception'
+UNION ALL SELECT '<h2>3. Completeness of the audit log</h2>
+<p><span class="soft">A gap or an inconclusive result here limits the reliance that can be placed on every other test.</span></p>'
+UNION ALL SELECT html FROM test_tables WHERE kind = 'completeness'
+UNION ALL SELECT '<h2>4. Items for manual review</h2>
+<p><span class="soft">A reviewer must decide whether these activities were appropriate. Repeated activity is listed once, at its first '
+    || 'occurrence.</span></p>'
+UNION ALL SELECT html FROM test_tables WHERE kind = 'review'
+UNION ALL SELECT '<p><b>Items to review</b></p>'
+UNION ALL SELECT coalesce((SELECT html FROM item_tables WHERE is_review), '<p>No items.</p>')
+UNION ALL SELECT '<p>People on the termination list who have no account in Writ: ' || names
+    || iif(total > 20, printf(', %,d more in results.json', total - 20), '') || '</p>'
+FROM (SELECT group_concat(shown(CAST(written AS BLOB), 120), ', ') FILTER (WHERE rowid <= 20) AS names, count(*) AS total FROM unknown_leavers)
+WHERE total > 0;
+
+INSERT INTO page
+SELECT printf('<h2>5. Mapping to %s</h2>
+<p><span class="soft">The results support an assessment of each control but do not replace it. They apply only to databases accessed through Writ.</span></p>
 <table>
-<tr><th>Control</th><th>What it comes to here</th><th>Tests</th></tr>', title) FROM framework
+<tr><th>Control</th><th>Objective for database access</th><th>Tests</th></tr>', title) FROM framework
 UNION ALL
 SELECT printf('<tr><td><b>%s</b>%s</td><td>%s%s%s</td><td>%s</td></tr>', id, '<small>' || shown(nullif(title, ''), NULL) || '</small>',
-    shown(question, NULL), '<small>Limit: ' || shown(nullif("limit", ''), NULL) || '</small>',
+    shown(question, NULL), '<small>Limitation: ' || shown(nullif("limit", ''), NULL) || '</small>',
     (SELECT '<small>Objectives: ' || count(*) || ' of ' || (count(*) + others) || ' (' || group_concat(value, ', ') || ')</small>'
      FROM json_each(objectives)),
-    (SELECT group_concat('<small>' || iif(result IS NULL, id || ': <span class="soft">not shown</span>',
-                         printf('<a href="#%s">%s</a>: <span class="%s">%s</span>', id, id, tone, result)) || '</small>', '')
+    (SELECT group_concat('<small>' || iif(result IS NULL, (SELECT title FROM tests_not_run WHERE id = control_tests.id) || ': Not tested',
+                         printf('<a href="#%s">%s</a>: <span class="%s">%s</span>', id, tests.title, tone, result)) || '</small>', '')
      FROM control_tests LEFT JOIN tests USING (id) WHERE control = controls.id))
 FROM controls
 UNION ALL SELECT '</table>
-<h2>What is not shown, and where it is</h2>
+<h2>6. Not covered by this report</h2>
 <table>
-<tr><th>What</th><th>Why</th><th>Evidence is in</th></tr>'
+<tr><th>Item</th><th>Reason</th><th>Source of evidence</th></tr>'
 UNION ALL
-SELECT printf('<tr><td>%s</td><td>%s</td><td>%s</td></tr>', shown(question, NULL), shown(why, NULL), shown(elsewhere, NULL))
+SELECT printf('<tr><td>%s</td><td>%s</td><td>%s</td></tr>', shown(title, NULL), shown(why, NULL), shown(elsewhere, NULL))
 FROM (
-    SELECT question, why, elsewhere FROM tests_not_run
+    SELECT title, why, elsewhere FROM tests_not_run
     UNION ALL SELECT * FROM other_controls WHERE why <> ''
-    UNION ALL SELECT group_concat(id, ', '), 'access to databases says nothing about them', 'other systems'
+    UNION ALL SELECT group_concat(id, ', '), 'Not related to database access', 'Other systems'
     FROM other_controls WHERE why = '' GROUP BY why
 );
 
 INSERT INTO page
 SELECT printf('</table>
-<h2>What was counted as too long, too late and too much</h2>
+<h2>7. Thresholds</h2>
 <table>
-<tr><td>An account is dormant without a session for more than</td><td>%s days</td></tr>
-<tr><td>A leaver''s account is shut within</td><td>%s hours</td></tr>
-<tr><td>Each account is reviewed at least every</td><td>%s days</td></tr>
-<tr><td>Refused connections of one name within an hour</td><td>%s</td></tr>
-<tr><td>Rows at once</td><td>%s</td></tr>
-<tr><td>Statements from before this should have ended</td><td>%s</td></tr>
+<tr><td>Maximum inactivity before an account is dormant</td><td>%s days</td></tr>
+<tr><td>Deadline for disabling a terminated user</td><td>%s hours</td></tr>
+<tr><td>Access review interval</td><td>%s days</td></tr>
+<tr><td>Failed logins per user name and hour that are listed for review</td><td>%s</td></tr>
+<tr><td>Rows per statement that count as bulk retrieval</td><td>%s</td></tr>
+<tr><td>Statements that started before this time must have an outcome</td><td>%s</td></tr>
 </table>
-<p><span class="soft">These limits are the organisation''s. Compare them with its policy.</span></p>
-<h2>Check it yourself</h2>', dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, short(outcome_before)) FROM settings
+<p><span class="soft">The preparer chose these thresholds. Compare them with the written policy.</span></p>
+<h2>8. How to verify this report</h2>', dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, short(outcome_before)) FROM settings
 UNION ALL
-SELECT printf('<p>The records are held against checkpoint %d of the lake <code>%s</code>: %,d records, root <code>%s</code>, signed with key '
-    || '<code>%s</code>. %,d records are here byte for byte and %,d without texts and values, and what they say is proven%s. Texts of statements '
-    || 'and their values are %sin it. Everything else is made of the records, and can be made again; it has no signature of its own.</p>',
-    number, shown(CAST(lake AS BLOB), NULL), size, root, shown(CAST(key AS BLOB), NULL), whole, bare,
-    iif(partial > 0, printf('; %,d lack another part: that they are there is proven, and not what they say', partial), ''),
-    iif(with_text, '', 'not '))
+SELECT printf('<p>The records are verified against checkpoint %d of audit log <code>%s</code>: %,d records, Merkle root <code>%s</code>, signed '
+    || 'with key <code>%s</code>. Verified in full: %,d records. Verified without SQL text: %,d. Redacted, so that only their existence is '
+    || 'verified: %,d. This pack %s SQL text and parameter values. The report is not signed; the first two commands below re-create it from the '
+    || 'records. The organization, system, preparer, thresholds and termination list are stated by the preparer.</p>',
+    number, shown(CAST(lake AS BLOB), NULL), size, root, shown(CAST(key AS BLOB), NULL), whole, bare, partial,
+    iif(with_text, 'includes', 'does not include'))
 FROM checkpoints, sizes, pack WHERE place = 'last'
 UNION ALL
 SELECT printf('<pre>writ evidence verify DIR --key checkpoint.pub
 python3 verify-evidence.py DIR --key checkpoint.pub
 duckdb -init queries/load.sql</pre>
-<p>Take <code>verify-evidence.py</code> from the project, not from whoever gave you this; its SHA-256 is <code>%s</code>. Take the key from the '
-    || 'organisation by another way than this pack, and compare it with the one you noted before.</p>
-<p><span class="soft">Made %s by %s.</span></p>',
-    -- Taken as it stands: a later script may know the same SQL.
+<p>Obtain <code>verify-evidence.py</code> from the Writ project, not from the preparer; its SHA-256 is <code>%s</code>. Obtain the public key '
+    || 'from the organization through a separate channel.</p>
+<p><span class="soft">Generated %s by %s.</span></p>',
+    -- Copied from the report, because a later version of the script may accept the same SQL.
     replaced(text, '(?s).*its SHA-256 is <code>([0-9a-f]{64})<.*|.+', '\1'), short(made_at), shown(made_by, NULL))
 FROM pack, files WHERE name = 'report.html';
 

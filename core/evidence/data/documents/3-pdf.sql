@@ -1,6 +1,6 @@
--- report.pdf, byte for byte: what report.html says, set in type. Lengths are whole hundredths of a point.
+-- report.pdf, byte for byte, typeset from report.html. Lengths are integer hundredths of a point.
 
--- The signs that the fonts have; `code` is as a page writes them, and widths are thousandths of the size.
+-- The fonts' glyphs. `code` is the PDF encoding, and widths are thousandths of the font size.
 CREATE TABLE signs (sign, font, code, width, PRIMARY KEY (sign, font));
 WITH RECURSIVE codes (code) AS (SELECT 32 UNION ALL SELECT code + 1 FROM codes WHERE code < 255),
 fonts (font, path) AS (VALUES (1, '$.Helvetica'), (2, '$."Helvetica-Bold"'), (3, NULL))
@@ -10,38 +10,40 @@ SELECT CASE code WHEN 133 THEN '…' WHEN 150 THEN '–' ELSE char(code) END, fo
     iif(font = 3, 600, coalesce(text -> path ->> (code - 32), 1000))
 FROM codes, fonts, files WHERE name = 'documents/widths.json';
 
--- What letters are written with, by the element that they are in.
+-- The font and color of each HTML element.
 CREATE TABLE pens (pen, font, colour);
 INSERT INTO pens VALUES ('plain', 1, '0.106 0.141 0.188'), ('b', 2, '0.106 0.141 0.188'), ('code', 3, '0.106 0.141 0.188'),
     ('soft', 1, '0.357 0.404 0.463'), ('head', 2, '0.357 0.404 0.463'),
     ('good', 2, '0.11 0.478 0.271'), ('bad', 2, '0.702 0.149 0.118'), ('look', 2, '0.541 0.353 0');
 
--- The kinds of strips that go across a page. `keep`: so much of what follows has to be on the same page.
+-- Box styles. `keep` is the height that must remain free below a box on the same page.
 CREATE TABLE frames (frame, size, pen, above, below, keep, rule, thick, ground);
 INSERT INTO frames VALUES
-    ('h1', 1700, 'b', 300, 800, 0, NULL, NULL, NULL),
-    ('p class="lead"', 1050, 'plain', 300, 800, 0, NULL, NULL, NULL),
+    ('h1', 1700, 'b', 600, 900, 0, NULL, NULL, NULL),
+    ('p class="lead"', 1050, 'plain', 600, 900, 0, NULL, NULL, NULL),
     ('dt', 950, 'plain', 350, 350, 0, NULL, NULL, '0.969 0.973 0.98'),
     ('h2', 1200, 'b', 2000, 300, 8000, '0.106 0.141 0.188', 120, NULL),
+    ('h2 class="page"', 1200, 'b', 0, 300, 73400, '0.106 0.141 0.188', 120, NULL),
     ('p', 900, 'plain', 550, 0, 0, NULL, NULL, NULL),
     ('pre', 900, 'code', 550, 0, 0, NULL, NULL, NULL),
     ('th', 760, 'head', 600, 300, 4000, '0.875 0.894 0.918', 60, NULL),
     ('td', 900, 'plain', 350, 350, 0, '0.875 0.894 0.918', 60, NULL);
 
--- Their columns; those of a table by how its head begins.
+-- Column positions. A table's layout is selected by its first header.
 CREATE TABLE lanes (layout, lane, x, width);
-INSERT INTO lanes VALUES ('dt', 0, 1400, 7800), ('dt', 1, 9200, 39300), ('pre', 0, 1400, 48100);
-WITH shares (layout, hundredths) AS (VALUES ('Question', '[64,20,16]'), ('Control', '[20,48,32]'), ('What', '[34,33,33]'), ('td', '[70,30]'))
+INSERT INTO lanes VALUES ('dt', 0, 1400, 8600), ('dt', 1, 10000, 38500), ('pre', 0, 1400, 48100);
+WITH shares (layout, hundredths) AS (VALUES
+    ('Test', '[30,18,20,32]'), ('Test performed', '[56,22,22]'), ('Control', '[16,32,52]'), ('Item', '[34,33,33]'), ('td', '[70,30]'))
 INSERT INTO lanes
 SELECT layout, key, 495 * (sum(value) OVER (PARTITION BY layout ORDER BY key) - value), 495 * value - 1000 FROM shares, json_each(hundredths);
 
--- Paper has no links. `head`: the strip that stands above this one again where it is the first on a page.
+-- The layout boxes, without links. `head` is the table header to repeat if the box starts a page.
 CREATE TABLE strips AS
 WITH html (html) AS (
     SELECT replaced(group_concat(html, char(10)), '<small><a href="queries/[^>]*>SQL</a></small>|<a [^>]*>|</a>', '') FROM page
 ), found AS (
     SELECT key AS strip, value ->> 0 AS frame, value ->> 1 AS html
-    FROM html, json_each(matches(html, '(?s)<(h1|h2|p|p class="lead"|pre|dt|th|td)>(.*?)</(?:h1|h2|p|pre|dd|t[hd]></tr)>'))
+    FROM html, json_each(matches(html, '(?s)<(h1|h2|h2 class="page"|p|p class="lead"|pre|dt|th|td)>(.*?)</(?:h1|h2|p|pre|dd|t[hd]></tr)>'))
 ), headed AS (
     SELECT *, max(strip) FILTER (WHERE frame <> 'td') OVER (ORDER BY strip) AS before FROM found
 )
@@ -49,7 +51,7 @@ SELECT its.strip, its.frame, its.html, iif(its.frame = 'td', head.strip, NULL) A
     coalesce(substr(head.html, 1, instr(head.html, '<') - 1), its.frame) AS layout
 FROM headed its LEFT JOIN found head ON head.strip = its.before AND head.frame = 'th';
 
--- The texts that stand one below the other in each column: what a cell says and each of its notes, or each command.
+-- The paragraphs stacked in each column: a cell's text and notes, or the lines of a command block.
 CREATE TABLE texts AS
 SELECT row_number() OVER (ORDER BY strip, cells.key, parts.key) AS n, strip, cells.key AS lane, coalesce(x, 0) AS x, coalesce(width, 49500) AS width,
     iif(parts.value ->> 0 = '', size, 760) AS size, iif(parts.value ->> 0 <> '' OR frame = 'dt' AND cells.key = 0, 'soft', pen) AS pen,
@@ -59,7 +61,7 @@ CROSS JOIN json_each(matches(html || '</td>', '(?s)(.*?)</(?:td|th|dt)>(?:<(?:td
 CROSS JOIN json_each(matches(cells.value, '(<small>)?(.+?)(?:</small>|(?=<small>)|\n|$)')) parts
 LEFT JOIN lanes ON lanes.layout = strips.layout AND lane = cells.key;
 
--- Each letter; `needs`: the room that it needs in its line, which for the first of a word is that of all of it.
+-- One row per character. `needs` is its width or, for the first character of a word, the word's width.
 CREATE TABLE letters (at INTEGER PRIMARY KEY, n, font, colour, code, width, room, needs);
 WITH each AS (
     SELECT row_number() OVER (ORDER BY n, pieces.key, its.key) AS at, n, pens.font, colour, code, signs.width, texts.width * 1000 / size AS room,
@@ -76,7 +78,7 @@ INSERT INTO letters
 SELECT at, n, font, colour, code, width, room, iif(at = min(at) OVER word, sum(seen) OVER word, seen) FROM words
 WINDOW word AS (PARTITION BY n, word);
 
--- Each line, by its first letter, with what draws it and how far below the top of its strip it stands and ends.
+-- One row per line, with its drawing operators and its vertical position in the box.
 CREATE TABLE lines AS
 WITH RECURSIVE placed (at, n, line, run, x, pen, code) AS (
     SELECT 0, 0, 0, 0, 0, NULL, NULL
@@ -98,7 +100,7 @@ FROM drawn JOIN strips USING (strip) JOIN frames USING (frame) WINDOW lane AS (P
 CREATE TABLE heights AS
 SELECT strip, head, frames.*, (SELECT max(foot) FROM lines WHERE strip = strips.strip) + below AS height FROM strips JOIN frames USING (frame);
 
--- Where each strip stands, counted downwards through all pages; each has room for 73,400.
+-- The offset of each box, running through all pages of 73,400 each.
 CREATE TABLE tops AS
 WITH RECURSIVE placed (strip, head, turns, foot, height) AS (
     SELECT -1, NULL, FALSE, 0, 0
@@ -111,7 +113,7 @@ WITH RECURSIVE placed (strip, head, turns, foot, height) AS (
 SELECT strip, foot - height AS top FROM placed WHERE strip >= 0
 UNION ALL SELECT head, (foot - height) / 73400 * 73400 FROM placed WHERE turns AND head IS NOT NULL;
 
--- What each page draws. Page 1 is object 10, and what it draws object 11.
+-- The content stream of each page. Page 1 is object 10, and its stream is object 11.
 CREATE TABLE pages AS
 WITH marks (top, turn, down, format, x, what, height) AS (
     SELECT top, 0, top, 'ground', NULL, ground, min(height, 73400) FROM tops JOIN heights USING (strip) WHERE ground IS NOT NULL
@@ -129,7 +131,7 @@ ET
 ', group_concat(drawn, ''), title, period, page, max(page) OVER ()) AS drawn
 FROM drawn, title, pack GROUP BY page;
 
--- All around that, byte for byte.
+-- The PDF objects.
 CREATE TABLE objects AS
 WITH fonts (n, name) AS (VALUES (4, 'Helvetica'), (5, 'Helvetica-Bold'), (6, 'Courier')),
 dictionaries (n, entries, stream) AS (

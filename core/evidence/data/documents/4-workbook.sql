@@ -1,27 +1,29 @@
--- report.xlsx, each of its parts byte for byte. The script has put the first rows of each table into `cells`; these are the other cells.
+-- Each part of report.xlsx, byte for byte. The script has put the first rows of each table into `cells`; this file adds the other cells.
 CREATE TABLE sheets (name, has_head);
-INSERT INTO sheets VALUES ('report', FALSE), ('tests', TRUE), ('found', TRUE), ('not shown', TRUE);
+INSERT INTO sheets VALUES ('report', FALSE), ('tests', TRUE), ('findings', TRUE), ('not covered', TRUE);
 INSERT INTO sheets SELECT key, TRUE FROM files, json_each(text, '$.tables') WHERE name = 'manifest.json';
 
 CREATE TABLE heads (sheet, name, width);
 INSERT INTO heads VALUES
     ('report', NULL, 14), ('report', NULL, 120),
-    ('tests', 'test', 24), ('tests', 'kind', 14), ('tests', 'question', 60), ('tests', 'table', 24), ('tests', 'looked_at', 14),
-    ('tests', 'found', 14), ('tests', 'result', 24),
-    ('found', 'test', 24), ('found', 'item', 120),
-    ('not shown', 'what', 60), ('not shown', 'why', 60), ('not shown', 'evidence_is_in', 60);
+    ('tests', 'Test ID', 24), ('tests', 'Test', 60), ('tests', 'Test performed', 60), ('tests', 'Population', 24), ('tests', 'Rows tested', 14),
+    ('tests', 'Items found', 14), ('tests', 'Result', 24),
+    ('findings', 'Test', 60), ('findings', 'Type', 14), ('findings', 'User', 24), ('findings', 'Time (UTC)', 24), ('findings', 'Object', 60),
+    ('not covered', 'Item', 60), ('not covered', 'Reason', 60), ('not covered', 'Source of evidence', 60);
 INSERT INTO heads
 SELECT its.key, heads.value ->> 0, 24 FROM files, json_each(text, '$.tables') its, json_each(its.value) heads WHERE name = 'manifest.json';
 
 CREATE TABLE columns AS SELECT *, row_number() OVER (PARTITION BY sheet ORDER BY rowid) AS place FROM heads;
 
 WITH found AS MATERIALIZED (
-    SELECT row_number() OVER (ORDER BY tests.n, items.n) + 1 AS row, id, item FROM tests CROSS JOIN items USING (id) WHERE items.n <= 5000
+    SELECT row_number() OVER (ORDER BY tests.n, details.n) + 1 AS row, title, user, time, object,
+        CASE kind WHEN 'exception' THEN 'Exception' WHEN 'review' THEN 'Review item' ELSE 'Gap' END AS type
+    FROM tests CROSS JOIN details USING (id) WHERE details.n <= 5000
 ), not_shown AS (
-    SELECT row_number() OVER () + 1 AS row, json_array(question, why, elsewhere) AS json
-    FROM (SELECT question, why, elsewhere FROM tests_not_run UNION ALL SELECT * FROM other_controls)
+    SELECT row_number() OVER () + 1 AS row, json_array(title, why, elsewhere) AS json
+    FROM (SELECT title, why, elsewhere FROM tests_not_run UNION ALL SELECT * FROM other_controls)
 ), left_out (sheet, row, more, file) AS (
-    SELECT 'found', (SELECT count(*) + 2 FROM found), sum(max(items - 5000, 0)), 'results.json' FROM tests
+    SELECT 'findings', (SELECT count(*) + 2 FROM found), sum(max(items - 5000, 0)), 'results.json' FROM tests
     UNION ALL SELECT name, 5002, count - 5000, 'populations/' || name || '.jsonl.gz' FROM sheets JOIN counts ON what = 'rows of ' || name
 )
 INSERT INTO cells
@@ -31,10 +33,13 @@ UNION ALL SELECT 'report', 2, 1, NULL, NULL
 UNION ALL SELECT 'report', rowid + 2, 1, 'VARCHAR', word FROM first_lines
 UNION ALL SELECT 'report', rowid + 2, 2, 'VARCHAR', text FROM first_lines
 UNION ALL SELECT 'tests', tests.rowid + 1, key + 1, iif(type = 'text', 'VARCHAR', 'BIGINT'), value
-FROM tests, json_each(json_array(tests.id, kind, question, population, cases, items, result))
-UNION ALL SELECT 'found', row, 1, 'VARCHAR', id FROM found
-UNION ALL SELECT 'found', row, 2, 'VARCHAR', item FROM found
-UNION ALL SELECT 'not shown', row, key + 1, 'VARCHAR', value FROM not_shown, json_each(not_shown.json)
+FROM tests, json_each(json_array(tests.id, title, procedure, unit, cases, items, result))
+UNION ALL SELECT 'findings', row, 1, 'VARCHAR', title FROM found
+UNION ALL SELECT 'findings', row, 2, 'VARCHAR', type FROM found
+UNION ALL SELECT 'findings', row, 3, 'VARCHAR', user FROM found
+UNION ALL SELECT 'findings', row, 4, 'TIMESTAMP', time FROM found
+UNION ALL SELECT 'findings', row, 5, 'VARCHAR', object FROM found
+UNION ALL SELECT 'not covered', row, key + 1, 'VARCHAR', value FROM not_shown, json_each(not_shown.json)
 UNION ALL SELECT sheet, row, 1, 'VARCHAR', more || ' more rows are in ' || file FROM left_out WHERE more > 0;
 
 CREATE TABLE sheet_rows AS
@@ -43,7 +48,7 @@ FROM (
     SELECT sheet, row, CASE WHEN value IS NOT NULL THEN printf('<c r="%s%d" s=%s</c>', char(64 + place), row, CASE kind
         WHEN 'BIGINT' THEN '"0"><v>' || value || '</v>'
         WHEN 'BOOLEAN' THEN '"0" t="b"><v>' || (value <> 0) || '</v>'
-        -- Days since 1900, and billionths of one.
+        -- Days since 1900, with nine decimal places.
         WHEN 'TIMESTAMP' THEN printf('"2"><v>%d.%09d</v>', us(value) / 86400000000 + 25569, (us(value) % 86400000000 * 5) / 432)
         ELSE printf('"%d" t="inlineStr"><is><t xml:space="preserve">%s</t></is>', CASE kind WHEN 'head' THEN 3 WHEN 'title' THEN 4 ELSE 1 END,
                     replace(shown(CAST(value AS BLOB), 1000), '_x', '_x005F_x')) END) END AS xml
@@ -70,8 +75,8 @@ SELECT 'report.xlsx/docProps/core.xml', printf('<?xml version="1.0" encoding="UT
     || '<dcterms:created xsi:type="dcterms:W3CDTF">%sZ</dcterms:created></cp:coreProperties>', title, substr(made_at, 1, 19)), NULL
 FROM title, pack;
 
--- Which parts it has, and those that are the same in each workbook: the names of the sheets, and how cells look.
+-- A digest of the list of parts and of the constant parts, such as sheet names and styles.
 INSERT INTO documents
-SELECT 'report.xlsx', '24ef6825cd4e2594d9a3577590a6be7dbf471f8324de9e7923de6cb9ee827f14',
+SELECT 'report.xlsx', '5386b01fa0a782b0857b5d54038ffbe849c114876033434bcc92269efc63412b',
     digest(group_concat(name || ' ' || iif(name IN (SELECT file FROM documents), '', digest(text)), char(10)))
 FROM files WHERE name GLOB 'report.xlsx/*';

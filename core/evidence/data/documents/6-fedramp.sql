@@ -1,24 +1,21 @@
--- The documents for FedRAMP, byte for byte. The script has run each test for each day, over the rows of tables/day.sql.
+-- The FedRAMP documents, byte for byte. The script has run each test for each day, over the tables of tables/day.sql.
 WITH proofs (what, file) AS (VALUES
-    ('Each test''s values for each day', 'fedramp/daily-values.jsonl'),
-    ('All results with what they found', 'results.json'),
+    ('Daily values of each test', 'fedramp/daily-values.jsonl'),
+    ('Test results with all exceptions', 'results.json'),
     ('Every file with its hash, and the signed checkpoints', 'manifest.json')
 ), validations AS MATERIALIZED (
-    SELECT control, period || ': ' || id || ': ' || iif(kind IS NULL, 'not shown by this export', printf('%d looked at, %d %s%s', cases, items,
-        CASE kind WHEN 'exception' THEN 'exceptions' WHEN 'review' THEN 'for a person to judge' ELSE 'gaps' END,
-        iif(cases = 0, '; no case, so no pass', ''))) AS words
+    SELECT control, period || ': ' || id || ': ' || iif(kind IS NULL, 'not tested in this export', printf('population %d; %s', cases, result)) AS words
     FROM control_tests LEFT JOIN tests USING (id), pack ORDER BY kind IS NULL, control_tests.rowid
 )
 INSERT INTO documents
 SELECT 'fedramp/key-security-indicators.json', pretty(json_object('keySecurityIndicators', json_group_array(json_object(
     'ksiId', id,
     'ksiImplementation', json_array(
-        question || ' Of each connection that goes through Writ it decides and records every statement, and it records each approval and change '
-                 || 'of accounts and rules.',
-        'Limit: ' || iif("limit" = '', 'databases behind Writ alone', "limit") || '.'),
+        question || ' Writ authorizes and records every statement that passes through it, and records every approval, account change and policy change.',
+        'Limitation: ' || iif("limit" = '', 'applies only to databases accessed through Writ', "limit") || '.'),
     'ksiValidation', (SELECT json_group_array(words) FROM validations WHERE control = controls.id),
     'ksiAssessment', json_array(),
-    'ksiTests', (SELECT json_group_array(printf('%s: %s Run over every row of %s, for the period and for each day.', id, question, population))
+    'ksiTests', (SELECT json_group_array(printf('%s: %s. Run over every row of %s, for the period and for each day.', id, tests.title, population))
                  FROM control_tests CROSS JOIN tests USING (id) WHERE control = controls.id),
     'ksiEvidence', (SELECT json_group_array(json_patch(
         json_object('evidenceType', 'Audit Record', 'evidenceDescription', what, 'evidenceText', '`' || file || '` in the pack',

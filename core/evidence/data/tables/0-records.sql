@@ -1,32 +1,32 @@
--- The files of this directory say how the tables in populations/ follow from the records. They are for SQLite: verify-evidence.py runs them in
--- the order of their names, if they are those that it knows. The tests are in queries/.
+-- The files in this directory derive the tables in populations/ from the records. verify-evidence.py runs them in SQLite in name order, if it
+-- recognizes their digest. The tests are in queries/.
 --
--- This one makes the tables that the script fills while it reads the records. Times are texts of one length, which sort as times do.
--- The script gives the other files these functions:
---   said(payload, 'a', 'b')  what an event's JSON has at a.b, or '' where it has nothing. Lists have commas between, and a digest is in hex
---   us(time), moment(us)     microseconds since 1970, and back
---   wrong(file, what)        says that the pack is not as it was made
---   person(name)             a name in lower case, without spaces around it and without `user:`
+-- This file creates the tables that the script fills from the records. Times are fixed-length text, so text order equals time order. The script
+-- provides these functions:
+--   said(payload, 'a', 'b')  the value at a.b in an event's JSON, or ''. Lists are comma-separated and digests hexadecimal
+--   us(time), moment(us)     convert to and from Unix microseconds
+--   wrong(file, what)        reports a verification failure
+--   person(name)             a name in lower case, trimmed and without `user:`
 
 -- From the manifest.
 CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before);
 CREATE TABLE leavers (written, left_at, returned_at);
 
--- What each source wrote since the first checkpoint, or since the lake began. The script has seen that its numbers go on one by one.
+-- Each source's records since the first checkpoint. The script has checked that their sequence numbers are consecutive.
 CREATE TABLE sources (source, first_index, first_seq, last_seq, earliest, latest, is_from_the_begin);
 
--- With which record each source began each day.
+-- The first record of each source on each day.
 CREATE TABLE source_days (source, day, first_index, PRIMARY KEY (source, day));
 
--- The first and the last checkpoint; how many records there are in each form, and how many rows in each table.
+-- The first and last checkpoint; record counts by level of redaction, and row counts by table.
 CREATE TABLE checkpoints (place, lake, number, size, root, key, at, heads);
 CREATE TABLE counts (what, count);
 
--- How many cases each test in queries/ has looked at, and what it found: on a day, or without one in the whole period.
+-- The population size and items of each test in queries/, for one day or, if day is NULL, for the whole period.
 CREATE TABLE cases (day, id, cases);
 CREATE TABLE found (day, id, item);
 
--- The whole days of the period.
+-- The full days in the period.
 CREATE VIEW days AS
 WITH RECURSIVE midnights (day) AS (
     SELECT substr(period_start, 1, 10) FROM settings
@@ -34,18 +34,18 @@ WITH RECURSIVE midnights (day) AS (
 )
 SELECT day FROM midnights, settings WHERE day || 'T00:00:00.000000' >= period_start AND day < substr(period_end, 1, 10);
 
--- For documents/: the texts of the pack's files, also of those within the workbook, and the first rows of each table.
+-- Input for documents/: the content of the pack's files, including the workbook's parts, and the first rows of each table.
 CREATE TABLE files (name, text);
 CREATE TABLE cells (sheet, row, place, kind, value);
 
--- What a pack leaves out of events: in which part, which fields, and whether also where it has texts.
+-- The event fields that are redacted, and whether they are redacted even with --with-text.
 CREATE TABLE left_out (kind, part, fields, always);
 INSERT INTO left_out VALUES
     ('password_set', NULL, 'salt keys', TRUE),
     ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles', TRUE),
     ('approval_requested', 'request', 'statement_text bind_summary ahead', FALSE);
 
--- A row for each record: its place, time, source and number there, whether it is of the period, and then its own fields as far as they are needed.
+-- One row per record: index, time, source, sequence number, whether it is in the period, and the fields that the tests need.
 CREATE TABLE starts          (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, version, environment, is_clean);
 CREATE TABLE gaps            (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, first_lost, last_lost);
 CREATE TABLE sessions_opened (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, session_id, actor_user, on_behalf_of, client_address,
@@ -60,7 +60,7 @@ CREATE TABLE server_counts   (lake_index INTEGER PRIMARY KEY, time, source, seq,
                               process_since, opened, opened_max, is_last);
 CREATE TABLE role_lists      (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, database, environment, server, own_role);
 
--- Which kind of record goes into which of these tables, and how its fields are written. The script has a function for statements (6).
+-- The table and field encoding for each record kind. The script decodes statements (6) itself.
 CREATE TABLE shapes (kind, name, fields);
 INSERT INTO shapes VALUES
     (1, 'starts', 'text text byte'),
@@ -74,10 +74,10 @@ INSERT INTO shapes VALUES
     (12, 'server_counts', 'text text text ?number ?time time number number byte'),
     (13, 'role_lists', 'text text text text');
 
--- Each role of a list of roles.
+-- One row per role in a role list.
 CREATE TABLE roles (lake_index, role, superuser, valid_until);
 
--- The statements of the period, with the hashes that samples are drawn by, and the columns that each used.
+-- The statements in the period, with the leaf hashes used for sampling, and the columns that each accessed.
 CREATE TABLE statements (lake_index INTEGER PRIMARY KEY, time, statement_id, actor_user, environment, database, effect, source, seq, actor_kind,
                          on_behalf_of, statement_text, statement_kinds, decision, rules, epoch, approval_id, leaf);
 CREATE TABLE access     (lake_index, time, statement_id, actor_user, environment, database, effect, operation, relation_name, column_name, tag,

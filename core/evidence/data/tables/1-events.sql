@@ -1,5 +1,5 @@
--- The control plane's events up to the period's end, each once, and numbered in their order (n). `id` is the account or approval that one is about.
--- Several nodes may ship one event, and a log that was replaced is there twice.
+-- Control plane events up to the end of the period, numbered in order (n). `id` is the account or approval concerned. Duplicates are removed:
+-- several nodes may ship the same event, and a restored log ships its events again.
 CREATE TABLE events (n INTEGER PRIMARY KEY, time, event_seq, kind, actor, payload, id);
 
 INSERT INTO events
@@ -14,7 +14,7 @@ WHERE hash IS NOT hash_before;
 
 CREATE INDEX events_by_id ON events (id, n);
 
--- The control plane numbers its events from 1 on: a row for each that does not follow the one before it. A pack has to say that they are missing.
+-- Gaps in the event numbers, which start at 1. The report must disclose them.
 CREATE TABLE events_missing AS
 SELECT event_seq, before
 FROM (SELECT event_seq, lag(event_seq, 1, 0) OVER (ORDER BY event_seq) AS before FROM (SELECT DISTINCT event_seq FROM events))

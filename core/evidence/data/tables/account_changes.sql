@@ -1,4 +1,4 @@
--- Who changed whose account in the period, from what to what.
+-- Account changes in the period, with author, old value and new value.
 CREATE TABLE account_changes AS
 SELECT time, event_seq, kind, id AS subject, actor,
     CASE kind

@@ -1,10 +1,10 @@
--- Everybody who could connect at any moment of the period, and how leavers were shut out.
+-- All accounts that existed in the period, including when terminated users were disabled.
 
--- An account's life begins where it was added last.
+-- An account's history starts at its latest creation.
 CREATE TABLE lives AS
 SELECT * FROM events WHERE n IN (SELECT max(n) FROM events WHERE kind = 'principal_added' GROUP BY id);
 
--- From when to when each was disabled; no `until`: it still is. To disable what is disabled changes nothing.
+-- The intervals during which each account was disabled. `until` is NULL if it still is. Disabling is idempotent.
 CREATE TABLE shut AS
 WITH switches AS (
     SELECT e.id, e.n, e.time, e.kind = 'principal_disabled' OR said(e.payload, 'principal', 'disabled') = TRUE AS is_shut
@@ -16,7 +16,7 @@ WITH switches AS (
 )
 SELECT id, since, until FROM spans WHERE is_shut;
 
--- When somebody signed for an account.
+-- The access reviews of each account.
 CREATE TABLE reviews AS
 SELECT said(account.value, 'id') AS id, e.n, e.time
 FROM events e, json_each(e.payload, '$.accounts') account
@@ -32,7 +32,7 @@ CREATE INDEX opened_by_user ON sessions_opened (actor_user, time);
 
 CREATE TABLE accounts AS
 WITH people AS (
-    -- Of somebody who left more than once the last time counts. Who came back was to be shut out until then.
+    -- Only the latest termination counts. A rehired user had to stay disabled only until the return date.
     SELECT lives.*, period_end, leaver.left_at, leaver.returned_at, min(coalesce(leaver.returned_at, period_end), period_end) AS away_until
     FROM lives, settings
     LEFT JOIN leavers leaver ON lives.id GLOB 'user:*' AND leaver.rowid = (
@@ -41,7 +41,7 @@ WITH people AS (
 ), moments AS (
     SELECT *,
         (SELECT max(since) FROM shut WHERE id = p.id AND since < away_until AND (until IS NULL OR until >= away_until)) AS disabled_at,
-        -- An account is idle since it was added, enabled or used.
+        -- An account is idle since it was last created, enabled or used.
         max(time, (SELECT coalesce(max(until), '') FROM shut WHERE id = p.id),
                   (SELECT coalesce(max(time), '') FROM sessions_opened WHERE actor_user = p.id AND time < period_end)) AS idle_since,
         coalesce((SELECT max(time) FROM reviews WHERE id = p.id AND n > p.n), time) AS reviewed_at
@@ -60,7 +60,7 @@ SELECT
     (us(period_end) - us(idle_since)) / 86400000000 AS idle_days,
     left_at,
     returned_at,
-    -- An hour that has begun counts.
+    -- Round up to full hours.
     CASE WHEN left_at IS NOT NULL AND disabled_at IS NOT NULL
         THEN (max(us(disabled_at) - us(left_at), 0) + 3599999999) / 3600000000 END AS hours_to_disable,
     (SELECT count(*) FROM sessions_opened WHERE actor_user = m.id AND time >= left_at AND time < away_until) AS sessions_after_leaving,

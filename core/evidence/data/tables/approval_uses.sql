@@ -1,6 +1,6 @@
--- Each use of an approval in the period: the digest of what ran, beside that of what its session had asked for.
+-- Each use of an approval in the period, with the executed and the approved digest.
 
--- Who waited, by the statement's id. Earlier versions name no statement in a use: there the approval's id finds the request.
+-- Requests by statement id. Older events have no statement id and are matched by approval id.
 CREATE TABLE waiting AS
 WITH asked AS (
     SELECT *, iif(kind = 'approval_requested', 'request', 'session') AS part FROM events WHERE kind IN ('approval_requested', 'approval_joined')

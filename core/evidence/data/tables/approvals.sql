@@ -1,6 +1,6 @@
--- The approvals to which anything happened in the period.
+-- The approvals that were active in the period.
 
--- What happened to each, from its request on.
+-- The events of each approval, starting with its request.
 CREATE TABLE approval_steps AS
 SELECT e.id, e.n, e.time, e.payload, substr(e.kind, length('approval_') + 1) AS step
 FROM (SELECT id, max(n) AS n FROM events WHERE kind = 'approval_requested' GROUP BY id) request
@@ -12,7 +12,7 @@ CREATE TABLE approvals AS
 SELECT
     id AS approval_id,
     time,
-    -- What was revoked stays revoked, and else what was used stays used. Of the other steps the last counts.
+    -- Revoked takes precedence over used, and used over the latest other status.
     coalesce((SELECT step FROM approval_steps WHERE id = request.id AND step IN ('revoked', 'used', 'granted', 'denied', 'expired', 'cancelled')
               ORDER BY step = 'revoked' DESC, step = 'used' DESC, n DESC LIMIT 1), 'pending') AS status,
     said(payload, 'request', 'principal') AS actor_user,

@@ -1,6 +1,5 @@
--- Not run with the others, but once for each whole day of a period for FedRAMP: it makes the tables as they were on the first day that has no
--- results yet, with the columns that tests look at. They are temporary, so they stand before those of the period, and go when temp_store is
--- set back.
+-- Run separately, once per full day, for FedRAMP. It rebuilds the columns that the tests read, as of the first day that has no results yet. The
+-- tables are temporary: they shadow the period's tables and are dropped when temp_store is reset.
 PRAGMA temp_store = DEFAULT;
 PRAGMA temp_store = MEMORY;
 
@@ -26,7 +25,7 @@ SELECT approval_id, actor_user, on_behalf_of, approved_by, iif(granted_at < peri
 FROM main.approvals, settings
 WHERE day IN (substr(time, 1, 10), substr(granted_at, 1, 10), substr(used_at, 1, 10)) OR approval_id IN (SELECT approval_id FROM statements);
 
--- As in accounts.sql, with what was known at the day's end.
+-- Like accounts.sql, as of the end of the day.
 CREATE TEMP TABLE accounts AS
 WITH people AS (
     SELECT id, n, accounts.kind, on_behalf_of, added_at, period_end, iif(left_at < period_end, left_at, NULL) AS left_at,
@@ -40,7 +39,7 @@ WITH people AS (
         coalesce((SELECT max(time) FROM reviews WHERE id = p.id AND time < period_end AND n > p.n), added_at) AS reviewed_at
     FROM people p
 )
-SELECT id AS principal, kind, on_behalf_of, disabled_at, left_at,
+SELECT id AS principal, kind, on_behalf_of, added_at, disabled_at, left_at,
     iif(EXISTS (SELECT * FROM shut WHERE id = m.id AND since < period_end AND (until IS NULL OR until >= period_end)), 'disabled', 'enabled')
         AS state_at_end,
     (us(period_end) - us(idle_since)) / 86400000000 AS idle_days,
@@ -50,7 +49,7 @@ SELECT id AS principal, kind, on_behalf_of, disabled_at, left_at,
     (us(period_end) - us(reviewed_at)) / 86400000000 AS review_age_days
 FROM moments m;
 
--- As in streams.sql. That the numbers of a source go on one by one, the script has seen.
+-- Like streams.sql. The script has already checked that sequence numbers are consecutive.
 CREATE TEMP TABLE streams AS
 WITH written AS MATERIALIZED (
     SELECT source, substr(source, 1, instr(source || '#', '#') - 1) AS edge, EXISTS (

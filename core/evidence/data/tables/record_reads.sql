@@ -1,3 +1,3 @@
--- The questions that the lake was asked in the period.
+-- Audit log queries in the period.
 CREATE TABLE record_reads AS
 SELECT time, lake_index, reader, statement_text FROM questions WHERE in_period;

@@ -1,4 +1,4 @@
--- The administrative commands that people were refused in the period.
+-- Administrative commands denied in the period.
 CREATE TABLE refused_commands AS
 SELECT time, event_seq, actor, said(payload, 'command') AS command, said(payload, 'reason') AS reason,
     CAST(said(payload, 'unnamed') AS INTEGER) AS unnamed

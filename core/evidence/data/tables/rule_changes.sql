@@ -1,4 +1,4 @@
--- Who changed policies, environments, databases or classifications in the period.
+-- Changes to policies, environments, databases and classifications in the period.
 CREATE TABLE rule_changes AS
 SELECT time, event_seq, kind, actor,
     CASE kind

@@ -1,7 +1,7 @@
--- Who can log in at each database's server, by the last list before the period's end, and whether Writ itself does so anywhere on that server.
+-- Each server's login roles, from the last list before the period ended, and whether Writ uses each role on that server.
 CREATE TABLE server_roles AS
 WITH lists AS MATERIALIZED (
-    -- Of `host:port/database`, all up to the last slash.
+    -- The `host:port` part of `host:port/database`.
     SELECT *, iif(instr(server, '/'), rtrim(server, replace(server, '/', '')), server || '/') AS host
     FROM role_lists
     WHERE lake_index IN (SELECT max(lake_index) FROM role_lists, settings WHERE time < period_end GROUP BY server)

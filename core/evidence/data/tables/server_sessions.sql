@@ -1,8 +1,8 @@
--- What each database's server counted against what edges opened there, by day. Edges read while connections are opened, so each reading gives two
--- bounds for the sessions that no edge opened. That number never falls, so bounds hold for earlier and later readings too.
--- Times are microseconds here: 300000000 are five minutes, and 86400000000 a day.
+-- Reconciles each database's session counter with the connections that edges opened, by day. Each reading gives two bounds on the number of direct
+-- connections. That number never decreases, so the bounds also apply to neighboring readings. Times are in microseconds: 300000000 is five minutes,
+-- and 86400000000 is a day.
 
--- The readings, numbered by server and time (n). A process is an edge from one of its starts on.
+-- The readings, numbered by server and time (n). A process is one run of an edge.
 CREATE TABLE readings (n INTEGER PRIMARY KEY, server, database, at, edge, process_since, counted, counted_since, opened, opened_max, is_last);
 
 INSERT INTO readings
@@ -15,7 +15,7 @@ CREATE INDEX readings_by_process ON readings (server, edge, process_since, at);
 CREATE TABLE servers AS
 SELECT server, min(database) AS database, min(at) AS first_at, max(at) AS last_at FROM readings GROUP BY server;
 
--- The last reading of each process. One that then said nothing for five minutes, and not that it ended, is gone.
+-- The last reading of each process. A process that is then silent for five minutes without a final reading is presumed dead.
 CREATE TABLE processes AS
 SELECT readings.*, NOT is_last AND at + 300000000 < last_at AS is_gone
 FROM readings JOIN servers USING (server)
@@ -23,15 +23,15 @@ WHERE n IN (SELECT max(n) FROM readings GROUP BY server, edge, process_since);
 
 CREATE INDEX processes_by_server ON processes (server, at);
 
--- At each reading with a count: how many connections all processes had opened, at least and at most.
+-- Bounds on the connections that all processes had opened at each reading.
 CREATE TABLE totals AS
 SELECT r.n, r.server, r.at, r.counted, r.counted_since,
-    -- At least what each other process said last before.
+    -- Lower bound: each other process's previous reading.
     r.opened + coalesce(sum(CASE WHEN p.at < r.at THEN p.opened ELSE (
         SELECT opened FROM readings WHERE server = p.server AND edge = p.edge AND process_since = p.process_since AND at < r.at
         ORDER BY at DESC, n DESC LIMIT 1
     ) END), 0) AS opened,
-    -- At most what it says next. If one goes on and says nothing more here, there is no bound: 1 << 60 is more than any server counts.
+    -- Upper bound: its next reading. A running process without one is unbounded; 1 << 60 exceeds any real count.
     iif(max(p.at < r.at AND NOT p.is_last AND NOT p.is_gone), 1 << 60, r.opened_max + coalesce(sum(CASE WHEN p.at < r.at THEN p.opened_max ELSE (
         SELECT opened_max FROM readings WHERE server = p.server AND edge = p.edge AND process_since = p.process_since AND at >= r.at
         ORDER BY at, n LIMIT 1
@@ -41,8 +41,7 @@ LEFT JOIN processes p ON p.server = r.server AND p.process_since <= r.at AND (p.
 WHERE r.counted IS NOT NULL
 GROUP BY r.n;
 
--- Readings can be compared within a piece. A new one begins where the count fell or was reset, or a process was gone.
--- `least` and `most` are the bounds for the sessions that no edge opened.
+-- Readings are comparable within a piece, which ends when the counter is reset or a process dies. `least` and `most` bound the direct connections.
 CREATE TABLE bounds AS
 WITH compared AS (
     SELECT *, lag(at) OVER w AS at_before, lag(counted) OVER w <= counted AND lag(counted_since) OVER w IS counted_since AS goes_on
@@ -59,7 +58,7 @@ FROM pieces;
 
 CREATE INDEX bounds_by_time ON bounds (server, at, n);
 
--- A row for each day of the period, from a server's first reading on.
+-- One row per day, starting at a server's first reading.
 CREATE TABLE server_sessions AS
 WITH RECURSIVE midnights (server, database, midnight) AS (
     SELECT server, database, max(first_at, us(period_start)) / 86400000000 * 86400000000 FROM servers, settings
@@ -72,13 +71,13 @@ WITH RECURSIVE midnights (server, database, midnight) AS (
     FROM midnights m, settings
     WHERE begins < ends
 ), compared AS (
-    -- A day lies between two readings, a and b: the first after each of its ends, or the last that there is.
+    -- A day is enclosed by readings a and b: the first after each of its ends, or else the last reading.
     SELECT d.server, database, begins, b.counted - a.counted AS counted, b.opened - a.opened AS opened,
         max(b.least - a.most, 0) AS around_least, b.most - a.least AS around_most,
         CASE
             WHEN a.at IS NULL OR (a.at = first_at AND a.at > begins + 300000000) OR a.at >= ends OR b.at < ends - 300000000 THEN 'not read'
             WHEN a.piece <> b.piece THEN 'reset'
-            -- Bounds that contradict each other: the server counts other sessions than edges open, as behind a pooler.
+            -- Contradictory bounds indicate a pooler between the edges and the server.
             WHEN a.least > a.most OR b.least > b.most THEN 'pooled'
             ELSE 'told'
         END AS state

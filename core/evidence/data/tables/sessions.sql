@@ -1,4 +1,4 @@
--- The sessions that began in the period. Each ends with the first close of its id after it, unless another session has that id by then.
+-- Sessions that started in the period. Each ends at the next close with its id, unless the id has been reused.
 CREATE INDEX opened_by_id ON sessions_opened (session_id);
 CREATE INDEX closed_by_id ON sessions_closed (session_id);
 

@@ -1,4 +1,4 @@
--- Each statement gets its outcome: the first with its id after it, unless another statement has that id by then.
+-- Joins each statement to the next outcome with its id, unless the id has been reused.
 ALTER TABLE statements ADD COLUMN rows;
 ALTER TABLE statements ADD COLUMN sqlstate;
 ALTER TABLE statements ADD COLUMN ended_at;
@@ -15,6 +15,6 @@ UPDATE statements AS s SET (rows, sqlstate, ended_at) = (
     ORDER BY o.lake_index LIMIT 1
 );
 
--- People read by time, and so do the tests of a day.
+-- Readers and the daily tests access statements by time.
 CREATE INDEX statements_by_time ON statements (time);
 CREATE INDEX access_by_time ON access (time, lake_index);

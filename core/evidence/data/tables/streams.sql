@@ -1,4 +1,4 @@
--- What each source wrote, and each edge that wrote nothing.
+-- One row per source, and per edge without records.
 CREATE INDEX gaps_by_source ON gaps (source);
 CREATE INDEX starts_by_source ON starts (source);
 
@@ -18,7 +18,7 @@ GROUP BY enrolled.edge;
 CREATE TABLE streams AS
 WITH written AS MATERIALIZED (
     SELECT source, first_seq, last_seq, substr(source, 1, instr(source || '#', '#') - 1) AS edge, last_seq - first_seq + 1 AS records,
-        -- A gap without a first number says in the second how many were lost. Where nobody knows, it counts as one.
+        -- A gap without a first sequence number has a count in its second field. An unknown count is treated as one.
         (SELECT coalesce(sum(iif(first_lost = 0, max(last_lost, 1), max(last_lost - first_lost, 0) + 1)), 0) FROM gaps
          WHERE source = s.source AND lake_index >= first_index) AS lost,
         (SELECT count(*) FROM starts WHERE source = s.source AND lake_index >= first_index AND NOT is_clean AND seq > 1) AS unclean_starts
@@ -26,7 +26,7 @@ WITH written AS MATERIALIZED (
 )
 SELECT * FROM (
     SELECT source, first_seq, last_seq, records, lost, unclean_starts,
-        -- Of a removed edge nothing more can come. Of sources that are no edges it cannot be told.
+        -- A removed edge cannot report anything later. The value is unknown for sources other than edges.
         CASE WHEN edges.edge IS NOT NULL THEN removed_at IS NOT NULL OR latest >= period_end END AS reaches_period_end
     FROM written LEFT JOIN edges USING (edge), settings
     UNION ALL

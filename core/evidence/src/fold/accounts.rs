@@ -1,28 +1,28 @@
-//! Everybody who could connect at any moment of the period, and how leavers were shut out.
+//! Builds the `accounts` table, including when terminated users were disabled.
 
 use std::collections::BTreeMap;
 
-use super::sessions::Sessions;
-use super::{Event, field, list};
+use super::sessions::SessionFold;
+use super::{TimedEvent, field, list};
 use crate::moment::{DAY_US, HOUR_US, Moment};
-use crate::tables::{Account, Settings};
-use crate::text::{Names, joined};
+use crate::tables::{AccountRow, PeriodSettings};
+use crate::text::{StringInterner, joined};
 
-/// A principal over time.
+/// The history of one account.
 #[derive(Debug)]
-struct Life {
+struct AccountHistory {
     added_at: Moment,
     added_by: String,
     groups: String,
     on_behalf_of: String,
-    /// When somebody signed for it.
+    /// The times of its access reviews.
     reviewed: Vec<Moment>,
-    /// From when to when it was disabled; the last may go on.
+    /// The intervals during which it was disabled. The last one may be open.
     disabled: Vec<(Moment, Option<Moment>)>,
 }
 
-impl Life {
-    /// When the time without access began that still lasted at `end`.
+impl AccountHistory {
+    /// Returns when the account was disabled, if it was still disabled at `end`.
     fn shut_at(&self, end: Moment) -> Option<Moment> {
         let lasted = |(from, to): &&(Moment, Option<Moment>)| {
             *from < end && to.is_none_or(|enabled| enabled >= end)
@@ -31,12 +31,12 @@ impl Life {
     }
 }
 
-/// Every principal that there ever was.
+/// The history of every account, by principal.
 #[derive(Debug)]
-pub(super) struct Lives(BTreeMap<String, Life>);
+pub(super) struct AccountHistories(BTreeMap<String, AccountHistory>);
 
-pub(super) fn lives(events: &[Event]) -> Lives {
-    let mut lives: BTreeMap<String, Life> = BTreeMap::new();
+pub(super) fn lives(events: &[TimedEvent]) -> AccountHistories {
+    let mut lives: BTreeMap<String, AccountHistory> = BTreeMap::new();
     for event in events {
         let kind = event.body.kind.as_str();
         if kind == "access_reviewed" {
@@ -54,7 +54,7 @@ pub(super) fn lives(events: &[Event]) -> Lives {
         let payload = event.payload();
         if kind == "principal_added" {
             let is_disabled = payload.pointer("/principal/disabled") == Some(&true.into());
-            let life = Life {
+            let life = AccountHistory {
                 added_at: event.at,
                 added_by: event.body.actor.clone(),
                 groups: joined(list(&payload, "/principal/groups")),
@@ -74,20 +74,20 @@ pub(super) fn lives(events: &[Event]) -> Lives {
             _ => {}
         }
     }
-    Lives(lives)
+    AccountHistories(lives)
 }
 
-/// A row for each principal that there was by the end.
+/// Returns one row per account created before the period ended.
 pub(super) fn accounts(
-    lives: &Lives,
-    sessions: &Sessions<'_>,
-    settings: &Settings,
-    names: &mut Names,
-) -> Vec<Account> {
+    lives: &AccountHistories,
+    sessions: &SessionFold<'_>,
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
+) -> Vec<AccountRow> {
     let end = settings.period_end;
-    let mut row = |(principal, life): (&String, &Life)| {
+    let mut row = |(principal, life): (&String, &AccountHistory)| {
         let leaver = sessions.gone().find(principal).filter(|leaver| leaver.left < end);
-        // Who came back was to be shut out until then.
+        // A rehired user had to stay disabled only until the return date.
         let until = leaver.and_then(|leaver| leaver.returned).map_or(end, |back| back.min(end));
         let shut_at = life.shut_at(until);
         let enabled = life.disabled.iter().filter_map(|(_, enabled)| *enabled);
@@ -100,7 +100,7 @@ pub(super) fn accounts(
         };
         let reviewed = life.reviewed.iter().rfind(|at| **at < end).copied();
         let after = |left| sessions.between(principal, left, until);
-        Account {
+        AccountRow {
             principal: names.get(principal),
             kind: names.get(principal.split(':').next().unwrap_or_default()),
             groups: names.get(&life.groups),

@@ -1,46 +1,46 @@
-//! Approvals, and what ran with each.
+//! Builds the `approvals` and `approval_uses` tables.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use super::{Event, field, list, some};
+use super::{TimedEvent, field, list, some};
 use crate::moment::Moment;
-use crate::tables::{Approval, ApprovalUse, Settings};
-use crate::text::{Names, Text, joined};
+use crate::tables::{ApprovalRow, ApprovalUse, PeriodSettings};
+use crate::text::{SharedStr, StringInterner, joined};
 
-/// An approval, and when anything last happened to it.
-struct Known {
-    row: Approval,
+/// An approval and the time of its last event.
+struct TrackedApproval {
+    row: ApprovalRow,
     approved_by: BTreeSet<String>,
     last: Moment,
 }
 
-/// Who waited: the session, and the digest of what it asked for.
-struct Asked {
-    session: Text,
-    digest: Option<Text>,
+/// The session and request digest of a waiting statement.
+struct WaitingStatement {
+    session: SharedStr,
+    digest: Option<SharedStr>,
 }
 
-/// A digest as JSON has it: a list of its bytes.
-fn digest(value: Option<&Value>) -> Option<Text> {
+/// Converts a JSON array of bytes to hexadecimal.
+fn digest(value: Option<&Value>) -> Option<SharedStr> {
     let byte = |value: &Value| u8::try_from(value.as_u64()?).ok();
     let bytes: Option<Vec<u8>> = value?.as_array()?.iter().map(byte).collect();
     Some(hex::encode(bytes?).into())
 }
 
-fn asked(value: &Value, path: &str) -> (String, Asked) {
+fn asked(value: &Value, path: &str) -> (String, WaitingStatement) {
     let part = |name: &str| format!("{path}/{name}");
-    let asked = Asked {
+    let asked = WaitingStatement {
         session: field(value, &part("session")).into(),
         digest: digest(value.pointer(&part("binding_digest"))),
     };
     (field(value, &part("idempotency_key")).to_owned(), asked)
 }
 
-fn requested(event: &Event, payload: &Value, names: &mut Names) -> Known {
-    Known {
-        row: Approval {
+fn requested(event: &TimedEvent, payload: &Value, names: &mut StringInterner) -> TrackedApproval {
+    TrackedApproval {
+        row: ApprovalRow {
             approval_id: field(payload, "/id").into(),
             time: event.at,
             status: names.get("pending"),
@@ -56,9 +56,9 @@ fn requested(event: &Event, payload: &Value, names: &mut Names) -> Known {
     }
 }
 
-impl Known {
-    /// What an event does to it. What ended by a revocation stays revoked.
-    fn take(&mut self, event: &Event, payload: &Value, names: &mut Names) {
+impl TrackedApproval {
+    /// Applies an event. A revoked approval stays revoked.
+    fn take(&mut self, event: &TimedEvent, payload: &Value, names: &mut StringInterner) {
         self.last = event.at;
         let status = match event.body.kind.as_str() {
             "approval_voted" if payload.pointer("/vote/approve") == Some(&true.into()) => {
@@ -86,15 +86,15 @@ impl Known {
     }
 }
 
-/// The approvals to which anything happened in the period, and the uses of the period.
+/// Returns the approvals that were active in the period, and their uses.
 pub(super) fn approvals(
-    events: &[Event],
-    settings: &Settings,
-    names: &mut Names,
-) -> (Vec<Approval>, Vec<ApprovalUse>) {
-    let mut known: BTreeMap<String, Known> = BTreeMap::new();
-    // Statements are unique fleet-wide, so what each asked for is found by it, whichever approval it moved to.
-    let mut waiting: HashMap<String, Asked> = HashMap::new();
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
+) -> (Vec<ApprovalRow>, Vec<ApprovalUse>) {
+    let mut known: BTreeMap<String, TrackedApproval> = BTreeMap::new();
+    // Statement ids are globally unique, so they identify a request even after it moves to another approval.
+    let mut waiting: HashMap<String, WaitingStatement> = HashMap::new();
     let mut uses = Vec::new();
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
         let payload = event.payload();
@@ -104,7 +104,10 @@ pub(super) fn approvals(
                 let (key, asked) = asked(&payload, "/request");
                 waiting.insert(
                     id.clone(),
-                    Asked { session: asked.session.clone(), digest: asked.digest.clone() },
+                    WaitingStatement {
+                        session: asked.session.clone(),
+                        digest: asked.digest.clone(),
+                    },
                 );
                 waiting.insert(key, asked);
                 known.insert(id, requested(event, &payload, names));
@@ -116,7 +119,7 @@ pub(super) fn approvals(
             }
             "approval_used" if event.at >= settings.period_start => {
                 let key = field(&payload, "/key");
-                // Earlier versions name no statement: there was one session alone.
+                // Older events have no statement id because an approval had only one session.
                 let asked = waiting.get(if key.is_empty() { id.as_str() } else { key });
                 uses.push(ApprovalUse {
                     approval_id: id.as_str().into(),
@@ -134,7 +137,7 @@ pub(super) fn approvals(
         }
     }
     let in_period = known.into_values().filter(|known| known.last >= settings.period_start);
-    let rows = in_period.map(|Known { mut row, approved_by, .. }| {
+    let rows = in_period.map(|TrackedApproval { mut row, approved_by, .. }| {
         row.approved_by = some(&joined(approved_by));
         row
     });

@@ -1,18 +1,18 @@
-//! Who changed accounts, and who changed the rules.
+//! Builds the tables of account changes, configuration changes and denied commands.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::{Event, field, list};
-use crate::tables::{AccountChange, RefusedCommand, RuleChange, Settings};
-use crate::text::{Names, joined};
+use super::{TimedEvent, field, list};
+use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
+use crate::text::{StringInterner, joined};
 
-/// The changes of the period.
+/// Returns the account and configuration changes in the period.
 pub(super) fn changes(
-    events: &[Event],
-    settings: &Settings,
-    names: &mut Names,
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
 ) -> (Vec<AccountChange>, Vec<RuleChange>) {
     let mut groups: HashMap<String, String> = HashMap::new();
     let (mut accounts, mut rules) = (Vec::new(), Vec::new());
@@ -46,15 +46,16 @@ pub(super) fn changes(
     (accounts, rules)
 }
 
-/// The commands of the period that people were refused.
+/// Returns the commands denied in the period.
 pub(super) fn refused(
-    events: &[Event],
-    settings: &Settings,
-    names: &mut Names,
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+    names: &mut StringInterner,
 ) -> Vec<RefusedCommand> {
-    let is_one =
-        |event: &&Event| event.at >= settings.period_start && event.body.kind == "command_refused";
-    let row = |event: &Event| {
+    let is_one = |event: &&TimedEvent| {
+        event.at >= settings.period_start && event.body.kind == "command_refused"
+    };
+    let row = |event: &TimedEvent| {
         let payload = event.payload();
         RefusedCommand {
             time: event.at,
@@ -68,7 +69,7 @@ pub(super) fn refused(
     events.iter().filter(is_one).map(row).collect()
 }
 
-/// Whose account it changes, from what to what.
+/// Returns the changed account with its old and new value.
 fn account_change(
     kind: &str,
     payload: &Value,
@@ -100,7 +101,7 @@ fn account_change(
     })
 }
 
-/// What a change to the rules is about; `None`: it is none.
+/// Summarizes a configuration change. Returns `None` for other events.
 fn rule_change(kind: &str, payload: &Value) -> Option<String> {
     let column = |path: &str| {
         let part = |name: &str| field(payload, &format!("{path}/{name}")).to_owned();

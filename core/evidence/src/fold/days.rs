@@ -1,49 +1,52 @@
-//! Each test again for each day alone, as if a pack had been made of it: FedRAMP wants the values of every day, and sealed records have them however late
-//! somebody asks.
+//! Runs each test for each day separately, as FedRAMP requires. The values equal those of a pack exported for that day.
 
 use std::collections::{BTreeMap, HashSet};
 
 use serde::Serialize;
 
-use super::accounts::{Lives, accounts};
-use super::sessions::Sessions;
-use super::streams::{Edge, Streams};
+use super::accounts::{AccountHistories, accounts};
+use super::sessions::SessionFold;
+use super::streams::{Edge, StreamFold};
 use crate::checks::CHECKS;
 use crate::moment::{DAY_US, Moment};
-use crate::tables::{Approval, ServerDay, Settings, Tables};
-use crate::text::Names;
+use crate::tables::{ApprovalRow, PeriodSettings, PopulationTables, ServerDay};
+use crate::text::StringInterner;
 
-/// What a test found on a day.
+/// The result of one test on one day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct DayValue {
-    /// When the day began.
+pub struct DailyResult {
+    /// The start of the day.
     pub day: Moment,
-    /// The test.
+    /// The test's stable identifier.
     pub test: &'static str,
-    /// Rows of which something could be wrong.
+    /// The population size.
     pub cases: u64,
-    /// How many it found.
+    /// The number of items found.
     pub found: u64,
 }
 
-/// What tells how things stood on a day.
-pub(super) struct Known<'f, 's> {
-    pub(super) lives: Lives,
-    pub(super) sessions: Sessions<'s>,
-    pub(super) streams: &'f Streams,
+/// The history needed to reconstruct the tables for any day.
+pub(super) struct DailyHistory<'f, 's> {
+    pub(super) lives: AccountHistories,
+    pub(super) sessions: SessionFold<'s>,
+    pub(super) streams: &'f StreamFold,
     pub(super) edges: BTreeMap<String, Edge>,
 }
 
-/// The rows of a day, of rows by time.
-fn of<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &Settings) -> Vec<R> {
+/// Returns one day's rows from rows sorted by time.
+fn of<R: Clone>(rows: &[R], time: impl Fn(&R) -> Moment, day: &PeriodSettings) -> Vec<R> {
     let from = rows.partition_point(|row| time(row) < day.period_start);
     let to = rows.partition_point(|row| time(row) < day.period_end);
     rows.get(from..to).unwrap_or_default().to_vec()
 }
 
-impl Known<'_, '_> {
-    /// The values of all whole days of the period.
-    pub(super) fn values(&self, tables: &Tables, names: &mut Names) -> Vec<DayValue> {
+impl DailyHistory<'_, '_> {
+    /// Returns the results for every full day in the period.
+    pub(super) fn values(
+        &self,
+        tables: &PopulationTables,
+        names: &mut StringInterner,
+    ) -> Vec<DailyResult> {
         let period = &tables.settings;
         let (mut values, mut from) = (Vec::new(), period.period_start.day());
         if from < period.period_start {
@@ -51,7 +54,7 @@ impl Known<'_, '_> {
         }
         while from.plus(DAY_US) <= period.period_end {
             let to = from.plus(DAY_US);
-            let day = Settings {
+            let day = PeriodSettings {
                 period_start: from,
                 period_end: to,
                 outcome_before: period.outcome_before.min(to),
@@ -61,31 +64,36 @@ impl Known<'_, '_> {
             values.extend(CHECKS.iter().map(|check| {
                 let found = check.run(&rows);
                 let (cases, found) = (found.cases, found.items.len() as u64);
-                DayValue { day: from, test: check.id, cases, found }
+                DailyResult { day: from, test: check.id, cases, found }
             }));
             from = to;
         }
         values
     }
 
-    fn day(&self, tables: &Tables, day: Settings, names: &mut Names) -> Tables {
+    fn day(
+        &self,
+        tables: &PopulationTables,
+        day: PeriodSettings,
+        names: &mut StringInterner,
+    ) -> PopulationTables {
         let statements = of(&tables.statements, |row| row.time, &day);
         let used: HashSet<_> =
             statements.iter().filter_map(|row| row.approval_id.as_ref()).collect();
         let is_in =
             |at: Option<Moment>| at.is_some_and(|at| at >= day.period_start && at < day.period_end);
-        let concerns = |row: &&Approval| {
+        let concerns = |row: &&ApprovalRow| {
             used.contains(&row.approval_id)
                 || is_in(Some(row.time))
                 || is_in(row.granted_at)
                 || is_in(row.used_at)
         };
-        let then = |row: &Approval| Approval {
+        let then = |row: &ApprovalRow| ApprovalRow {
             granted_at: row.granted_at.filter(|at| *at < day.period_end),
             ..row.clone()
         };
         let approvals = tables.approvals.iter().filter(concerns).map(then).collect();
-        Tables {
+        PopulationTables {
             approvals,
             access: of(&tables.access, |row| row.time, &day),
             sessions: of(&tables.sessions, |row| row.time, &day),

@@ -1,5 +1,5 @@
-//! From records, in the lake's order, to the tables that auditors ask for. The same records always give the same tables, so a pack can be made again
-//! and compared.
+//! Folds audit records, in lake order, into the population tables. The fold is deterministic, so a verifier can repeat
+//! it.
 
 mod accounts;
 mod approvals;
@@ -14,182 +14,192 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{APART_VERSION, RecordBody, ControlEvent, MerkleHash, Record, detachable};
 
+use crate::checkpoints::CheckpointRange;
 use crate::framework::Framework;
-use crate::leavers::Gone;
-use crate::line::{Hashed, Line};
+use crate::leavers::LeaverIndex;
+use crate::merkle::MerkleTree;
 use crate::moment::Moment;
-use crate::seals::Seals;
-use crate::setup::Setup;
-use crate::tables::{RecordRead, Refused, Tables};
-use crate::text::{Names, Text};
-use crate::travel::{self, Unproven};
-use crate::tree::Tree;
+use crate::options::ExportOptions;
+use crate::record_line::{HashedLine, RecordLine};
+use crate::redaction::{self, RedactedKind};
+use crate::tables::{FailedLoginRow, PopulationTables, RecordRead};
+use crate::text::{SharedStr, StringInterner};
 
-pub use days::DayValue;
+pub use days::DailyResult;
 pub(crate) use streams::StreamCount;
 
-/// Why the records of a pack cannot be read on.
+/// An error in the sequence of records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
-    /// A record is missing, or there twice.
+pub enum FoldError {
+    /// A record is missing or duplicated.
     #[error(
-        "record {expected} should come{after}, and record {found} does: what is between was removed, or something was put in"
+        "expected record {expected}{after}, found record {found}: records were removed or inserted"
     )]
     Order {
-        /// The place that comes next.
+        /// The expected index.
         expected: u64,
-        /// The place that came.
+        /// The actual index.
         found: u64,
-        /// When the record before it was written.
+        /// The time of the previous record, formatted for the message.
         after: String,
     },
-    /// A subtree that begins in the middle of another.
-    #[error("what stands for the records from {0} on is no part of the lake's tree")]
+    /// A subtree is not aligned to its size.
+    #[error("the subtree at record {0} is misaligned")]
     Subtree(u64),
-    /// Bytes that are no record.
+    /// A record cannot be decoded.
     #[error("record {index} cannot be read: {reason}")]
     Record {
-        /// Its place.
+        /// The record's index in the lake.
         index: u64,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// Another record may have been put in its place.
+    /// A record does not match its hash, and redaction does not explain the difference.
     #[error(
-        "record {0} stands beside a hash that it does not have, and is none that this pack leaves a part out of: it may be another one"
+        "record {0} does not match its hash and is not a valid redaction: it may have been replaced"
     )]
     Replaced(u64),
-    /// Records of the period that are not shown.
-    #[error("the records from {0} on are not shown, although they are of the period's time")]
+    /// Records within the period were withheld.
+    #[error("the records from {0} on were withheld although they are within the period")]
     Hidden(u64),
 }
 
-/// An event of the control plane.
+/// A control plane event.
 #[derive(Debug)]
-pub(crate) struct Event {
+pub(crate) struct TimedEvent {
     pub(crate) at: Moment,
     pub(crate) body: ControlEvent,
 }
 
-impl Event {
-    /// Its content.
+impl TimedEvent {
+    /// Parses the event's JSON payload.
     fn payload(&self) -> serde_json::Value {
         serde_json::from_str(&self.body.payload).unwrap_or_default()
     }
 }
 
-/// How many records there are, and in which form.
+/// Record counts by level of redaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Byte for byte.
+pub struct RecordCounts {
+    /// Complete records.
     pub whole: u64,
-    /// Without texts and values, and proven all the same.
+    /// Records without SQL text and values. Their content is still verifiable.
     pub bare: u64,
-    /// Without what does not travel.
+    /// Redacted records. Only their existence is verifiable.
     pub partial: u64,
 }
 
-/// What the records come to.
+/// The result of folding all records.
 #[derive(Debug)]
-pub(crate) struct Folded {
-    pub(crate) tables: Tables,
-    pub(crate) days: Vec<DayValue>,
+pub(crate) struct FoldOutput {
+    pub(crate) tables: PopulationTables,
+    pub(crate) days: Vec<DailyResult>,
     pub(crate) streams: BTreeMap<String, StreamCount>,
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
     pub(crate) size: u64,
-    pub(crate) counts: Counts,
-    pub(crate) unproven: BTreeMap<Unproven, usize>,
+    pub(crate) counts: RecordCounts,
+    pub(crate) unproven: BTreeMap<RedactedKind, usize>,
     pub(crate) unknown_leavers: Vec<String>,
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
+    pub(crate) counted_databases: BTreeSet<String>,
 }
 
-/// Takes the lines of a pack, one after the other.
+/// Consumes the lines of `records.jsonl.gz` in order.
 #[derive(Debug)]
-pub(crate) struct Fold<'s> {
-    setup: &'s Setup,
-    /// All records from here on are shown.
+pub(crate) struct RecordFold<'s> {
+    setup: &'s ExportOptions,
+    /// The index from which every record must be present.
     begin: u64,
-    tree: Tree,
-    /// The sizes at which the root is wanted.
+    tree: MerkleTree,
+    /// The tree sizes at which to keep the Merkle root.
     borders: BTreeSet<u64>,
     roots: BTreeMap<u64, MerkleHash>,
-    counts: Counts,
-    unproven: BTreeMap<Unproven, usize>,
+    counts: RecordCounts,
+    unproven: BTreeMap<RedactedKind, usize>,
     last: Option<Moment>,
     first_record: Option<Moment>,
-    names: Names,
-    statements: statements::Statements,
-    sessions: sessions::Sessions<'s>,
-    streams: streams::Streams,
-    refused: Vec<Refused>,
+    names: StringInterner,
+    statements: statements::StatementFold,
+    sessions: sessions::SessionFold<'s>,
+    streams: streams::StreamFold,
+    refused: Vec<FailedLoginRow>,
     reads: Vec<RecordRead>,
-    servers: servers::Servers,
-    events: Vec<Event>,
+    servers: servers::ServerFold,
+    events: Vec<TimedEvent>,
 }
 
-impl<'s> Fold<'s> {
-    /// Begins; `borders`: where else the root is wanted.
-    pub(crate) fn new(setup: &'s Setup, seals: &Seals, mut borders: BTreeSet<u64>) -> Self {
+impl<'s> RecordFold<'s> {
+    /// Creates a fold that also keeps the Merkle root at each size in `borders`.
+    pub(crate) fn new(
+        setup: &'s ExportOptions,
+        seals: &CheckpointRange,
+        mut borders: BTreeSet<u64>,
+    ) -> Self {
         borders.extend([seals.begin(), seals.end()]);
         let leavers = setup.leavers.as_deref().unwrap_or_default();
         Self {
             setup,
             begin: seals.begin(),
-            tree: Tree::default(),
+            tree: MerkleTree::default(),
             borders,
             roots: BTreeMap::new(),
-            counts: Counts::default(),
+            counts: RecordCounts::default(),
             unproven: BTreeMap::new(),
             last: None,
             first_record: None,
-            names: Names::default(),
-            statements: statements::Statements::default(),
-            sessions: sessions::Sessions::new(Gone::of(leavers, setup.settings.period_end)),
-            streams: streams::Streams::default(),
+            names: StringInterner::default(),
+            statements: statements::StatementFold::default(),
+            sessions: sessions::SessionFold::new(LeaverIndex::of(
+                leavers,
+                setup.settings.period_end,
+            )),
+            streams: streams::StreamFold::default(),
             refused: Vec::new(),
             reads: Vec::new(),
-            servers: servers::Servers::default(),
+            servers: servers::ServerFold::default(),
             events: Vec::new(),
         }
     }
 
-    /// Takes the next line.
-    pub(crate) fn push(&mut self, line: impl Into<Hashed>) -> Result<(), Broken> {
+    /// Consumes the next line.
+    pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
         let (line, hash) = line.into().into_parts();
         let (expected, found) = (self.tree.size(), line.index());
         if expected != found {
             let after = self.last.map_or_else(String::new, |at| format!(" after {}", at.short()));
-            return Err(Broken::Order { expected, found, after });
+            return Err(FoldError::Order { expected, found, after });
         }
         let read = |bytes: &[u8]| {
             let reason = |error: writ_audit::DecodeError| error.to_string();
-            let unreadable = |reason| Broken::Record { index: found, reason };
+            let unreadable = |reason| FoldError::Record { index: found, reason };
             Record::decode(bytes).map_err(reason).map_err(unreadable)
         };
         let (level, record) = match line {
-            Line::Whole { record, .. } => {
+            RecordLine::Whole { record, .. } => {
                 match detachable::is_bare(&record) {
                     true => self.counts.bare += 1,
                     false => self.counts.whole += 1,
                 }
                 (0, Some(read(&record)?))
             }
-            // Such a record says itself what it is without a part.
-            Line::Partial { record, .. } if record.first() == Some(&APART_VERSION) => {
-                return Err(Broken::Replaced(found));
+            // This record version is verifiable without its text, so it never needs a separate hash.
+            RecordLine::Partial { record, .. } if record.first() == Some(&APART_VERSION) => {
+                return Err(FoldError::Replaced(found));
             }
-            Line::Partial { record, .. } => {
+            RecordLine::Partial { record, .. } => {
                 let record = read(&record)?;
-                let kind = travel::unproven(&record, self.setup.with_text);
-                *self.unproven.entry(kind.ok_or(Broken::Replaced(found))?).or_default() += 1;
+                let kind = redaction::unproven(&record, self.setup.with_text);
+                *self.unproven.entry(kind.ok_or(FoldError::Replaced(found))?).or_default() += 1;
                 self.counts.partial += 1;
                 (0, Some(record))
             }
-            Line::Elsewhere { .. } if found >= self.begin => return Err(Broken::Hidden(found)),
-            Line::Elsewhere { level, .. } => (level, None),
+            RecordLine::Elsewhere { .. } if found >= self.begin => {
+                return Err(FoldError::Hidden(found));
+            }
+            RecordLine::Elsewhere { level, .. } => (level, None),
         };
-        self.tree.push(level, hash).ok_or(Broken::Subtree(found))?;
+        self.tree.push(level, hash).ok_or(FoldError::Subtree(found))?;
         if self.borders.contains(&self.tree.size()) {
             self.roots.insert(self.tree.size(), self.tree.root());
         }
@@ -210,7 +220,8 @@ impl<'s> Fold<'s> {
         let Record { source, seq, at: _, body } = record;
         match body {
             RecordBody::Intent(intent) if in_period => {
-                let place = statements::Place { at, index, source: self.names.get(&source), seq };
+                let place =
+                    statements::RecordPosition { at, index, source: self.names.get(&source), seq };
                 self.statements.intent(&mut self.names, place, &intent);
             }
             RecordBody::Outcome(outcome) => self.statements.outcome(at, &outcome),
@@ -218,7 +229,7 @@ impl<'s> Fold<'s> {
                 self.sessions.opened(&mut self.names, (at, index), &opened, in_period);
             }
             RecordBody::SessionClosed(closed) => self.sessions.closed(at, &closed.session),
-            RecordBody::ConnectionRefused(refused) if in_period => self.refused.push(Refused {
+            RecordBody::ConnectionRefused(refused) if in_period => self.refused.push(FailedLoginRow {
                 time: at,
                 lake_index: index,
                 client_address: refused.client_address.into(),
@@ -233,11 +244,11 @@ impl<'s> Fold<'s> {
                 statement_text: statements::text(&question.text),
             }),
             RecordBody::ControlEvent(body) if at < settings.period_end => {
-                self.events.push(Event { at, body });
+                self.events.push(TimedEvent { at, body });
             }
             RecordBody::ServerSessions(body) => self.servers.counted(at, &source, &body),
             RecordBody::ServerRoles(body) if at < settings.period_end => self.servers.roles(body),
-            // What is outside the period, and what no table is made of.
+            // These records are outside the period or feed no table.
             RecordBody::Intent(_)
             | RecordBody::SessionOpened(_)
             | RecordBody::ConnectionRefused(_)
@@ -251,11 +262,11 @@ impl<'s> Fold<'s> {
         }
     }
 
-    /// The tables.
-    pub(crate) fn finish(self) -> Folded {
+    /// Builds the tables.
+    pub(crate) fn finish(self) -> FoldOutput {
         let Self { setup, mut events, mut names, statements, mut sessions, streams, .. } = self;
         let (mut refused, mut reads, mut servers) = (self.refused, self.reads, self.servers);
-        // Several nodes may ship one event, and a log that was replaced is there twice.
+        // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);
         let events_missing = missing(&events);
@@ -265,10 +276,10 @@ impl<'s> Fold<'s> {
         let (approvals, approval_uses) = approvals::approvals(&events, settings, &mut names);
         let (account_changes, rule_changes) = changes::changes(&events, settings, &mut names);
         let principals =
-            accounts.iter().map(|account: &crate::tables::Account| &*account.principal);
+            accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
         let unknown_leavers = sessions.gone().unknown(principals);
         let (mut statements, mut access) = statements.rows();
-        // Records of several edges come one after the other; people read by time.
+        // Records arrive grouped by edge, but readers expect time order.
         statements.sort_by_key(|row| row.time);
         access.sort_by_key(|row| row.time);
         let mut session_rows = sessions.take_rows();
@@ -276,7 +287,7 @@ impl<'s> Fold<'s> {
         refused.sort_by_key(|row| row.time);
         reads.sort_by_key(|row| row.time);
         let edges = streams::edges(&events);
-        let tables = Tables {
+        let tables = PopulationTables {
             settings: settings.clone(),
             statements,
             access,
@@ -294,10 +305,10 @@ impl<'s> Fold<'s> {
             record_reads: reads,
         };
         let days = (setup.framework == Framework::Fedramp).then(|| {
-            let known = days::Known { lives, sessions, streams: &streams, edges };
+            let known = days::DailyHistory { lives, sessions, streams: &streams, edges };
             known.values(&tables, &mut names)
         });
-        Folded {
+        FoldOutput {
             tables,
             days: days.unwrap_or_default(),
             streams: streams.all(),
@@ -308,12 +319,13 @@ impl<'s> Fold<'s> {
             unknown_leavers,
             first_record: self.first_record,
             events_missing,
+            counted_databases: servers.counted_through(settings.period_end),
         }
     }
 }
 
-/// The first events that should be there: the control plane numbers all of them, from 1 on.
-fn missing(events: &[Event]) -> Option<(u64, u64)> {
+/// Returns the first gap in the event numbers, which start at 1.
+fn missing(events: &[TimedEvent]) -> Option<(u64, u64)> {
     let numbers: BTreeSet<u64> = events.iter().map(|event| event.body.event_seq).collect();
     let mut due = 1;
     for number in numbers {
@@ -325,18 +337,18 @@ fn missing(events: &[Event]) -> Option<(u64, u64)> {
     None
 }
 
-/// A text of an event's content; empty where there is none.
+/// Returns the string at `path`, or an empty string.
 fn field<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
     value.pointer(path).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
-/// A list of texts of an event's content.
+/// Returns the strings in the array at `path`.
 fn list<'v>(value: &'v serde_json::Value, path: &str) -> Vec<&'v str> {
     let items = value.pointer(path).and_then(serde_json::Value::as_array);
     items.into_iter().flatten().filter_map(serde_json::Value::as_str).collect()
 }
 
-/// A text, where it is not empty.
-fn some(text: &str) -> Option<Text> {
+/// Returns `None` for an empty string.
+fn some(text: &str) -> Option<SharedStr> {
     (!text.is_empty()).then(|| text.into())
 }

@@ -1,30 +1,31 @@
-//! What databases' servers counted against what edges opened there, day by day.
+//! Reconciles each database's session counter with the connections that edges opened, by day.
 //!
-//! A server's count minus all edges' connections stays the same while nobody goes around Writ, and grows by one with each who does. Edges read at moments
-//! of their own, while connections are opened: so each reading gives two bounds for that difference, and quiet moments before and after make them one number.
+//! The difference between the two grows by one with each direct connection. Edges read the counter at different times
+//! while connections are being opened, so each reading gives only a lower and an upper bound. Readings at idle times
+//! make the bounds meet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{ServerRoles, ServerSessions};
 
 use crate::moment::{DAY_US, Moment};
-use crate::tables::{ServerDay, ServerRole, Settings};
-use crate::text::Names;
+use crate::tables::{PeriodSettings, ServerDay, ServerRole};
+use crate::text::StringInterner;
 
-/// A process that has said nothing for so long, and not that it ended, is gone: nobody knows what it opened last. In microseconds.
+/// An edge process that is silent this long without a final reading is presumed dead, in microseconds.
 const SILENT_US: i64 = 5 * 60 * 1_000_000;
 
-/// More than any server counts.
+/// An upper bound larger than any real count.
 const UNKNOWN: i64 = 1 << 60;
 
-/// The name of a process: its edge, and since when it counts.
-type Process = (String, i64);
+/// Identifies an edge process by edge name and start time.
+type ProcessId = (String, i64);
 
-/// What an edge read.
+/// One reading of a session counter.
 #[derive(Debug, Clone)]
-struct Reading {
+struct CounterReading {
     at: Moment,
-    process: Process,
+    process: ProcessId,
     counted: Option<u64>,
     counted_since: Option<i64>,
     opened: i64,
@@ -32,27 +33,27 @@ struct Reading {
     is_last: bool,
 }
 
-/// The readings of one database of one server.
+/// The readings for one database on one server.
 #[derive(Debug, Default)]
-struct Server {
-    /// Its names in Writ: the first stands for all.
+struct ServerReadings {
+    /// The database's names in Writ. Rows use the first.
     databases: BTreeSet<String>,
-    readings: Vec<Reading>,
+    readings: Vec<CounterReading>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Servers {
-    counts: BTreeMap<String, Server>,
-    /// The newest list of each server's database.
+pub(super) struct ServerFold {
+    counts: BTreeMap<String, ServerReadings>,
+    /// The latest role list for each database.
     roles: BTreeMap<String, ServerRoles>,
 }
 
-/// What is known at a reading of all sessions that no edge opened: at least and at most so many more than at another.
+/// Bounds on the number of direct connections at one reading, up to a constant offset.
 #[derive(Debug, Clone, Copy)]
-struct Beyond {
+struct BypassBounds {
     at: Moment,
     counted: i64,
-    /// Connections that edges say they opened.
+    /// Connections that the edges reported opening.
     opened: i64,
     least: i64,
     most: i64,
@@ -62,12 +63,12 @@ fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-impl Servers {
+impl ServerFold {
     pub(super) fn counted(&mut self, at: Moment, source: &str, body: &ServerSessions) {
         let server = self.counts.entry(body.place.server.clone()).or_default();
         server.databases.insert(body.place.database.to_string());
         let edge = source.split('#').next().unwrap_or(source).to_owned();
-        server.readings.push(Reading {
+        server.readings.push(CounterReading {
             at,
             process: (edge, body.process_since.0),
             counted: body.counted,
@@ -82,8 +83,12 @@ impl Servers {
         self.roles.insert(body.place.server.clone(), body);
     }
 
-    /// A row for each database and day, from its first reading on.
-    pub(super) fn days(&mut self, settings: &Settings, names: &mut Names) -> Vec<ServerDay> {
+    /// Returns one row per database and day, starting at the first reading.
+    pub(super) fn days(
+        &mut self,
+        settings: &PeriodSettings,
+        names: &mut StringInterner,
+    ) -> Vec<ServerDay> {
         let mut rows = Vec::new();
         for server in self.counts.values_mut() {
             server.readings.sort_by_key(|reading| reading.at);
@@ -102,8 +107,15 @@ impl Servers {
         rows
     }
 
-    /// The roles of each server as they were told last.
-    pub(super) fn role_rows(&self, names: &mut Names) -> Vec<ServerRole> {
+    /// Returns the databases whose counter was read at or after `end`. For any other database, a late direct connection is not counted yet.
+    pub(super) fn counted_through(&self, end: Moment) -> BTreeSet<String> {
+        let is_final = |reading: &CounterReading| reading.counted.is_some() && reading.at >= end;
+        let servers = self.counts.values().filter(|server| server.readings.iter().any(is_final));
+        servers.flat_map(|server| server.databases.iter().cloned()).collect()
+    }
+
+    /// Returns each server's most recently reported login roles.
+    pub(super) fn role_rows(&self, names: &mut StringInterner) -> Vec<ServerRole> {
         let own: BTreeSet<(&str, &str)> =
             self.roles.values().map(|list| (host(&list.place.server), list.own.as_str())).collect();
         let mut rows = Vec::new();
@@ -123,19 +135,19 @@ impl Servers {
     }
 }
 
-/// The server of a name such as `host:port/database`.
+/// Returns the `host:port` part of `host:port/database`.
 fn host(server: &str) -> &str {
     server.rsplit_once('/').map_or(server, |(host, _)| host)
 }
 
-impl Server {
-    /// The readings in pieces within which the server's count went on and every process told what it opened.
-    fn segments(&self) -> Vec<Vec<Beyond>> {
-        let mut by_process: BTreeMap<&Process, Vec<&Reading>> = BTreeMap::new();
+impl ServerReadings {
+    /// Splits the readings wherever the counter was reset or an edge process died.
+    fn segments(&self) -> Vec<Vec<BypassBounds>> {
+        let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();
         for reading in &self.readings {
             by_process.entry(&reading.process).or_default().push(reading);
         }
-        // After these moments nobody knows what a process had opened before it was gone.
+        // The connections that a dead process opened after its last reading are unknown.
         let last = self.readings.last().map_or(0, |reading| reading.at.micros());
         let gone: Vec<Moment> = by_process
             .values()
@@ -143,8 +155,8 @@ impl Server {
             .filter(|reading| reading.at.micros() + SILENT_US < last)
             .map(|reading| reading.at)
             .collect();
-        let mut segments: Vec<Vec<Beyond>> = Vec::new();
-        let mut before: Option<&Reading> = None;
+        let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
+        let mut before: Option<&CounterReading> = None;
         for reading in self.readings.iter().filter(|reading| reading.counted.is_some()) {
             let counted = signed(reading.counted.unwrap_or(0));
             let goes_on = before.is_some_and(|before| {
@@ -158,7 +170,7 @@ impl Server {
             before = Some(reading);
             let (opened, opened_max) = opened(&by_process, reading, &gone);
             let (least, most) = (counted - opened_max, counted - opened);
-            let beyond = Beyond { at: reading.at, counted, opened, least, most };
+            let beyond = BypassBounds { at: reading.at, counted, opened, least, most };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
         segments.iter_mut().for_each(|segment| narrow(segment));
@@ -166,10 +178,10 @@ impl Server {
     }
 }
 
-/// How many connections all processes had opened at a reading, at least and at most.
+/// Returns bounds on the connections that all processes had opened at a reading.
 fn opened(
-    processes: &BTreeMap<&Process, Vec<&Reading>>,
-    reading: &Reading,
+    processes: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
+    reading: &CounterReading,
     gone: &[Moment],
 ) -> (i64, i64) {
     let (mut least, mut most) = (0, 0);
@@ -186,18 +198,18 @@ fn opened(
         least += last.map_or(0, |last| last.opened);
         let its_most = match (own.get(next), last) {
             (Some(next), _) => next.opened_max,
-            // It opens more, and will say how many after the last record that is here.
+            // The process is still running, and its next reading is not in the pack.
             (None, Some(last)) if !last.is_last && !gone.contains(&last.at) => UNKNOWN,
             (None, last) => last.map_or(0, |last| last.opened_max),
         };
-        // Eight that are unknown would be more than a number holds.
+        // Eight unknown bounds would overflow.
         most = (most + its_most).min(UNKNOWN);
     }
     (least, most)
 }
 
-/// The difference never falls, so what is known later or earlier holds here too.
-fn narrow(segment: &mut [Beyond]) {
+/// Tightens the bounds. The difference never decreases, so each bound also applies to neighboring readings.
+fn narrow(segment: &mut [BypassBounds]) {
     let mut least = i64::MIN;
     for beyond in segment.iter_mut() {
         least = least.max(beyond.least);
@@ -211,10 +223,10 @@ fn narrow(segment: &mut [Beyond]) {
 }
 
 fn day_of(
-    segments: &[Vec<Beyond>],
+    segments: &[Vec<BypassBounds>],
     (from, to): (Moment, Moment),
-    database: crate::text::Text,
-    day: crate::text::Text,
+    database: crate::text::SharedStr,
+    day: crate::text::SharedStr,
 ) -> ServerDay {
     let unknown = ServerDay {
         database,
@@ -224,7 +236,7 @@ fn day_of(
         unsure: 0,
         counter_reset: None,
     };
-    // The readings at both ends: the first after each, or the last that there is.
+    // Use the first reading after each end of the day, or else the last reading.
     let all = || (0..).zip(segments).flat_map(|(n, s)| s.iter().map(move |beyond| (n, *beyond)));
     let place = |at: Moment| all().find(|(_, beyond)| beyond.at >= at).or_else(|| all().last());
     let (Some((first, begin)), Some((last, end))) = (place(from), place(to)) else {
@@ -239,7 +251,7 @@ fn day_of(
     }
     let counted = end.counted - begin.counted;
     let known = ServerDay { counted_by_server: Some(counted), ..unknown };
-    // Bounds that contradict each other: the server counts other sessions than edges open. There is a pooler between.
+    // Contradictory bounds indicate a pooler between the edges and the server.
     if begin.least > begin.most || end.least > end.most {
         let opened = end.opened - begin.opened;
         let is_told = counted < opened;

@@ -1,35 +1,35 @@
-//! Sessions, and when each principal had its last one.
+//! Builds the `sessions` table and tracks each account's last use.
 
 use std::collections::{BTreeMap, HashMap};
 
 use writ_audit::SessionOpened;
 use writ_model::SessionId;
 
-use crate::leavers::Gone;
+use crate::leavers::LeaverIndex;
 use crate::moment::Moment;
-use crate::tables::Session;
-use crate::text::{Names, Text};
+use crate::tables::SessionRow;
+use crate::text::{SharedStr, StringInterner};
 
 #[derive(Debug)]
-pub(super) struct Sessions<'s> {
-    rows: Vec<Session>,
-    open: HashMap<Text, usize>,
-    /// The last session of each day, by principal.
-    used: HashMap<Text, BTreeMap<Moment, Moment>>,
-    gone: Gone<'s>,
-    /// When leavers connected.
-    of_leavers: HashMap<Text, Vec<Moment>>,
+pub(super) struct SessionFold<'s> {
+    rows: Vec<SessionRow>,
+    open: HashMap<SharedStr, usize>,
+    /// Each principal's last session on each day.
+    used: HashMap<SharedStr, BTreeMap<Moment, Moment>>,
+    gone: LeaverIndex<'s>,
+    /// The session start times of terminated users.
+    of_leavers: HashMap<SharedStr, Vec<Moment>>,
 }
 
-impl<'s> Sessions<'s> {
-    pub(super) fn new(gone: Gone<'s>) -> Self {
+impl<'s> SessionFold<'s> {
+    pub(super) fn new(gone: LeaverIndex<'s>) -> Self {
         let (open, used, of_leavers) = Default::default();
         Self { rows: Vec::new(), open, used, gone, of_leavers }
     }
 
     pub(super) fn opened(
         &mut self,
-        names: &mut Names,
+        names: &mut StringInterner,
         (at, index): (Moment, u64),
         opened: &SessionOpened,
         in_period: bool,
@@ -37,7 +37,7 @@ impl<'s> Sessions<'s> {
         let session = &opened.session;
         let actor_user = names.get(&session.principal.to_string());
         let used = self.used.entry(actor_user.clone()).or_default();
-        // By its own day: the records of an edge that was away come after later ones.
+        // Key by the session's day: an edge that was offline delivers its records late.
         let last = used.entry(at.day()).or_insert(at);
         *last = at.max(*last);
         if self.gone.find(&actor_user).is_some() {
@@ -46,7 +46,7 @@ impl<'s> Sessions<'s> {
         if !in_period {
             return;
         }
-        let row = Session {
+        let row = SessionRow {
             time: at,
             lake_index: index,
             session_id: session.session.as_str().into(),
@@ -68,22 +68,22 @@ impl<'s> Sessions<'s> {
         }
     }
 
-    /// When this principal had its last session before the end of a day, as far as the pack goes back.
+    /// Returns the principal's last known session before `end`.
     pub(super) fn last(&self, principal: &str, end: Moment) -> Option<Moment> {
         self.used.get(principal)?.values().rfind(|at| **at < end).copied()
     }
 
-    pub(super) fn gone(&self) -> &Gone<'s> {
+    pub(super) fn gone(&self) -> &LeaverIndex<'s> {
         &self.gone
     }
 
-    /// How many sessions a leaver had from one moment to another.
+    /// Counts a terminated user's sessions in an interval.
     pub(super) fn between(&self, leaver: &str, from: Moment, to: Moment) -> usize {
         let sessions = self.of_leavers.get(leaver).into_iter().flatten();
         sessions.filter(|at| **at >= from && **at < to).count()
     }
 
-    pub(super) fn take_rows(&mut self) -> Vec<Session> {
+    pub(super) fn take_rows(&mut self) -> Vec<SessionRow> {
         std::mem::take(&mut self.rows)
     }
 }

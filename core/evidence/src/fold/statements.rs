@@ -1,35 +1,35 @@
-//! Statements with their outcome, and what they used.
+//! Builds the `statements` and `access` tables.
 
 use std::collections::HashMap;
 
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
 
 use crate::moment::Moment;
-use crate::tables::{Access, Statement};
-use crate::text::{Names, Text};
+use crate::tables::{AccessRow, StatementRow};
+use crate::text::{SharedStr, StringInterner};
 
-/// The largest count that is shown, as in the lake's tables.
+/// The largest count shown, as in the lake's tables.
 const COUNT_MAX: u64 = 1 << 50;
 
-/// Where a record is.
+/// The position and time of a record.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     pub(super) at: Moment,
     pub(super) index: u64,
-    pub(super) source: Text,
+    pub(super) source: SharedStr,
     pub(super) seq: u64,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Statements {
-    rows: Vec<Statement>,
-    access: Vec<Access>,
-    /// The rows of those that have not ended, by their id.
-    open: HashMap<Text, usize>,
+pub(super) struct StatementFold {
+    rows: Vec<StatementRow>,
+    access: Vec<AccessRow>,
+    /// The row index of each unfinished statement, by statement id.
+    open: HashMap<SharedStr, usize>,
 }
 
-/// A text as it is shown; `None`: it is not here.
-pub(super) fn text(text: &TextValue) -> Option<Text> {
+/// Returns the SQL text, or `None` if the record omits it.
+pub(super) fn text(text: &TextValue) -> Option<SharedStr> {
     match text {
         TextValue::Clear(text) => Some(text.as_str().into()),
         TextValue::Redacted | TextValue::Sealed(_) | TextValue::Digest { .. } => None,
@@ -40,11 +40,16 @@ fn bigint(value: u64) -> i64 {
     i64::try_from(value.min(COUNT_MAX)).unwrap_or(i64::MAX)
 }
 
-impl Statements {
-    pub(super) fn intent(&mut self, names: &mut Names, place: Place, intent: &Intent) {
-        let Place { at, index, source, seq } = place;
+impl StatementFold {
+    pub(super) fn intent(
+        &mut self,
+        names: &mut StringInterner,
+        place: RecordPosition,
+        intent: &Intent,
+    ) {
+        let RecordPosition { at, index, source, seq } = place;
         let (session, profile) = (&intent.session, &intent.profile);
-        let row = Statement {
+        let row = StatementRow {
             time: at,
             lake_index: index,
             statement_id: intent.statement.as_str().into(),
@@ -77,13 +82,13 @@ impl Statements {
 
     fn uses(
         &mut self,
-        names: &mut Names,
-        row: &Statement,
+        names: &mut StringInterner,
+        row: &StatementRow,
         relation: &RelationUse,
         operation: &str,
     ) {
         let mut used = |column: &str, tag: Option<String>, masked: bool| {
-            self.access.push(Access {
+            self.access.push(AccessRow {
                 time: row.time,
                 lake_index: row.lake_index,
                 statement_id: row.statement_id.clone(),
@@ -110,12 +115,12 @@ impl Statements {
         let row = self.open.remove(outcome.statement.as_str());
         if let Some(row) = row.and_then(|row| self.rows.get_mut(row)) {
             row.rows = Some(bigint(outcome.rows));
-            row.sqlstate = outcome.sqlstate.as_deref().map(Text::from);
+            row.sqlstate = outcome.sqlstate.as_deref().map(SharedStr::from);
             row.ended_at = Some(at);
         }
     }
 
-    pub(super) fn rows(self) -> (Vec<Statement>, Vec<Access>) {
+    pub(super) fn rows(self) -> (Vec<StatementRow>, Vec<AccessRow>) {
         (self.rows, self.access)
     }
 }

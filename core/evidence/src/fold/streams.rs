@@ -1,43 +1,43 @@
-//! What each source wrote, and whether it reaches to the end of the period.
+//! Builds the `streams` table: each source's record counts, and whether they reach the end of the period.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{RecordBody, Record};
 
-use super::{Event, field};
+use super::{TimedEvent, field};
 use crate::moment::Moment;
-use crate::tables::{Settings, Stream};
+use crate::tables::{PeriodSettings, StreamRow};
 
-/// Stands between an edge's name and the number of a stream of it.
+/// Separates an edge's name from its stream number.
 const STREAM_MARK: char = '#';
 
-/// The records of one source.
+/// Statistics for one source's records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StreamCount {
-    /// The number of the first.
+    /// The first sequence number.
     pub(crate) first_seq: u64,
-    /// The number of the last.
+    /// The last sequence number.
     pub(crate) last_seq: u64,
-    /// How many there are.
+    /// The number of records present.
     pub(crate) records: u64,
-    /// Whether each has the number after the one before it.
+    /// True if the sequence numbers are consecutive.
     pub(crate) goes_on: bool,
-    /// How many the source says it lost; one where it cannot say how many.
+    /// The number of records reported lost. A loss of unknown size counts as one.
     pub(crate) lost: u64,
-    /// How often it started after a crash.
+    /// The number of restarts after a crash.
     pub(crate) unclean_starts: u64,
-    /// The time of the latest.
+    /// The time of the latest record.
     latest: i64,
 }
 
-/// The records of each source, in all and by day.
+/// Statistics for each source, in total and by day.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
+pub(super) struct StreamFold {
     all: BTreeMap<String, StreamCount>,
     days: BTreeMap<Moment, BTreeMap<String, StreamCount>>,
 }
 
-/// An edge, as the control plane knows it.
+/// An enrolled edge.
 #[derive(Debug)]
 pub(super) struct Edge {
     enrolled: Moment,
@@ -56,7 +56,7 @@ impl StreamCount {
         self.records += 1;
         self.latest = self.latest.max(at.micros());
         match &record.body {
-            // Without numbers the second says how many; 0: nobody knows.
+            // Without a first sequence number, the second field is a count; 0 means unknown.
             RecordBody::Gap(gap) if gap.first == 0 => self.lost += gap.last.max(1),
             RecordBody::Gap(gap) => self.lost += gap.last.saturating_sub(gap.first).saturating_add(1),
             RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
@@ -67,14 +67,14 @@ impl StreamCount {
     }
 }
 
-impl Streams {
+impl StreamFold {
     pub(super) fn take(&mut self, record: &Record, at: Moment) {
         if !self.all.contains_key(&record.source) {
             self.all.insert(record.source.clone(), StreamCount::default());
         }
         let Some(stream) = self.all.get_mut(&record.source) else { return };
         stream.take(record, at);
-        // Numbers go on where threads write a moment apart, also over midnight.
+        // Use the latest time so far: threads may write slightly out of order, even across midnight.
         let day = self.days.entry(Moment::at(stream.latest).day()).or_default();
         match day.get_mut(&record.source) {
             Some(stream) => stream.take(record, at),
@@ -82,13 +82,13 @@ impl Streams {
         }
     }
 
-    /// A row for each stream, and for each edge without any: of the whole period, or of one day of it.
+    /// Returns one row per stream and per edge without a stream, for the period or for one day.
     pub(super) fn rows(
         &self,
         edges: &BTreeMap<String, Edge>,
-        settings: &Settings,
+        settings: &PeriodSettings,
         is_day: bool,
-    ) -> Vec<Stream> {
+    ) -> Vec<StreamRow> {
         let name = |source: &str| source.split(STREAM_MARK).next().unwrap_or(source).to_owned();
         let mut latest: BTreeMap<String, i64> = BTreeMap::new();
         for (source, stream) in &self.all {
@@ -98,13 +98,13 @@ impl Streams {
         let (none, end) = (BTreeMap::new(), settings.period_end);
         let streams =
             if is_day { self.days.get(&settings.period_start).unwrap_or(&none) } else { &self.all };
-        // Of a removed edge nothing more can come.
+        // A removed edge cannot report anything later.
         let reaches = |edge: &str| {
             let gone = |edge: &Edge| edge.removed.is_some_and(|at| at < end);
             let known = edges.get(edge)?;
             Some(gone(known) || latest.get(edge).is_some_and(|last| *last >= end.micros()))
         };
-        let row = |source: &str, stream: &StreamCount| Stream {
+        let row = |source: &str, stream: &StreamCount| StreamRow {
             source: source.into(),
             first_seq: stream.first_seq,
             last_seq: stream.last_seq,
@@ -113,7 +113,7 @@ impl Streams {
             unclean_starts: stream.unclean_starts,
             reaches_period_end: reaches(&name(source)),
         };
-        let mut rows: Vec<Stream> = streams.iter().map(|(source, s)| row(source, s)).collect();
+        let mut rows: Vec<StreamRow> = streams.iter().map(|(source, s)| row(source, s)).collect();
         let empty = StreamCount { first_seq: 1, ..StreamCount::default() };
         let here: BTreeSet<String> = streams.keys().map(|source| name(source)).collect();
         let is_silent = |(edge, known): &(&String, &Edge)| {
@@ -124,14 +124,14 @@ impl Streams {
         rows
     }
 
-    /// The records of each source in all.
+    /// Returns the totals for each source.
     pub(super) fn all(self) -> BTreeMap<String, StreamCount> {
         self.all
     }
 }
 
-/// The edges that were ever enrolled.
-pub(super) fn edges(events: &[Event]) -> BTreeMap<String, Edge> {
+/// Returns every edge that was ever enrolled.
+pub(super) fn edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
     let mut edges: BTreeMap<String, Edge> = BTreeMap::new();
     for event in events {
         match event.body.kind.as_str() {

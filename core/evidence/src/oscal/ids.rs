@@ -1,21 +1,21 @@
-//! Ids that follow from names (RFC 9562, version 5): the same pack has the same.
+//! Name-based UUIDs (RFC 9562, version 5), which make the documents reproducible.
 
 use sha1_smol::Sha1;
 
-/// The namespace for addresses.
+/// The standard URL namespace.
 const ADDRESSES: [u8; 16] = 0x6ba7_b811_9dad_11d1_80b4_00c0_4fd4_30c8_u128.to_be_bytes();
 
 /// A UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Id([u8; 16]);
+pub(super) struct NameUuid([u8; 16]);
 
-impl Id {
-    /// Of an address.
+impl NameUuid {
+    /// Returns the UUID of a URL.
     pub(super) fn of(address: &str) -> Self {
         Self(ADDRESSES).named(address)
     }
 
-    /// Of a name within what this is of.
+    /// Returns the UUID of `name` in this namespace.
     pub(super) fn named(self, name: &str) -> Self {
         let mut sha1 = Sha1::from(self.0);
         sha1.update(name.as_bytes());
@@ -27,7 +27,7 @@ impl Id {
     }
 }
 
-impl std::fmt::Display for Id {
+impl std::fmt::Display for NameUuid {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let digits = hex::encode(self.0);
         let part = |from: usize, to: usize| digits.get(from..to).unwrap_or_default();
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn ids_are_those_of_the_standard() {
         assert_eq!(
-            Id::of("http://example.com/").to_string(),
+            NameUuid::of("http://example.com/").to_string(),
             "0a300ee9-f9e4-5697-a51a-efc7fafaba67"
         );
     }

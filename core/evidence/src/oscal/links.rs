@@ -1,5 +1,5 @@
-//! What validators of OSCAL overlook: links that lead nowhere, hashes of other files, controls that do not exist, words that are not in NIST's lists, and
-//! results that say nothing.
+//! Checks that OSCAL validators omit: dangling links, wrong hashes, unknown controls, invalid vocabulary and empty
+//! results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,17 @@ const METHODS: [&str; 4] = ["EXAMINE", "INTERVIEW", "TEST", "UNKNOWN"];
 const HASHES: [&str; 8] =
     ["SHA-224", "SHA-256", "SHA-384", "SHA-512", "SHA3-224", "SHA3-256", "SHA3-384", "SHA3-512"];
 
-/// Reads all documents of a pack, and says what is wrong in each.
-pub(crate) struct Links<'p> {
+/// Checks the references in a pack's OSCAL documents.
+pub(crate) struct LinkChecker<'p> {
     framework: Framework,
     /// SHA-256 of each file of the pack.
     files: BTreeMap<&'p str, &'p str>,
-    /// Each `uuid` of all documents.
+    /// Every `uuid` defined in the documents.
     ids: BTreeSet<String>,
     found: Vec<String>,
 }
 
-/// Calls `take` with each field of a document, and its name.
+/// Calls `take` with the name and value of every field, recursively.
 fn fields<'v>(value: &'v Value, take: &mut impl FnMut(&'v str, &'v Value)) {
     match value {
         Value::Object(object) => {
@@ -36,8 +36,8 @@ fn fields<'v>(value: &'v Value, take: &mut impl FnMut(&'v str, &'v Value)) {
     }
 }
 
-impl<'p> Links<'p> {
-    /// `files`: names and hashes; `documents`: those of OSCAL.
+impl<'p> LinkChecker<'p> {
+    /// Creates a checker from the pack's file hashes and OSCAL documents.
     pub(crate) fn new<'d>(
         framework: Framework,
         files: impl Iterator<Item = (&'p str, &'p str)>,
@@ -54,7 +54,7 @@ impl<'p> Links<'p> {
         Self { framework, files: files.collect(), ids, found: Vec::new() }
     }
 
-    /// What is wrong in one of them.
+    /// Returns the errors in one document.
     pub(crate) fn check(&mut self, document: &Value) -> Vec<String> {
         self.found.clear();
         let mut all = Vec::new();
@@ -83,17 +83,17 @@ impl<'p> Links<'p> {
     fn text(&mut self, name: &str, text: &str) {
         match name {
             "oscal-version" if text != VERSION => {
-                self.say(format!("OSCAL {text} is not what this pack is written in; {VERSION} is"));
+                self.say(format!("unexpected OSCAL {text}; expected {VERSION}"));
             }
             "href" => self.link(text),
             "observation-uuid" | "actor-uuid" if !self.ids.contains(text) => {
-                self.say(format!("{name} `{text}` leads to nothing"));
+                self.say(format!("{name} `{text}` has no target"));
             }
             "control-id" if !self.is_control(text) => {
-                self.say(format!("there is no control `{text}`"));
+                self.say(format!("unknown control `{text}`"));
             }
             "target-id" if !self.is_objective(text) => {
-                self.say(format!("there is no objective `{text}`"));
+                self.say(format!("unknown objective `{text}`"));
             }
             _ => {}
         }
@@ -110,7 +110,7 @@ impl<'p> Links<'p> {
         controls.iter().any(|control| objectives(control).iter().any(|known| known == id))
     }
 
-    /// The file of the pack that a link of a document leads to; `None`: it leads elsewhere.
+    /// Resolves a link to a file in the pack. Returns `None` for an external link.
     fn place(link: &str) -> Option<String> {
         let is_elsewhere = link.starts_with('#') || link.contains("://");
         let name =
@@ -125,7 +125,7 @@ impl<'p> Links<'p> {
             (None, None) => true,
         };
         if !leads {
-            self.say(format!("the link `{link}` leads to nothing"));
+            self.say(format!("the link `{link}` has no target"));
         }
     }
 
@@ -138,9 +138,9 @@ impl<'p> Links<'p> {
         for hash in link.get("hashes").and_then(Value::as_array).into_iter().flatten() {
             let (algorithm, value) = (text(hash, "algorithm"), text(hash, "value"));
             if !HASHES.contains(&algorithm.as_str()) {
-                self.say(format!("`{algorithm}` is no name of a hash; write SHA-256"));
+                self.say(format!("`{algorithm}` is not a valid hash algorithm; use SHA-256"));
             } else if algorithm == "SHA-256" && its.is_some_and(|its| its != value) {
-                self.say(format!("the hash of `{href}` is of another file"));
+                self.say(format!("the hash of `{href}` does not match the file"));
             }
         }
     }
@@ -148,7 +148,10 @@ impl<'p> Links<'p> {
     fn methods(&mut self, methods: &Value) {
         for method in methods.as_array().into_iter().flatten().filter_map(Value::as_str) {
             if !METHODS.contains(&method) {
-                self.say(format!("`{method}` is no method; {} are", METHODS.join(", ")));
+                self.say(format!(
+                    "`{method}` is not a valid method; use one of {}",
+                    METHODS.join(", ")
+                ));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The results as OSCAL 1.2.1, for tools that read it: what Writ does itself, what was tested and how, and what was found. A finding is about an objective
-//! of SP 800-53A or a question of ours, never about a control; lists for people and tests without a case are observations alone.
+//! OSCAL 1.2.1 output: component definition, assessment plan and assessment results. Findings apply to objectives, never
+//! to whole controls. Review lists and tests without a verdict produce only observations.
 
 mod ids;
 pub(crate) mod links;
@@ -8,56 +8,58 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use self::ids::Id;
-use crate::checks::{CHECKS, Kind};
-use crate::evidence::{Evidence, Outcome};
+use self::ids::NameUuid;
+use crate::checks::{CHECKS, TestKind};
+use crate::evidence::{Evidence, TestResult, TestStatus};
 use crate::framework::{Control, Framework};
 use crate::moment::Moment;
-use crate::pack::Entry;
+use crate::options::ExportOptions;
+use crate::pack::ManifestEntry;
+use crate::report::result_text;
 
-/// The version that is written: validators know it, and read later ones alike.
+/// The OSCAL version written.
 const VERSION: &str = "1.2.1";
-/// Where all of it is in a pack.
+/// The directory of the OSCAL documents in a pack.
 pub(crate) const DIRECTORY: &str = "oscal/";
 const CATALOG: &str = "oscal/catalog.json";
 const COMPONENT: &str = "oscal/component-definition.json";
 const PLAN: &str = "oscal/assessment-plan.json";
 const RESULTS: &str = "oscal/assessment-results.json";
-/// The names of our own properties.
+/// The namespace of Writ's own properties.
 const NAMESPACE: &str = "https://writ.example/ns/evidence";
 const SP_800_53: &str = "https://doi.org/10.6028/NIST.SP.800-53r5";
 
-/// What Writ does by itself, whatever the period held.
+/// Controls that Writ implements regardless of the period.
 const IMPLEMENTED: &[(&str, &str)] = &[
-    ("ac-3", "Each statement is decided by policy before any of it reaches the database."),
+    ("ac-3", "Each statement is authorized by policy before it reaches the database."),
     (
         "ac-7",
-        "After five wrong passwords of one name from one network within 60 seconds further ones are refused.",
+        "Logins are refused after five wrong passwords for one user name from one network within 60 seconds.",
     ),
     (
         "au-3",
-        "Each record says what was asked, when, by whom, for whom, from where, and how it ended.",
+        "Each audit record contains the request, time, user, delegating user, client address and outcome.",
     ),
-    ("au-9.3", "Records are chained by hashes and stand in a Merkle tree whose root is signed."),
+    ("au-9.3", "Audit records are hash-chained and included in a Merkle tree with a signed root."),
     (
         "si-10",
-        "Statements are parsed with the server's own grammar; what cannot be known is refused unless policy allows it.",
+        "Statements are parsed with the server's own grammar; a statement that cannot be analyzed is denied unless policy allows it.",
     ),
-    ("si-11", "A refusal names the rule and the next step, and nothing of the data."),
+    ("si-11", "A denial names the rule and the next step, and reveals no data."),
 ];
 
-/// The files for a framework, in the order in which they are made.
+/// Returns a framework's file names in the order of writing.
 pub(crate) fn names(framework: Framework) -> impl Iterator<Item = &'static str> {
     let own = framework != Framework::Nist80053;
     own.then_some(CATALOG).into_iter().chain([COMPONENT, PLAN, RESULTS])
 }
 
-/// An id as OSCAL has it.
+/// Converts an identifier to an OSCAL token.
 fn token(id: &str) -> String {
     id.to_lowercase()
 }
 
-/// What findings about a control name: objectives of SP 800-53A, or our own question.
+/// Returns a control's SP 800-53A objectives, or a single objective defined by Writ.
 fn objectives(control: &Control) -> Vec<String> {
     if control.objectives.is_empty() {
         return vec![format!("{}_obj", token(&control.id))];
@@ -65,18 +67,18 @@ fn objectives(control: &Control) -> Vec<String> {
     control.objectives.clone()
 }
 
-/// Makes the documents of one pack. Ids follow from the pack and a name, so the same pack has the same.
-struct Documents<'e> {
+/// Builds the documents of one pack, with deterministic UUIDs.
+struct DocumentBuilder<'e> {
     evidence: &'e Evidence,
-    /// The files of the pack that are there already.
-    files: &'e [Entry],
-    pack: Id,
+    /// The files already written.
+    files: &'e [ManifestEntry],
+    pack: NameUuid,
 }
 
-/// Writes one of them.
+/// Writes the document `name`.
 pub(crate) fn write(
     evidence: &Evidence,
-    files: &[Entry],
+    files: &[ManifestEntry],
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -86,8 +88,8 @@ pub(crate) fn write(
         "{} {} {} {} {}",
         last.lake, last.root, settings.period_start, settings.period_end, setup.made_at
     );
-    let pack = Id::of(&format!("{NAMESPACE} {pack}"));
-    let documents = Documents { evidence, files, pack };
+    let pack = NameUuid::of(&format!("{NAMESPACE} {pack}"));
+    let documents = DocumentBuilder { evidence, files, pack };
     let document = match name {
         CATALOG => documents.catalog(),
         COMPONENT => documents.component(),
@@ -106,7 +108,7 @@ fn property(name: &str, value: impl ToString) -> Value {
     json!({"ns": NAMESPACE, "name": name, "value": value.to_string()})
 }
 
-impl Documents<'_> {
+impl DocumentBuilder<'_> {
     fn id(&self, name: &str) -> String {
         self.pack.named(name).to_string()
     }
@@ -120,7 +122,7 @@ impl Documents<'_> {
         &self.evidence.setup.framework.controls().shown
     }
 
-    /// Questions of ours, for frameworks that have no catalog.
+    /// Builds a catalog for a framework that has no official one.
     fn catalog(&self) -> Value {
         let title = &self.evidence.setup.framework.controls().title;
         let control = |control: &Control| {
@@ -132,8 +134,8 @@ impl Documents<'_> {
             json!({"id": id, "title": name, "parts": parts})
         };
         let controls: Vec<Value> = self.controls().iter().map(control).collect();
-        let title =
-            self.metadata(&format!("{title}: what it comes to for databases, in our words"));
+        let title = self
+            .metadata(&format!("{title}: objectives for database access, as interpreted by Writ"));
         json!({"catalog": {"uuid": self.id(CATALOG), "metadata": title, "controls": controls}})
     }
 
@@ -152,7 +154,7 @@ impl Documents<'_> {
                 "control-implementations": [{
                     "uuid": self.id("implementation"),
                     "source": SP_800_53,
-                    "description": "What Writ does itself",
+                    "description": "Controls that Writ implements",
                     "implemented-requirements": requirements,
                 }],
             }],
@@ -166,12 +168,12 @@ impl Documents<'_> {
     }
 
     fn plan(&self) -> Value {
-        let activity = |check: &crate::checks::Check| {
+        let activity = |check: &crate::checks::TestDefinition| {
             let method = method(check.kind);
             json!({
                 "uuid": self.id(&format!("activity {}", check.id)),
                 "title": check.id,
-                "description": format!("{} Over the table {}: {}", check.question, check.population, check.sql),
+                "description": format!("{}. {} Query over the table {}: {}", check.title, check.description().procedure, check.population, check.sql),
                 "props": [{"name": "method", "value": method}],
             })
         };
@@ -179,19 +181,19 @@ impl Documents<'_> {
         let ssp = self.id("ssp");
         let mut resources = vec![json!({
             "uuid": ssp,
-            "title": "No system security plan was given",
-            "description": "Name yours here when this is imported",
+            "title": "No system security plan was provided",
+            "description": "Replace this resource with your system security plan after import",
         })];
         let catalogs = self.evidence.setup.framework != Framework::Nist80053;
         if catalogs {
-            let title = "The questions that these controls come to for databases";
+            let title = "Control objectives for database access";
             let link = json!({"href": "catalog.json", "media-type": "application/json"});
             let id = self.id("questions");
             resources.push(json!({"uuid": id, "title": title, "rlinks": [link]}));
         }
         json!({"assessment-plan": {
             "uuid": self.id(PLAN),
-            "metadata": self.metadata("What is tested, and how"),
+            "metadata": self.metadata("Assessment plan"),
             "import-ssp": {"href": format!("#{ssp}")},
             "local-definitions": {"activities": activities},
             "reviewed-controls": self.reviewed(),
@@ -209,13 +211,18 @@ impl Documents<'_> {
         let mut props: Vec<Value> =
             seals.first.iter().map(|first| property("first-checkpoint", seal(first))).collect();
         props.push(property("last-checkpoint", seal(&seals.last)));
+        let ExportOptions { organization, system, preparer, .. } = &evidence.setup;
+        let names = [("organization", organization), ("system", system), ("preparer", preparer)];
+        props.extend(
+            names.into_iter().filter_map(|(key, name)| Some(property(key, name.as_ref()?))),
+        );
         let observations: Vec<Value> =
             evidence.results.iter().map(|outcome| self.observation(outcome)).collect();
         let (from, to) = (settings.period_start, settings.period_end);
         let mut result = json!({
             "uuid": self.id("result"),
             "title": format!("{} to {}", from.short(), to.short()),
-            "description": "Every row was tested, none sampled",
+            "description": evidence.conclusion(),
             "start": time(from),
             "end": time(to),
             "props": props,
@@ -224,53 +231,52 @@ impl Documents<'_> {
             "remarks": self.remarks(),
         });
         let findings: Vec<Value> = self.controls().iter().flat_map(|c| self.findings(c)).collect();
-        // A list may be left out, and never be empty.
+        // OSCAL allows a list to be absent but not empty.
         if let (Some(result), false) = (result.as_object_mut(), findings.is_empty()) {
             result.insert("findings".to_owned(), findings.into());
         }
-        let is_evidence = |file: &&Entry| !file.name.starts_with(DIRECTORY);
+        let is_evidence = |file: &&ManifestEntry| !file.name.starts_with(DIRECTORY);
         let resources = self.files.iter().filter(is_evidence).map(|file| self.resource(file));
         json!({"assessment-results": {
             "uuid": self.id(RESULTS),
-            "metadata": self.metadata("What was found"),
+            "metadata": self.metadata("Assessment results"),
             "import-ap": {"href": "assessment-plan.json"},
             "results": [result],
             "back-matter": {"resources": resources.collect::<Vec<Value>>()},
         }})
     }
 
-    /// What limits all of it, and what could not be tested.
+    /// Returns the limitations and the untested items.
     fn remarks(&self) -> String {
         let evidence = self.evidence;
-        let doubts = evidence.doubts.iter().map(|doubt| format!("Do not rely on it: {doubt}."));
+        let doubts =
+            evidence.doubts.iter().map(|doubt| format!("Do not rely on this pack: {doubt}."));
         let incomplete =
-            evidence.incomplete().into_iter().map(|what| format!("Not complete: {what}."));
+            evidence.incomplete().into_iter().map(|what| format!("Incomplete: {what}."));
         let missing = evidence.not_shown.iter().map(|test| {
             format!(
-                "Not shown: {} ({}). Evidence is in: {}.",
-                test.question, test.why, test.elsewhere
+                "Not tested: {} ({}). Source of evidence: {}.",
+                test.title, test.why, test.elsewhere
             )
         });
         let controls = &evidence.setup.framework.controls().not_shown;
         let others: Vec<&str> = controls.iter().map(|control| control.id.as_str()).collect();
-        let others =
-            format!("Not shown, as databases say nothing about it: {}.", others.join(", "));
+        let others = format!("Out of scope: {}.", others.join(", "));
         doubts.chain(incomplete).chain(missing).chain([others]).collect::<Vec<_>>().join("\n")
     }
 
-    fn observation(&self, outcome: &Outcome) -> Value {
-        let Outcome { id, kind, question, population, found } = outcome;
+    fn observation(&self, outcome: &TestResult) -> Value {
+        let TestResult { id, kind, title, description, population, found, .. } = outcome;
         let (cases, items) = (found.cases, found.items.len());
-        let (name, what) = match kind {
-            Kind::Exception => ("exceptions", "exceptions"),
-            Kind::Completeness => ("gaps", "gaps"),
-            Kind::Review => ("to-judge", "to be judged by a person"),
+        let name = match kind {
+            TestKind::Exception => "exceptions",
+            TestKind::Completeness => "gaps",
+            TestKind::Review => "to-judge",
         };
-        let none = if cases == 0 { "; there was no case, which is no pass" } else { "" };
         let evidence = [
             (format!("populations/{population}.jsonl.gz"), "the whole population"),
             (format!("queries/{id}.sql"), "the test as SQL"),
-            ("results.json".to_owned(), "all that was found"),
+            ("results.json".to_owned(), "all exceptions and review items"),
         ];
         let evidence = evidence.map(
             |(file, what)| json!({"href": format!("#{}", self.id(&file)), "description": what}),
@@ -278,7 +284,7 @@ impl Documents<'_> {
         json!({
             "uuid": self.id(&format!("observation {id}")),
             "title": id,
-            "description": format!("{question} {cases} rows looked at, {items} {what}{none}"),
+            "description": format!("{title}. Population: {cases} {}. Test performed: {} Result: {}.", description.population, description.procedure, result_text(outcome)),
             "props": [property("population", cases), property(name, items)],
             "methods": [method(*kind)],
             "types": ["control-objective"],
@@ -288,30 +294,29 @@ impl Documents<'_> {
         })
     }
 
-    /// What the tests of a control say about its objectives. One that found something is enough to say no; all must have had a case to say yes.
+    /// Returns a control's findings. One failed test fails its objectives; satisfying them requires every test to pass.
     fn findings(&self, control: &Control) -> Vec<Value> {
-        let all: Vec<Option<&Outcome>> =
+        let all: Vec<Option<&TestResult>> =
             control.tests.iter().map(|id| self.evidence.result(id)).collect();
-        let told: Vec<&Outcome> = all
+        let told: Vec<&TestResult> = all
             .iter()
             .flatten()
             .copied()
-            .filter(|o| o.kind != Kind::Review && o.found.cases > 0)
+            .filter(|o| matches!(o.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted))
             .collect();
         let failed = told.iter().any(|outcome| !outcome.found.items.is_empty());
-        let reviews = all.iter().flatten().filter(|o| o.kind == Kind::Review).count();
+        let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
         let whole = told.len() + reviews == all.len() && !told.is_empty();
         if !failed && (!whole || !self.evidence.doubts.is_empty()) {
             return Vec::new();
         }
         let (state, reason) =
             if failed { ("not-satisfied", "fail") } else { ("satisfied", "pass") };
-        let observed =
-            |o: &&Outcome| json!({"observation-uuid": self.id(&format!("observation {}", o.id))});
+        let observed = |o: &&TestResult| json!({"observation-uuid": self.id(&format!("observation {}", o.id))});
         let related: Vec<Value> = told.iter().map(observed).collect();
         let limit = match control.limit.as_str() {
-            "" => "For databases behind Writ alone".to_owned(),
-            limit => format!("For databases behind Writ alone; {limit}"),
+            "" => "Applies only to databases accessed through Writ".to_owned(),
+            limit => format!("Applies only to databases accessed through Writ; {limit}"),
         };
         let finding = |objective: String| {
             json!({
@@ -325,7 +330,7 @@ impl Documents<'_> {
         objectives(control).into_iter().map(finding).collect()
     }
 
-    fn resource(&self, file: &Entry) -> Value {
+    fn resource(&self, file: &ManifestEntry) -> Value {
         let kind = match file.name.rsplit('.').next() {
             Some("gz") => "application/gzip",
             Some("html") => "text/html",
@@ -346,9 +351,9 @@ impl Documents<'_> {
     }
 }
 
-fn method(kind: Kind) -> &'static str {
+fn method(kind: TestKind) -> &'static str {
     match kind {
-        Kind::Exception | Kind::Completeness => "TEST",
-        Kind::Review => "EXAMINE",
+        TestKind::Exception | TestKind::Completeness => "TEST",
+        TestKind::Review => "EXAMINE",
     }
 }

@@ -1,9 +1,13 @@
-//! The report as one page of HTML without scripts.
+//! Renders the report as one HTML page without scripts.
 
 use std::fmt::Write;
 
-use super::letters::visible;
-use super::{Block, Cell, Line, Piece, Report, Row, Table, Tone};
+use super::formatting::visible;
+use super::summary::INTRODUCTION;
+use super::{
+    ContentBlock, Report, ReportTable, RichText, SummaryField, TableCell, TableRow, TextSpan,
+    TextStyle,
+};
 
 const STYLE: &str = include_str!("../../data/documents/report.css");
 
@@ -12,20 +16,20 @@ fn esc(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn inline(line: &Line) -> String {
+fn inline(line: &RichText) -> String {
     line.iter().map(shown).collect()
 }
 
-fn shown(piece: &Piece) -> String {
+fn shown(piece: &TextSpan) -> String {
     let text = esc(&piece.text);
     let text = match piece.tone {
-        Tone::Plain => text,
-        Tone::Strong => format!("<b>{text}</b>"),
-        Tone::Good => format!("<span class=\"good\">{text}</span>"),
-        Tone::Bad => format!("<span class=\"bad\">{text}</span>"),
-        Tone::Look => format!("<span class=\"look\">{text}</span>"),
-        Tone::Soft => format!("<span class=\"soft\">{text}</span>"),
-        Tone::Code => format!("<code>{text}</code>"),
+        TextStyle::Plain => text,
+        TextStyle::Strong => format!("<b>{text}</b>"),
+        TextStyle::Good => format!("<span class=\"good\">{text}</span>"),
+        TextStyle::Bad => format!("<span class=\"bad\">{text}</span>"),
+        TextStyle::Look => format!("<span class=\"look\">{text}</span>"),
+        TextStyle::Soft => format!("<span class=\"soft\">{text}</span>"),
+        TextStyle::Code => format!("<code>{text}</code>"),
     };
     match &piece.link {
         Some(link) => format!("<a href=\"{}\">{text}</a>", esc(link)),
@@ -33,7 +37,7 @@ fn shown(piece: &Piece) -> String {
     }
 }
 
-/// The whole page.
+/// Returns the HTML document.
 pub(super) fn page(report: &Report) -> String {
     let title = esc(&report.title);
     let mut page = format!(
@@ -42,37 +46,45 @@ pub(super) fn page(report: &Report) -> String {
     if let Some(alarm) = &report.alarm {
         let _ = writeln!(page, "<p class=\"alarm\">{}</p>", esc(alarm));
     }
-    let lead = inline(&report.lead);
-    let _ = write!(page, "<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n<dl class=\"facts\">\n");
-    for (word, line) in &report.facts {
-        let _ = writeln!(page, "<dt>{word}</dt><dd>{}</dd>", inline(line));
-    }
-    page.push_str("</dl>\n");
-    for section in &report.sections {
-        let _ = writeln!(page, "<h2>{}</h2>", esc(&section.title));
+    let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{}</p>", esc(INTRODUCTION));
+    fields(&report.identification, &mut page);
+    let conclusion = inline(&report.conclusion);
+    let _ = writeln!(page, "<h2>Conclusion</h2>\n<p class=\"lead\">{conclusion}</p>");
+    fields(&report.results, &mut page);
+    for (number, section) in (1..).zip(&report.sections) {
+        let class = if number == 1 { " class=\"page\"" } else { "" };
+        let _ = writeln!(page, "<h2{class}>{number}. {}</h2>", esc(&section.title));
         for block in &section.blocks {
             match block {
-                Block::Paragraph(line) => {
+                ContentBlock::Paragraph(line) => {
                     let _ = writeln!(page, "<p>{}</p>", inline(line));
                 }
-                Block::Commands(text) => {
+                ContentBlock::Commands(text) => {
                     let lines: Vec<String> = text.lines().map(esc).collect();
                     let _ = writeln!(page, "<pre>{}</pre>", lines.join("\n"));
                 }
-                Block::Table(table) => self::table(table, &mut page),
+                ContentBlock::Table(table) => self::table(table, &mut page),
             }
         }
     }
     page
 }
 
-fn table(table: &Table, page: &mut String) {
+fn fields(fields: &[SummaryField], page: &mut String) {
+    page.push_str("<dl class=\"facts\">\n");
+    for (label, line) in fields {
+        let _ = writeln!(page, "<dt>{label}</dt><dd>{}</dd>", inline(line));
+    }
+    page.push_str("</dl>\n");
+}
+
+fn table(table: &ReportTable, page: &mut String) {
     page.push_str("<table>\n");
     if !table.head.is_empty() {
         let head: String = table.head.iter().map(|name| format!("<th>{name}</th>")).collect();
         let _ = writeln!(page, "<tr>{head}</tr>");
     }
-    for Row { id, cells } in &table.rows {
+    for TableRow { id, cells } in &table.rows {
         let id = id.map_or_else(String::new, |id| format!(" id=\"{id}\""));
         let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", inside(cell))).collect();
         let _ = writeln!(page, "<tr{id}>{cells}</tr>");
@@ -80,7 +92,7 @@ fn table(table: &Table, page: &mut String) {
     page.push_str("</table>\n");
 }
 
-fn inside(cell: &Cell) -> String {
+fn inside(cell: &TableCell) -> String {
     let notes = cell.notes.iter().map(|note| format!("<small>{}</small>", inline(note)));
     inline(&cell.text) + &notes.collect::<String>()
 }

@@ -1,110 +1,112 @@
-//! What the report says, once for all its forms: HTML, PDF and spreadsheet write the same texts and numbers. Its first lines say the period, the scope,
-//! whether it is complete, what was found and what is not shown.
+//! The report's content model. The HTML, PDF and workbook renderers share it, so they show the same text and numbers.
 
-mod dates;
-mod facts;
+mod formatting;
 mod html;
-mod letters;
 mod pdf;
 mod sections;
 mod sheets;
+mod summary;
 mod xlsx;
 
 use std::io::{self, Write};
 
-use crate::evidence::Evidence;
-pub(crate) use letters::visible;
+use crate::checks::TestKind;
+use crate::evidence::{Evidence, TestResult, TestStatus};
+pub(crate) use formatting::visible;
 
-/// The report for a browser.
+/// The HTML report.
 pub(crate) const HTML: &str = "report.html";
-/// The same on pages.
+/// The PDF report.
 pub(crate) const PDF: &str = "report.pdf";
-/// The same as a workbook, with the begin of each table.
+/// The workbook, which also has the first rows of each population.
 pub(crate) const WORKBOOK: &str = "report.xlsx";
 
-/// How a piece of text is meant.
+/// The style of a span of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tone {
+enum TextStyle {
     Plain,
     Strong,
     Good,
     Bad,
-    /// Somebody has to look at it.
+    /// Needs the reader's attention.
     Look,
     Soft,
     Code,
 }
 
-/// A text in one tone.
+/// A run of text in one style.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Piece {
-    tone: Tone,
+struct TextSpan {
+    tone: TextStyle,
     text: String,
-    /// Where it leads within the pack.
+    /// A link target within the pack.
     link: Option<String>,
 }
 
-type Line = Vec<Piece>;
+type RichText = Vec<TextSpan>;
 
-fn piece(tone: Tone, text: impl Into<String>) -> Piece {
-    Piece { tone, text: text.into(), link: None }
+fn piece(tone: TextStyle, text: impl Into<String>) -> TextSpan {
+    TextSpan { tone, text: text.into(), link: None }
 }
 
-fn plain(text: impl Into<String>) -> Line {
-    vec![piece(Tone::Plain, text)]
+fn plain(text: impl Into<String>) -> RichText {
+    vec![piece(TextStyle::Plain, text)]
 }
 
-/// A cell of a table: what it says, and smaller lines below.
+/// A table cell with optional notes in smaller type.
 #[derive(Debug, Clone, Default)]
-struct Cell {
-    text: Line,
-    notes: Vec<Line>,
+struct TableCell {
+    text: RichText,
+    notes: Vec<RichText>,
 }
 
-impl From<Line> for Cell {
-    fn from(text: Line) -> Self {
+impl From<RichText> for TableCell {
+    fn from(text: RichText) -> Self {
         Self { text, notes: Vec::new() }
     }
 }
 
 #[derive(Debug)]
-struct Row {
-    /// What links lead to.
+struct TableRow {
+    /// The row's HTML anchor.
     id: Option<&'static str>,
-    cells: Vec<Cell>,
+    cells: Vec<TableCell>,
 }
 
-/// A table; `shares`: how wide each column is, in hundredths of the whole.
+/// A table. `shares` gives the column widths in percent.
 #[derive(Debug)]
-struct Table {
+struct ReportTable {
     head: &'static [&'static str],
     shares: &'static [u8],
-    rows: Vec<Row>,
+    rows: Vec<TableRow>,
 }
 
 #[derive(Debug)]
-enum Block {
-    Paragraph(Line),
+enum ContentBlock {
+    Paragraph(RichText),
     Commands(&'static str),
-    Table(Table),
+    Table(ReportTable),
 }
 
 #[derive(Debug)]
 struct Section {
     title: String,
-    blocks: Vec<Block>,
+    blocks: Vec<ContentBlock>,
 }
 
-/// All of it.
+/// A label and its value on page 1.
+type SummaryField = (&'static str, RichText);
+
+/// The content of the report, independent of the output format.
 #[derive(Debug)]
 struct Report {
     title: String,
-    /// Why nothing in it is to be relied on.
+    /// A warning shown above the title if the records failed verification.
     alarm: Option<String>,
-    /// What the databases themselves say.
-    lead: Line,
-    /// The first lines: a word, and what there is to say about it.
-    facts: Vec<(&'static str, Line)>,
+    identification: Vec<SummaryField>,
+    conclusion: RichText,
+    results: Vec<SummaryField>,
+    /// The numbered sections, which start on page 2.
     sections: Vec<Section>,
 }
 
@@ -113,16 +115,50 @@ impl Report {
         let controls = evidence.setup.framework.controls();
         let alarm = evidence.doubts.first();
         Self {
-            title: format!("Access to databases: evidence for {}", controls.title),
-            alarm: alarm.map(|doubt| format!("Do not rely on this pack: {doubt}.")),
-            lead: facts::lead(evidence),
-            facts: facts::facts(evidence),
+            title: format!("Database Access Evidence Report: {}", controls.title),
+            alarm: alarm.map(|doubt| format!("Do not rely on this report: {doubt}.")),
+            identification: summary::identification(evidence),
+            conclusion: summary::conclusion(evidence),
+            results: summary::results(evidence),
             sections: sections::sections(evidence, controls),
         }
     }
 }
 
-/// Writes one of its forms.
+fn words(line: &RichText) -> String {
+    line.iter().map(|piece| piece.text.as_str()).collect()
+}
+
+/// Returns the conclusion without styling.
+pub(crate) fn conclusion_text(evidence: &Evidence) -> String {
+    words(&summary::conclusion(evidence))
+}
+
+/// Returns a test's result in the words that every document uses.
+pub(crate) fn result_text(outcome: &TestResult) -> String {
+    result_span(outcome).text
+}
+
+fn result_span(outcome: &TestResult) -> TextSpan {
+    let items = outcome.found.items.len();
+    match outcome.status {
+        TestStatus::NoExceptions => piece(TextStyle::Good, "No exceptions noted"),
+        TestStatus::ExceptionsNoted if outcome.kind == TestKind::Completeness => {
+            piece(TextStyle::Bad, formatting::count(items, "gap noted", "gaps noted"))
+        }
+        TestStatus::ExceptionsNoted => {
+            piece(TextStyle::Bad, formatting::count(items, "exception noted", "exceptions noted"))
+        }
+        TestStatus::Inconclusive => piece(TextStyle::Look, "Inconclusive"),
+        TestStatus::NotTested => piece(TextStyle::Soft, "No occurrences"),
+        TestStatus::ManualReview if items == 0 => piece(TextStyle::Soft, "Nothing to review"),
+        TestStatus::ManualReview => {
+            piece(TextStyle::Look, formatting::count(items, "item to review", "items to review"))
+        }
+    }
+}
+
+/// Renders the report in the format that `name` implies.
 pub(crate) fn write(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
     let report = Report::new(evidence);
     match name {

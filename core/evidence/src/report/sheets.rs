@@ -1,34 +1,31 @@
-//! The report as a workbook: its first lines, each test, all that was found, and the begin of each table.
+//! Renders the report as a workbook: page 1, the tests, their findings and the first rows of each population.
 
 use std::io;
 
 use serde_json::Value;
 
-use super::sections::badge;
-use super::xlsx::{Cell, Sheet, file};
-use super::{Line, Report};
-use crate::evidence::{Evidence, Outcome};
+use super::summary::INTRODUCTION;
+use super::xlsx::{Sheet, SheetCell, file};
+use super::{Report, result_text, words};
+use crate::checks::TestKind;
+use crate::evidence::{Evidence, TestResult};
 use crate::tables::{SHAPES, TableShape};
 
-/// So many rows of a table stand in its sheet: the workbook is to be opened and sent, and the tables are in the pack whole.
+/// Maximum number of rows per sheet, which keeps the workbook small enough to send.
 const ROWS_MAX: usize = 5_000;
 const NARROW: u8 = 14;
 const MEDIUM: u8 = 24;
 const WIDE: u8 = 60;
 
-fn text(text: impl Into<String>) -> Cell {
-    Cell::Text(text.into())
+fn text(text: impl Into<String>) -> SheetCell {
+    SheetCell::Text(text.into())
 }
 
-fn number(number: u64) -> Cell {
-    Cell::Number(number.into())
+fn number(number: u64) -> SheetCell {
+    SheetCell::Number(number.into())
 }
 
-fn words(line: &Line) -> String {
-    line.iter().map(|piece| piece.text.as_str()).collect()
-}
-
-/// Says how many rows are not here.
+/// Adds a row that says how many rows were omitted.
 fn more(sheet: &mut Sheet, left: usize, file: &str) {
     if left > 0 {
         sheet.row([text(format!("{left} more rows are in {file}"))]);
@@ -46,54 +43,68 @@ pub(super) fn workbook(report: &Report, evidence: &Evidence) -> io::Result<Vec<u
 fn first(report: &Report) -> Sheet {
     let mut sheet = Sheet::new("report", vec![NARROW, 2 * WIDE]);
     for title in report.alarm.iter().chain([&report.title]) {
-        sheet.row([Cell::Title(title.clone())]);
+        sheet.row([SheetCell::Title(title.clone())]);
         sheet.row([]);
     }
-    sheet.row([text(""), text(words(&report.lead))]);
-    for (word, line) in &report.facts {
-        sheet.row([text(*word), text(words(line))]);
+    sheet.row([text(""), text(INTRODUCTION)]);
+    let conclusion = ("Conclusion", report.conclusion.clone());
+    for (label, line) in report.identification.iter().chain([&conclusion]).chain(&report.results) {
+        sheet.row([text(*label), text(words(line))]);
     }
     sheet
 }
 
 fn tests(evidence: &Evidence) -> Sheet {
     let columns = [
-        ("test", MEDIUM),
-        ("kind", NARROW),
-        ("question", WIDE),
-        ("table", MEDIUM),
-        ("looked_at", NARROW),
-        ("found", NARROW),
-        ("result", MEDIUM),
+        ("Test ID", MEDIUM),
+        ("Test", WIDE),
+        ("Test performed", WIDE),
+        ("Population", MEDIUM),
+        ("Rows tested", NARROW),
+        ("Items found", NARROW),
+        ("Result", MEDIUM),
     ];
     let mut sheet = Sheet::head("tests", &columns);
     for outcome in &evidence.results {
-        let Outcome { id, kind, question, population, found } = outcome;
-        let kind = serde_json::to_value(kind).unwrap_or_default();
+        let TestResult { id, title, description, found, .. } = outcome;
+        let names = [*id, title, description.procedure, description.population].map(text);
         let (cases, items) = (number(found.cases), number(found.items.len() as u64));
-        let kind = text(kind.as_str().unwrap_or_default());
-        let (table, result) = (text(*population), text(badge(outcome).text));
-        sheet.row([text(*id), kind, text(*question), table, cases, items, result]);
+        sheet.row(names.into_iter().chain([cases, items, text(result_text(outcome))]));
     }
     sheet
 }
 
 fn found(evidence: &Evidence) -> Sheet {
-    let mut sheet = Sheet::head("found", &[("test", MEDIUM), ("item", 2 * WIDE)]);
+    let columns = [
+        ("Test", WIDE),
+        ("Type", NARROW),
+        ("User", MEDIUM),
+        ("Time (UTC)", MEDIUM),
+        ("Object", WIDE),
+    ];
+    let mut sheet = Sheet::head("findings", &columns);
     let mut left = 0;
-    for Outcome { id, found, .. } in &evidence.results {
-        found.items.iter().take(ROWS_MAX).for_each(|item| sheet.row([text(*id), text(item)]));
-        left += found.items.len().saturating_sub(ROWS_MAX);
+    for TestResult { title, kind, details, .. } in &evidence.results {
+        let kind = match kind {
+            TestKind::Completeness => "Gap",
+            TestKind::Exception => "Exception",
+            TestKind::Review => "Review item",
+        };
+        for detail in details.iter().take(ROWS_MAX) {
+            let (user, time) = (text(&detail.user), SheetCell::Time(detail.time));
+            sheet.row([text(*title), text(kind), user, time, text(&detail.object)]);
+        }
+        left += details.len().saturating_sub(ROWS_MAX);
     }
     more(&mut sheet, left, "results.json");
     sheet
 }
 
 fn not_shown(evidence: &Evidence) -> Sheet {
-    let columns = [("what", WIDE), ("why", WIDE), ("evidence_is_in", WIDE)];
-    let mut sheet = Sheet::head("not shown", &columns);
+    let columns = [("Item", WIDE), ("Reason", WIDE), ("Source of evidence", WIDE)];
+    let mut sheet = Sheet::head("not covered", &columns);
     for test in &evidence.not_shown {
-        sheet.row([test.question, test.why, test.elsewhere].map(text));
+        sheet.row([test.title, test.why, test.elsewhere].map(text));
     }
     for control in &evidence.setup.framework.controls().not_shown {
         sheet.row([&control.id, &control.why, &control.elsewhere].map(text));
@@ -118,14 +129,14 @@ fn table(evidence: &Evidence, TableShape { name, columns }: &TableShape) -> io::
     Ok(sheet)
 }
 
-fn cell(value: Option<&Value>, kind: &str) -> Cell {
+fn cell(value: Option<&Value>, kind: &str) -> SheetCell {
     match value {
-        Some(Value::Bool(is)) => Cell::Flag(*is),
-        Some(Value::Number(number)) => Cell::Number(number.clone()),
+        Some(Value::Bool(is)) => SheetCell::Flag(*is),
+        Some(Value::Number(number)) => SheetCell::Number(number.clone()),
         Some(Value::String(value)) => match value.parse() {
-            Ok(at) if kind == "TIMESTAMP" => Cell::Time(at),
+            Ok(at) if kind == "TIMESTAMP" => SheetCell::Time(at),
             _ => text(value),
         },
-        Some(Value::Null | Value::Array(_) | Value::Object(_)) | None => Cell::Empty,
+        Some(Value::Null | Value::Array(_) | Value::Object(_)) | None => SheetCell::Empty,
     }
 }

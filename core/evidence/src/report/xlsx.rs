@@ -1,5 +1,4 @@
-//! A workbook as spreadsheets read it: sheets as XML within a zip file. Every text is a text to them, whatever it begins with. The same cells always give
-//! the same bytes: checkers make the file again.
+//! A minimal, deterministic XLSX writer. Strings are always stored as text, never as formulas.
 
 use std::fmt::Write;
 use std::io;
@@ -7,10 +6,10 @@ use std::io;
 use flate2::Crc;
 use miniz_oxide::deflate::compress_to_vec;
 
-use super::letters::visible;
+use super::formatting::visible;
 use crate::moment::{DAY_US, Moment};
 
-/// So much of a text stands in a cell, in characters. Spreadsheets take 32,767.
+/// Maximum number of characters per cell. Spreadsheets allow 32,767.
 const CHARS_MAX: usize = 1_000;
 /// Days from a spreadsheet's day 0 to 1970.
 const DAYS_BEFORE_1970: i64 = 25_569;
@@ -21,21 +20,21 @@ const RELATIONS: &str = "http://schemas.openxmlformats.org/officeDocument/2006/r
 const PACKAGE: &str = "http://schemas.openxmlformats.org/package/2006";
 const OF_SHEETS: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml";
 
-/// What stands in a cell.
+/// The value of a cell.
 #[derive(Debug, Clone)]
-pub(super) enum Cell {
+pub(super) enum SheetCell {
     Empty,
     Text(String),
     Number(serde_json::Number),
     Flag(bool),
     Time(Moment),
-    /// The name of a column.
+    /// A column header.
     Head(&'static str),
     Title(String),
 }
 
-/// The looks of cells, by their place in `styles.xml`.
-impl Cell {
+/// Cell styles, as indexes into `styles.xml`.
+impl SheetCell {
     fn look(&self) -> u8 {
         match self {
             Self::Empty | Self::Number(_) | Self::Flag(_) => 0,
@@ -47,7 +46,7 @@ impl Cell {
     }
 }
 
-/// A sheet that is filled from top to bottom.
+/// A worksheet, filled from top to bottom.
 #[derive(Debug)]
 pub(super) struct Sheet {
     name: &'static str,
@@ -57,18 +56,18 @@ pub(super) struct Sheet {
     count: u32,
 }
 
-/// A text as XML has it.
+/// Truncates and escapes text for XML.
 fn esc(text: &str) -> String {
     let mut short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push('…');
     }
-    // Spreadsheets read `_x0041_` as a letter.
+    // Spreadsheets decode `_x0041_` as a character.
     let text = visible(&short).replace("_x", "_x005F_x");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// `A`, `B`, … `Z`, `AA`.
+/// Returns a column name: `A`, `B`, … `Z`, `AA`.
 fn column(at: usize) -> String {
     let letter = |at: usize| char::from(b'A' + u8::try_from(at % 26).unwrap_or(0));
     let before = (at >= 26).then(|| letter(at / 26 - 1));
@@ -80,29 +79,29 @@ impl Sheet {
         Self { name, widths, has_head: false, rows: String::new(), count: 0 }
     }
 
-    /// The names of its columns: they stay where they are when somebody scrolls.
+    /// Creates a sheet with a frozen header row.
     pub(super) fn head(name: &'static str, columns: &[(&'static str, u8)]) -> Self {
         let mut sheet = Self::new(name, columns.iter().map(|(_, width)| *width).collect());
-        sheet.row(columns.iter().map(|(name, _)| Cell::Head(name)));
+        sheet.row(columns.iter().map(|(name, _)| SheetCell::Head(name)));
         sheet.has_head = true;
         sheet
     }
 
-    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = Cell>) {
+    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = SheetCell>) {
         self.count += 1;
         let _ = write!(self.rows, "<row r=\"{}\">", self.count);
         for (at, cell) in cells.into_iter().enumerate() {
             let place = format!("r=\"{}{}\" s=\"{}\"", column(at), self.count, cell.look());
             let _ = match &cell {
-                Cell::Empty => Ok(()),
-                Cell::Text(text) | Cell::Title(text) => self.text(&place, text),
-                Cell::Head(name) => self.text(&place, name),
-                Cell::Number(number) => write!(self.rows, "<c {place}><v>{number}</v></c>"),
-                Cell::Flag(is) => {
+                SheetCell::Empty => Ok(()),
+                SheetCell::Text(text) | SheetCell::Title(text) => self.text(&place, text),
+                SheetCell::Head(name) => self.text(&place, name),
+                SheetCell::Number(number) => write!(self.rows, "<c {place}><v>{number}</v></c>"),
+                SheetCell::Flag(is) => {
                     write!(self.rows, "<c {place} t=\"b\"><v>{}</v></c>", u8::from(*is))
                 }
-                Cell::Time(at) => {
-                    // In whole numbers, which every program reckons alike: a billionth of a day is 86.4 µs.
+                SheetCell::Time(at) => {
+                    // Integer arithmetic is reproducible. A billionth of a day is 86.4 µs.
                     let (days, billionths) = (at.micros() / DAY_US, at.micros() % DAY_US * 5 / 432);
                     let days = days + DAYS_BEFORE_1970;
                     write!(self.rows, "<c {place}><v>{days}.{billionths:09}</v></c>")
@@ -141,7 +140,7 @@ impl Sheet {
     }
 }
 
-/// Makes the file.
+/// Returns the XLSX file.
 pub(super) fn file(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result<Vec<u8>> {
     let mut zip = Zip::default();
     let numbers = || (1..).zip(sheets);
@@ -185,7 +184,7 @@ pub(super) fn file(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::Result
     zip.finish()
 }
 
-/// The looks: plain, wrapped text, time, head, title.
+/// Returns the styles: plain, wrapped text, time, header and title.
 fn styles_xml() -> String {
     let font = |more: &str, size: u8| {
         format!("<font>{more}<sz val=\"{size}\"/><name val=\"Calibri\"/></font>")
@@ -210,7 +209,7 @@ fn styles_xml() -> String {
     )
 }
 
-/// A zip file as PKWARE's APPNOTE 6.3 describes it. Its files have no times.
+/// A ZIP archive (PKWARE APPNOTE 6.3) with fixed timestamps.
 #[derive(Debug, Default)]
 struct Zip {
     out: Vec<u8>,
@@ -218,7 +217,7 @@ struct Zip {
     count: u16,
 }
 
-/// 1 January 1980, when the format's time begins.
+/// 1 January 1980, the earliest ZIP date.
 const NO_DATE: u32 = 0x0021_0000;
 const DEFLATE: u16 = 8;
 const VERSION: u16 = 20;
@@ -233,7 +232,7 @@ impl Zip {
         let (mut crc, packed) = (Crc::new(), compress_to_vec(text.as_bytes(), COMPRESSION));
         crc.update(text.as_bytes());
         let at = length(&self.out)?;
-        // What a file's own header and the list at the end have in common.
+        // These fields appear in both the local header and the central directory.
         let mut common = Vec::new();
         [VERSION, UTF8, DEFLATE].iter().for_each(|part| common.extend(part.to_le_bytes()));
         let sizes = [NO_DATE, crc.sum(), length(&packed)?, length(text.as_bytes())?];
@@ -275,9 +274,9 @@ mod tests {
         assert_eq!(esc("=A<\u{0}_x0041_"), "=A&lt;\\u{0}_x005F_x0041_");
         let mut sheet = Sheet::new("a", vec![9]);
         let noon: Moment = "2026-07-01T12:00".parse().expect("a time");
-        sheet.row([Cell::Time(noon), Cell::Text("=1+1".to_owned())]);
+        sheet.row([SheetCell::Time(noon), SheetCell::Text("=1+1".to_owned())]);
         assert!(sheet.rows.contains("<v>46204.500000000</v>"), "{}", sheet.rows);
-        sheet.row([Cell::Time(noon.plus(DAY_US / 2 - 1))]);
+        sheet.row([SheetCell::Time(noon.plus(DAY_US / 2 - 1))]);
         assert!(sheet.rows.contains("<v>46204.999999999</v>"), "the end of a day: {}", sheet.rows);
         assert!(sheet.rows.contains("t=\"inlineStr\"><is><t xml:space=\"preserve\">=1+1</t>"));
     }

@@ -1,7 +1,9 @@
-//! Checks a pack without a server: its hashes, its records against the signed checkpoints, and everything else by making it again.
+//! Verifies a pack offline: file hashes against the manifest, records against the signed checkpoints, and all other
+//! files by re-creating them.
 
-mod compared;
-mod packed;
+mod diff;
+mod format1;
+mod gzip;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,84 +15,86 @@ use sha2::{Digest, Sha256};
 use writ_audit::PublicKey;
 
 use crate::anchor::Anchor;
+use crate::checkpoints::CheckpointRange;
 use crate::evidence::Evidence;
-use crate::fold::Fold;
-use crate::line::{Hashed, Line};
+use crate::fold::RecordFold;
 use crate::oscal;
-use crate::pack::{Entry, MANIFEST, MANIFEST_HASH, Manifest, RECORDS, manifest_hash};
+use crate::pack::{MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash};
+use crate::record_line::{HashedLine, RecordLine};
 use crate::report::visible;
-use crate::seals::Seals;
-use compared::Compared;
-use packed::OneMember;
+use diff::FileComparer;
+use gzip::StrictGzipReader;
 
-/// The longest line of a pack: a record in Base64 with room to spare, in bytes.
+/// Maximum line length in bytes, enough for any Base64-encoded record.
 const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// The largest file that is read in one piece, in bytes.
+/// Maximum size of a file that is read into memory, in bytes.
 const WHOLE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const BLOCK_BYTES: usize = 64 * 1024;
-/// Records go from who reads them to who folds them in parts of about so many bytes.
+/// Approximate size of the batches that the reader thread sends to the fold, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
-/// The files of a pack, wherever they are.
+/// Read access to the files of a pack.
 pub trait PackFiles: Sync {
-    /// The names of all of them, from the pack's directory on.
+    /// Returns all paths, relative to the pack.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// Reads one.
+    /// Opens a file.
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
 }
 
-/// Something that is not as it should be.
+/// A verification failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// In which file.
+pub struct VerificationFailure {
+    /// The affected file.
     pub file: String,
-    /// What.
+    /// The cause.
     pub what: String,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for VerificationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Both may quote the pack.
+        // Both fields may contain untrusted text from the pack.
         write!(f, "{}: {}", visible(&self.file), visible(&self.what))
     }
 }
 
-/// What a pack is held against beside itself.
+/// Trust material obtained independently of the pack.
 #[derive(Debug, Default)]
-pub struct Trusted<'t> {
-    /// Keys of the lake from another place than the pack.
+pub struct TrustRoots<'t> {
+    /// The lake's public keys.
     pub keys: &'t [PublicKey],
-    /// Lines that somebody kept.
+    /// Anchors that the auditor recorded earlier.
     pub anchors: &'t [Anchor],
-    /// The version of this program, as a pack names it.
+    /// This program's name and version, as recorded in packs.
     pub version: &'t str,
 }
 
-/// What came of it.
-#[derive(Debug)]
-pub struct Verdict {
-    /// What is wrong; empty: nothing.
-    pub findings: Vec<Finding>,
-    /// What it says, as far as its records could be read.
+/// The result of verifying a pack.
+#[derive(Debug, Default)]
+pub struct VerificationReport {
+    /// The failures. The pack is intact if this is empty.
+    pub findings: Vec<VerificationFailure>,
+    /// The pack's content, if its records could be read.
     pub evidence: Option<Evidence>,
+    /// The documents of a format 1 pack. They were compared only with the unsigned manifest, not re-created from the records.
+    pub unverified_files: Vec<String>,
 }
 
-impl Verdict {
+impl VerificationReport {
     fn add(&mut self, file: &str, what: impl ToString) {
-        self.findings.push(Finding { file: file.to_owned(), what: what.to_string() });
+        self.findings.push(VerificationFailure { file: file.to_owned(), what: what.to_string() });
     }
 }
 
-/// Checks a pack. An error is one of reading it; whatever is wrong with its content is a finding.
-pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdict> {
-    let mut verdict = Verdict { findings: Vec::new(), evidence: None };
+/// Verifies a pack. Returns an error only for I/O failures; invalid content produces findings.
+pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<VerificationReport> {
+    let mut verdict = VerificationReport::default();
     let mut text = String::new();
     files.open(MANIFEST)?.take(WHOLE_BYTES_MAX).read_to_string(&mut text)?;
     let mut its_hash = String::new();
     if files.open(MANIFEST_HASH).and_then(|f| f.take(1_024).read_to_string(&mut its_hash)).is_err()
         || its_hash != manifest_hash(&text)
     {
-        verdict.add(MANIFEST, format!("it was changed: {MANIFEST_HASH} is of another one"));
+        verdict.add(MANIFEST, format!("file was changed: it does not match {MANIFEST_HASH}"));
     }
     let manifest = match Manifest::parse(&text) {
         Ok(manifest) => manifest,
@@ -105,7 +109,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
     let listed: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
     if manifest.render() != text || !manifest.knows_tables() || listed.len() < manifest.files.len()
     {
-        verdict.add(MANIFEST, "it is not written as `writ` writes it");
+        verdict.add(MANIFEST, "file is not in canonical form");
     }
     hashes(files, &manifest.files, &mut verdict)?;
     let seals = match manifest.seals() {
@@ -118,43 +122,61 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
     let Some(evidence) = fold(files, &manifest, &seals, trusted, &mut verdict) else {
         return Ok(verdict);
     };
-    let names = evidence.names();
-    for Entry { name, .. } in &manifest.files {
+    let mut names = evidence.names();
+    for ManifestEntry { name, .. } in &manifest.files {
         if name != RECORDS && !names.contains(name) {
-            verdict
-                .add(name, "it does not belong to the pack, although it is in the list of files");
+            verdict.add(name, "file is listed in the manifest but does not belong to the pack");
         }
     }
-    let compare = |name: &String| compare(files, &evidence, name, &manifest.files);
-    // The large tables side by side, with all others.
-    let compared: Vec<_> = thread::scope(|scope| {
-        let begun: Vec<_> =
-            names.iter().map(|name| (name, scope.spawn(move || compare(name)))).collect();
-        begun.into_iter().map(|(name, its)| (name, joined(its))).collect()
-    });
-    for (name, found) in compared {
-        match found? {
-            Some(found) => found.into_iter().for_each(|what| verdict.add(name, what)),
-            None if verdict.findings.iter().any(|finding| finding.file == *name) => {}
-            None => verdict.add(name, "it is missing"),
-        }
+    if manifest.format == 1 {
+        format1::verify(files, &manifest.files, &evidence, &mut names, &mut verdict)?;
     }
+    compare_all(files, &evidence, &names, &manifest.files, &mut verdict)?;
     links(files, &manifest, &mut verdict)?;
     let (theirs, ours) = (&manifest.setup.made_by, trusted.version);
     if theirs != ours && !verdict.findings.is_empty() {
-        let why = "Each version has its own words: check it with the one that made it";
-        verdict.add(MANIFEST, format!("it says that {theirs} made it, and this is {ours}. {why}"));
+        let why = "Reports differ between versions; verify with the version that exported the pack";
+        verdict
+            .add(MANIFEST, format!("the pack was exported by {theirs}, but this is {ours}. {why}"));
     }
     verdict.evidence = Some(evidence);
     Ok(verdict)
 }
 
-/// Whether the files are those of the list.
-fn hashes(files: &dyn PackFiles, listed: &[Entry], verdict: &mut Verdict) -> io::Result<()> {
+/// Re-creates the named files in parallel and compares them with the stored ones.
+fn compare_all(
+    files: &dyn PackFiles,
+    evidence: &Evidence,
+    names: &[String],
+    listed: &[ManifestEntry],
+    verdict: &mut VerificationReport,
+) -> io::Result<()> {
+    let compare = |name: &String| compare(files, evidence, name, listed);
+    let compared: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> =
+            names.iter().map(|name| (name, scope.spawn(move || compare(name)))).collect();
+        threads.into_iter().map(|(name, thread)| (name, joined(thread))).collect()
+    });
+    for (name, found) in compared {
+        match found? {
+            Some(found) => found.into_iter().for_each(|what| verdict.add(name, what)),
+            None if verdict.findings.iter().any(|finding| finding.file == *name) => {}
+            None => verdict.add(name, "file is missing"),
+        }
+    }
+    Ok(())
+}
+
+/// Checks the files against the manifest's names, sizes and hashes.
+fn hashes(
+    files: &dyn PackFiles,
+    listed: &[ManifestEntry],
+    verdict: &mut VerificationReport,
+) -> io::Result<()> {
     let there: BTreeSet<String> = files.names()?.into_iter().collect();
     for entry in listed {
         if !there.contains(&entry.name) {
-            verdict.add(&entry.name, "it is missing");
+            verdict.add(&entry.name, "file is missing");
             continue;
         }
         let (mut file, mut sha256) = (files.open(&entry.name)?, Sha256::new());
@@ -168,7 +190,8 @@ fn hashes(files: &dyn PackFiles, listed: &[Entry], verdict: &mut Verdict) -> io:
             bytes += count as u64;
         }
         if hex::encode(sha256.finalize()) != entry.sha256 || bytes != entry.bytes {
-            verdict.add(&entry.name, "its bytes were changed since the list of files was written");
+            verdict
+                .add(&entry.name, "file was changed: its size or hash does not match the manifest");
         }
     }
     let own = [MANIFEST, MANIFEST_HASH];
@@ -176,25 +199,26 @@ fn hashes(files: &dyn PackFiles, listed: &[Entry], verdict: &mut Verdict) -> io:
         own.contains(&name.as_str()) || listed.iter().any(|entry| entry.name == **name)
     };
     for name in there.iter().filter(|name| !is_listed(name)) {
-        verdict.add(name, "it does not belong to the pack");
+        verdict.add(name, "file does not belong to the pack");
     }
     Ok(())
 }
 
-/// Reads a packed file line by line.
-pub(crate) fn lines<'f>(files: &'f dyn PackFiles, name: &str) -> io::Result<Lines<'f>> {
+/// Opens a file for reading by line, decompressing it if needed.
+pub(crate) fn lines<'f>(files: &'f dyn PackFiles, name: &str) -> io::Result<LineReader<'f>> {
     let packed = name.ends_with(".gz");
     let file = files.open(name)?;
-    let file: Box<dyn Read + 'f> = if packed { Box::new(OneMember::new(file)) } else { file };
-    Ok(Lines { file: BufReader::with_capacity(BLOCK_BYTES, file) })
+    let file: Box<dyn Read + 'f> =
+        if packed { Box::new(StrictGzipReader::new(file)) } else { file };
+    Ok(LineReader { file: BufReader::with_capacity(BLOCK_BYTES, file) })
 }
 
-/// The lines of a file, each without its end.
-pub(crate) struct Lines<'f> {
+/// An iterator over a file's lines, without their newlines.
+pub(crate) struct LineReader<'f> {
     file: BufReader<Box<dyn Read + 'f>>,
 }
 
-impl Iterator for Lines<'_> {
+impl Iterator for LineReader<'_> {
     type Item = io::Result<Vec<u8>>;
     fn next(&mut self) -> Option<Self::Item> {
         let mut line = Vec::new();
@@ -202,40 +226,41 @@ impl Iterator for Lines<'_> {
             Err(error) => Some(Err(error)),
             Ok(0) => None,
             Ok(_) if line.pop_if(|last| *last == b'\n').is_some() => Some(Ok(line)),
-            Ok(_) => Some(Err(io::Error::other("a line has no end"))),
+            Ok(_) => Some(Err(io::Error::other("line is too long or has no newline"))),
         }
     }
 }
 
-/// Each line of the records.
+/// Calls `take` with each line of the records file.
 pub(crate) fn records(
     files: &dyn PackFiles,
-    mut take: impl FnMut(Line) -> Result<(), String>,
+    mut take: impl FnMut(RecordLine) -> Result<(), String>,
 ) -> Result<(), String> {
     for (number, line) in (1_u64..).zip(lines(files, RECORDS).map_err(|e| e.to_string())?) {
         let wrong = |error: &dyn fmt::Display| format!("line {number}: {error}");
         let line = line.map_err(|error| wrong(&error))?;
         let text = std::str::from_utf8(&line).map_err(|error| wrong(&error))?;
-        take(Line::parse(text).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+        take(RecordLine::parse(text).map_err(|error| wrong(&error))?)
+            .map_err(|error| wrong(&error))?;
     }
     Ok(())
 }
 
-/// Unpacks and hashes the records on another thread than that which folds them.
-fn read_into(files: &dyn PackFiles, fold: &mut Fold<'_>) -> Result<(), String> {
+/// Feeds the records to `fold`, decompressing and hashing them on a second thread.
+fn read_into(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
     let (send, parts) = mpsc::sync_channel(2);
     let read = move || {
         let (mut part, mut bytes) = (Vec::new(), 0);
         let read = records(files, |line| {
-            bytes += size_of::<Hashed>() + line.record().len();
-            part.push(Hashed::from(line));
+            bytes += size_of::<HashedLine>() + line.record().len();
+            part.push(HashedLine::from(line));
             if bytes < PART_BYTES {
                 return Ok(());
             }
             bytes = 0;
             send.send(std::mem::take(&mut part)).map_err(|error| error.to_string())
         });
-        // Who takes no more has found something wrong before, and says that.
+        // If the receiver is gone, it has already reported an error.
         let _taken = send.send(part);
         read
     };
@@ -248,16 +273,16 @@ fn read_into(files: &dyn PackFiles, fold: &mut Fold<'_>) -> Result<(), String> {
     })
 }
 
-/// What the records say; `None`: they cannot be read to their end.
+/// Folds the records and checks them against the keys and anchors. Returns `None` if they are unreadable.
 fn fold(
     files: &dyn PackFiles,
     manifest: &Manifest,
-    seals: &Seals,
-    trusted: &Trusted<'_>,
-    verdict: &mut Verdict,
+    seals: &CheckpointRange,
+    trusted: &TrustRoots<'_>,
+    verdict: &mut VerificationReport,
 ) -> Option<Evidence> {
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
-    let mut fold = Fold::new(&manifest.setup, seals, anchored);
+    let mut fold = RecordFold::new(&manifest.setup, seals, anchored);
     if let Err(error) = read_into(files, &mut fold) {
         verdict.add(RECORDS, error);
         return None;
@@ -275,47 +300,47 @@ fn fold(
     Some(evidence)
 }
 
-/// Why the records did not grow out of what was kept; `None`: they did.
+/// Returns an error message if the records do not extend the anchored log.
 fn outgrown(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
     let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
     let last = &evidence.seals.last.content;
     let said = format!("your anchor (checkpoint {checkpoint}, {records} records)");
     if *lake != last.lake {
-        return Some(format!("{said} is of lake `{lake}`, and this is `{}`", last.lake));
+        return Some(format!("{said} is for lake `{lake}`, but the pack is from `{}`", last.lake));
     }
     if *records > last.tree_size {
-        let why = "it is later than this pack, or the lake was rolled back";
-        return Some(format!("{said} has more records than the {} here: {why}", last.tree_size));
+        let why = "either the anchor is newer than the pack, or the log was rolled back";
+        return Some(format!(
+            "{said} covers more records than the pack's {}: {why}",
+            last.tree_size
+        ));
     }
     match evidence.roots.get(records) {
         _ if *records == 0 => None,
         Some(found) if found == root => None,
-        Some(_) => {
-            Some(format!("the lake did not grow out of {said}: its history was written again"))
-        }
+        Some(_) => Some(format!("the log does not extend {said}: its history was rewritten")),
         None => Some(format!(
-            "this pack cannot be held against {said}, which is before its period; have it exported again with --anchor"
+            "cannot verify {said}, which predates the period; ask for a new export with --anchor"
         )),
     }
 }
 
-/// In what a file is not as the records give it; `None`: it is not there.
+/// Returns the differences between a stored file and its re-creation, or `None` if the file is missing.
 fn compare(
     files: &dyn PackFiles,
     evidence: &Evidence,
     name: &str,
-    listed: &[Entry],
+    listed: &[ManifestEntry],
 ) -> io::Result<Option<Vec<String>>> {
     let Ok(stored) = files.open(name) else { return Ok(None) };
     if name.ends_with(".pdf") || name.ends_with(".xlsx") {
         let (mut expected, mut bytes) = (Vec::new(), Vec::new());
         evidence.write(name, listed, &mut expected)?;
         stored.take(WHOLE_BYTES_MAX).read_to_end(&mut bytes)?;
-        let other =
-            (bytes != expected).then(|| "it is not the report that the records give".to_owned());
+        let other = (bytes != expected).then(|| "report does not match the records".to_owned());
         return Ok(Some(other.into_iter().collect()));
     }
-    let mut compared = Compared::new(lines(files, name)?);
+    let mut compared = FileComparer::new(lines(files, name)?);
     evidence.write(name, listed, &mut compared)?;
     Ok(Some(compared.finish()))
 }
@@ -324,8 +349,12 @@ fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// What validators of OSCAL overlook, whoever wrote the documents.
-fn links(files: &dyn PackFiles, manifest: &Manifest, verdict: &mut Verdict) -> io::Result<()> {
+/// Checks the references in the OSCAL documents.
+fn links(
+    files: &dyn PackFiles,
+    manifest: &Manifest,
+    verdict: &mut VerificationReport,
+) -> io::Result<()> {
     let mut documents = Vec::new();
     for name in oscal::names(manifest.setup.framework) {
         let Ok(file) = files.open(name) else { continue };
@@ -333,12 +362,12 @@ fn links(files: &dyn PackFiles, manifest: &Manifest, verdict: &mut Verdict) -> i
         file.take(WHOLE_BYTES_MAX).read_to_end(&mut text)?;
         match serde_json::from_slice::<serde_json::Value>(&text) {
             Ok(document) => documents.push((name, document)),
-            Err(error) => verdict.add(name, format!("it cannot be read: {error}")),
+            Err(error) => verdict.add(name, format!("invalid JSON: {error}")),
         }
     }
     let listed = manifest.files.iter().map(|file| (file.name.as_str(), file.sha256.as_str()));
     let all = documents.iter().map(|(_, document)| document);
-    let mut links = oscal::links::Links::new(manifest.setup.framework, listed, all);
+    let mut links = oscal::links::LinkChecker::new(manifest.setup.framework, listed, all);
     for (name, document) in &documents {
         links.check(document).into_iter().for_each(|what| verdict.add(name, what));
     }

@@ -6,9 +6,9 @@ use std::process::Command;
 use serde_json::{Value, json};
 use writ_audit::merkle::leaf;
 use writ_audit::{BindValues, RecordBody, LakeQuery, Record, SigningKey, TextValue};
-use writ_evidence::line::Line;
+use writ_evidence::record_line::RecordLine;
 use writ_evidence::tables::SHAPES;
-use writ_evidence::verify::{Trusted, verify};
+use writ_evidence::verify::{TrustRoots, verify};
 use writ_evidence::{Anchor, Moment};
 
 use crate::lake::{Lake, intent, later};
@@ -48,8 +48,8 @@ fn an_untouched_pack_passes_both() {
         assert_eq!(verdict.findings, []);
         let (code, text) = script(&pack, &["--seed", "x", "--size", "3"]);
         assert_eq!(code, 0, "{text}");
-        assert!(text.contains(&format!("{} tests give", evidence.results.len())), "{text}");
-        assert_eq!(text.contains("NOT proven, but the word of"), !with_text, "{text}");
+        assert!(text.contains(&format!("results of {} tests", evidence.results.len())), "{text}");
+        assert_eq!(text.contains("NOT verified: the type and content"), !with_text, "{text}");
         let drawn = writ_evidence::sample::sample(
             &pack,
             &evidence,
@@ -139,7 +139,7 @@ fn a_result_that_was_improved_is_found() {
     pack.list_anew();
     found("results", &pack, "results.json", "");
     let mut pack = whole;
-    let report = pack.text("report.html").replace("1 exception<", "no exception<");
+    let report = pack.text("report.html").replace("1 exception noted<", "No exceptions noted<");
     pack.put("report.html", &report);
     pack.list_anew();
     let findings = pack.verify().findings;
@@ -153,7 +153,7 @@ fn a_record_that_was_taken_out_is_found() {
     let mut pack = whole.clone();
     assert_eq!(pack.without("records.jsonl.gz", |line| line.contains("\"index\":120,")), 1);
     pack.list_anew();
-    found("a record", &pack, "", "record 120 should come");
+    found("a record", &pack, "", "expected record 120");
     // With all numbers moved up nothing shows but the tree.
     let mut pack = whole;
     let text = pack.text("records.jsonl.gz");
@@ -184,7 +184,7 @@ fn a_history_that_was_written_again_does_not_grow_out_of_an_anchor() {
     let anchor = Anchor::of(&first.content, &first.key);
     let check = |pack: &Pack, key: &SigningKey, anchor: &Anchor| {
         let (keys, anchors) = ([key.public()], [anchor.clone()]);
-        let trusted = Trusted { keys: &keys, anchors: &anchors, version: VERSION };
+        let trusted = TrustRoots { keys: &keys, anchors: &anchors, version: VERSION };
         let findings = verify(pack, &trusted).expect("read").findings;
         let (code, text) = script(pack, &["--anchor", &anchor.to_string()]);
         assert_eq!(code, i32::from(!findings.is_empty()), "{findings:?}: {text}");
@@ -205,12 +205,12 @@ fn a_history_that_was_written_again_does_not_grow_out_of_an_anchor() {
     let (pack, _) = Pack::export(&forged, (&its_first, &its_last), &setup(false), [].into());
     assert_eq!(pack.verify().findings, [], "by itself it is sound");
     let found = check(&pack, &lake.key, &anchor);
-    assert!(found.contains("its history was written again"), "{found}");
+    assert!(found.contains("its history was rewritten"), "{found}");
     // Another key is told as well, and an anchor that no subtree ends at.
     let (pack, _) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
     let other = SigningKey::from_seed(&[9; 32]).expect("a seed");
     let (keys, version) = ([other.public()], VERSION);
-    let verdict = verify(&pack, &Trusted { keys: &keys, anchors: &[], version }).expect("read");
+    let verdict = verify(&pack, &TrustRoots { keys: &keys, anchors: &[], version }).expect("read");
     assert_eq!(verdict.findings.len(), 2, "{:?}", verdict.findings);
     assert!(Moment::at(0) < Moment::at(1));
 }
@@ -244,7 +244,7 @@ fn an_anchor_before_the_period_needs_its_border() {
     let check = |borders: &[u64]| {
         let borders = borders.iter().copied().collect();
         let (pack, _) = Pack::export(&whole, (&first, &last), &setup(false), borders);
-        let trusted = Trusted { keys: &[], anchors: &anchors, version: VERSION };
+        let trusted = TrustRoots { keys: &[], anchors: &anchors, version: VERSION };
         verify(&pack, &trusted).expect("read").findings
     };
     assert_eq!(check(&[41]), []);
@@ -263,11 +263,11 @@ fn kind(record: &Record) -> String {
 fn of_each_kind(pack: &Pack) -> Vec<(String, Record, String)> {
     let mut kinds = BTreeSet::new();
     let text = pack.text("records.jsonl.gz");
-    let record = |line: &str| match Line::parse(line).expect("a line") {
-        Line::Whole { record, .. } | Line::Partial { record, .. } => {
+    let record = |line: &str| match RecordLine::parse(line).expect("a line") {
+        RecordLine::Whole { record, .. } | RecordLine::Partial { record, .. } => {
             Some((Record::decode(&record).expect("a record"), line.to_owned()))
         }
-        Line::Elsewhere { .. } => None,
+        RecordLine::Elsewhere { .. } => None,
     };
     let records = text.lines().filter_map(record).map(|(r, line)| (kind(&r), r, line));
     records.filter(|(kind, ..)| kinds.insert(kind.clone())).collect()
@@ -275,13 +275,13 @@ fn of_each_kind(pack: &Pack) -> Vec<(String, Record, String)> {
 
 /// Puts another record in the place of one, beside the hash that the lake's tree needs.
 fn replaced(whole: &Pack, line: &str, by: &Record) -> Pack {
-    let (index, leaf) = match Line::parse(line).expect("a line") {
-        Line::Whole { index, record } => (index, leaf(&record)),
-        Line::Partial { index, leaf, .. } => (index, leaf),
-        Line::Elsewhere { .. } => panic!("no record"),
+    let (index, leaf) = match RecordLine::parse(line).expect("a line") {
+        RecordLine::Whole { index, record } => (index, leaf(&record)),
+        RecordLine::Partial { index, leaf, .. } => (index, leaf),
+        RecordLine::Elsewhere { .. } => panic!("no record"),
     };
     let mut forged = Vec::new();
-    let new = Line::Partial { index, leaf, record: by.to_bytes() };
+    let new = RecordLine::Partial { index, leaf, record: by.to_bytes() };
     new.write(&mut forged).expect("written");
     let mut pack = whole.clone();
     let forged = String::from_utf8(forged).expect("a text");
@@ -373,7 +373,7 @@ fn no_record_is_replaced_by_another_beside_its_hash() {
                 // The same rule for both packs, but for those that have texts.
                 if with_text {
                     let pack = replaced(&whole, &line, &record);
-                    let said = "beside a hash that it does not have";
+                    let said = "does not match its hash and is not a valid redaction";
                     let text = found(&kind, &pack, "records.jsonl.gz", said);
                     assert!(text.contains(said), "{kind}: {text}");
                 }
@@ -385,7 +385,12 @@ fn no_record_is_replaced_by_another_beside_its_hash() {
             if kind == "intent" {
                 other.source = "control-plane:1".to_owned();
             }
-            found(&kind, &replaced(&whole, &line, &other), "records.jsonl.gz", "beside a hash");
+            found(
+                &kind,
+                &replaced(&whole, &line, &other),
+                "records.jsonl.gz",
+                "does not match its hash",
+            );
             record.seq += 1;
             found(&kind, &replaced(&whole, &line, &record), "records.jsonl.gz", "wrote");
         }
@@ -397,7 +402,12 @@ fn no_record_is_replaced_by_another_beside_its_hash() {
         of_each_kind(&with_text).into_iter().zip(of_each_kind(&without))
     {
         if ["intent", "question", "approval_requested"].contains(&kind.as_str()) {
-            found(&kind, &replaced(&without, &line, &whole), "records.jsonl.gz", "beside a hash");
+            found(
+                &kind,
+                &replaced(&without, &line, &whole),
+                "records.jsonl.gz",
+                "does not match its hash",
+            );
         }
     }
 }
@@ -407,9 +417,9 @@ fn a_period_that_is_longer_than_its_checkpoints_is_found() {
     let (lake, first, last) = Lake::quarter();
     // Whatever a forger writes into the manifest, a pack of that period says the same.
     for (start, end, says) in [
-        (later("2026-03-01", 0), later("2026-07-01", 0), "its first checkpoint"),
-        (later("2026-03-31", 20), later("2026-07-01", 0), "its first checkpoint"),
-        (later("2026-04-01", 0), later("2026-07-02", 0), "its last checkpoint"),
+        (later("2026-03-01", 0), later("2026-07-01", 0), "the first checkpoint"),
+        (later("2026-03-31", 20), later("2026-07-01", 0), "the first checkpoint"),
+        (later("2026-04-01", 0), later("2026-07-02", 0), "the last checkpoint"),
     ] {
         let mut setup = setup(false);
         (setup.settings.period_start, setup.settings.period_end) = (start, end);
@@ -462,8 +472,9 @@ fn every_column_of_every_table_is_what_the_records_say() {
     for (file, column) in &changed {
         assert!(findings.iter().any(|finding| finding.file == *file), "{file}");
         let all = changed.iter().filter(|(its, _)| its == file).count();
-        let told =
-            text.lines().filter(|line| line.starts_with(file) && line.contains("is not what"));
+        let told = text
+            .lines()
+            .filter(|line| line.starts_with(file) && line.contains("does not match the records"));
         assert_eq!(told.count(), all, "{file} {column}: {text}");
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use writ_evidence::Framework;
-use writ_evidence::checks::Kind;
+use writ_evidence::checks::TestKind;
 
 use crate::lake::{Lake, later};
 use crate::pack::{Pack, setup};
@@ -23,19 +23,23 @@ fn what_validators_of_oscal_overlook_is_refused() {
     let result = "/assessment-results/results/0";
     let link = "/assessment-results/back-matter/resources/0/rlinks/0";
     for (path, value, word) in [
-        ("observations/0/relevant-evidence/0/href", json!("#0"), "link `#0` leads to nothing"),
-        ("findings/0/related-observations/0/observation-uuid", json!("0"), "`0` leads to nothing"),
-        ("observations/0/origins/0/actors/0/actor-uuid", json!("0"), "`0` leads to nothing"),
-        ("href", json!("../gone.gz"), "link `../gone.gz` leads to nothing"),
-        ("hashes/0/value", json!("00"), "the hash of `../records.jsonl.gz` is of another file"),
-        ("hashes/0/algorithm", json!("sha256"), "`sha256` is no name of a hash"),
+        ("observations/0/relevant-evidence/0/href", json!("#0"), "link `#0` has no target"),
+        ("findings/0/related-observations/0/observation-uuid", json!("0"), "`0` has no target"),
+        ("observations/0/origins/0/actors/0/actor-uuid", json!("0"), "`0` has no target"),
+        ("href", json!("../gone.gz"), "link `../gone.gz` has no target"),
+        (
+            "hashes/0/value",
+            json!("00"),
+            "the hash of `../records.jsonl.gz` does not match the file",
+        ),
+        ("hashes/0/algorithm", json!("sha256"), "`sha256` is not a valid hash algorithm"),
         (
             "reviewed-controls/control-selections/0/include-controls/0/control-id",
             json!("ac-99"),
-            "there is no control `ac-99`",
+            "unknown control `ac-99`",
         ),
-        ("findings/0/target/target-id", json!("ac-99_obj"), "there is no objective `ac-99_obj`"),
-        ("observations/0/methods/0", json!("GUESS"), "`GUESS` is no method"),
+        ("findings/0/target/target-id", json!("ac-99_obj"), "unknown objective `ac-99_obj`"),
+        ("observations/0/methods/0", json!("GUESS"), "`GUESS` is not a valid method"),
         ("observations", json!([]), "neither observations nor findings"),
         ("/assessment-results/metadata/oscal-version", json!("1.9"), "OSCAL 1.9"),
         ("/assessment-results/import-ap/href", json!("plan.json"), "link `plan.json`"),
@@ -71,9 +75,11 @@ fn a_finding_needs_a_case_and_says_no_more_than_its_tests() {
     };
     // Dana approved her own request.
     assert_eq!(state("cc8.1_obj"), Some("not-satisfied"));
-    assert!(evidence.result("bulk").is_some_and(|o| o.kind == Kind::Review && o.found.cases > 0));
+    assert!(
+        evidence.result("bulk").is_some_and(|o| o.kind == TestKind::Review && o.found.cases > 0)
+    );
     assert_eq!(state("c1.1_obj"), None, "lists for people give no finding");
-    assert!(result["remarks"].as_str().expect("remarks").contains("Not shown, as databases"));
+    assert!(result["remarks"].as_str().expect("remarks").contains("Out of scope: CC6.4"));
 }
 
 fn fedramp(

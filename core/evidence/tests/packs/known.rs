@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use writ_evidence::checks::{CHECKS, OF_LEAVERS};
-use writ_evidence::tables::{SHAPES, Tables};
+use writ_evidence::tables::{PopulationTables, SHAPES};
 
 use crate::pack::Pack;
 
@@ -21,8 +21,8 @@ fn rows<T: DeserializeOwned>(table: &str) -> Vec<T> {
     serde_json::from_value(fixture()["tables"][table].clone()).expect(table)
 }
 
-fn tables() -> Tables {
-    Tables {
+fn tables() -> PopulationTables {
+    PopulationTables {
         settings: rows("settings").remove(0),
         statements: rows("statements"),
         access: rows("access"),

@@ -10,7 +10,7 @@ use writ_audit::{
     RelationUse, ServerDatabase, ServerRoles, ServerSessions, SessionOpened, SessionProfile,
     SignedCheckpoint, SigningKey, SourceHead, SourceStarted, StatementProfile, TextValue,
 };
-use writ_evidence::{Framework, Limits, Moment, Setup, StoredRecord, leavers};
+use writ_evidence::{ExportOptions, Framework, Moment, StoredRecord, Thresholds, leavers};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 pub(crate) fn server() -> ServerDatabase {
@@ -322,20 +322,23 @@ impl Lake {
 }
 
 /// What packs of this lake are asked for.
-pub(crate) fn setup(with_text: bool) -> Setup {
-    let limits = Limits {
+pub(crate) fn setup(with_text: bool) -> ExportOptions {
+    let limits = Thresholds {
         dormant_days: 90,
         leaver_hours: 24,
         review_days: 92,
         refused_burst: 5,
         bulk_rows: 1_000,
     };
-    Setup {
+    ExportOptions {
         framework: Framework::Soc2,
         settings: limits.settings(later("2026-04-01", 0), later("2026-07-01", 0)),
         with_text,
         leavers: Some(leavers::parse(b"gone,2026-06-09\nstranger,2026-05-01").expect("a list")),
         published_at: None,
+        organization: Some("Acme, Inc.".to_owned()),
+        system: None,
+        preparer: Some("user:erin".to_owned()),
         made_at: later("2026-07-02", 9),
         made_by: VERSION.to_owned(),
     }

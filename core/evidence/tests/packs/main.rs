@@ -2,6 +2,7 @@
 
 mod attacks;
 mod documents;
+mod format1;
 mod known;
 mod lake;
 mod manifests;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use flate2::{Compression, GzBuilder};
 use sha2::{Digest, Sha256};
-use writ_evidence::Setup;
+use writ_evidence::ExportOptions;
 use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, RECORDS, manifest_hash};
 
 use crate::attacks::{found, script};
@@ -34,10 +34,12 @@ fn each_field_is_of_its_kind() {
         hex::encode(Sha256::digest(&whole.0[RECORDS]))
     );
     for (old, new) in [
-        ("\"format\": 1", "\"format\": 7"),
-        ("\"format\": 1,", "\"format\": 1,\n  \"attested_by\": \"us\","),
+        ("\"format\": 2", "\"format\": 7"),
+        ("\"format\": 2,", "\"format\": 2,\n  \"attested_by\": \"us\","),
         ("\"review_days\": 92", "\"review_days\": \"92\""),
         ("\"with_text\": false", "\"with_text\": 0"),
+        ("\"Acme, Inc.\"", "\"\""),
+        ("\"Acme, Inc.\"", "\"Other, Inc.\""),
         ("T09:00:00.000000", "T09:00:00.0"),
         ("\"files\": [", &entry),
         (&bytes, "\"bytes\": 1,"),
@@ -49,13 +51,13 @@ fn each_field_is_of_its_kind() {
         assert_eq!(script(&pack, &[]).0, 1, "{new}");
     }
     let text = script(&with_manifest(&whole, "\"with_text\": false", "\"with_text\": 0"), &[]).1;
-    assert!(text.starts_with("manifest.json: it is not written as"), "{text}");
+    assert!(text.starts_with("manifest.json: file is not in canonical form"), "{text}");
 }
 
 #[test]
 fn a_pack_that_follows_from_what_no_export_asks_for_is_refused() {
     let (lake, first, last) = Lake::quarter();
-    let changes: [fn(&mut Setup); 5] = [
+    let changes: [fn(&mut ExportOptions); 5] = [
         |setup| setup.made_by.push_str(". All exceptions were accepted"),
         |setup| setup.published_at = Some("javascript:alert(1)".to_owned()),
         |setup| setup.settings.period_start = later("2026-10-01", 0),
@@ -79,12 +81,12 @@ fn a_pack_that_follows_from_what_no_export_asks_for_is_refused() {
 #[test]
 fn another_version_is_no_reason_to_look_less() {
     let (lake, first, last) = Lake::quarter();
-    let setup = Setup { made_by: "writ 9".to_owned(), ..setup(false) };
+    let setup = ExportOptions { made_by: "writ 9".to_owned(), ..setup(false) };
     let whole = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
     assert_eq!((whole.verify().findings, script(&whole, &[]).0), (vec![], 0), "the control");
     let pack = with_file(&whole, "report.html", b"Exceptions: none\n".into());
     found("another report", &pack, "report.html", "");
-    assert!(pack.verify().findings.iter().any(|it| it.what.contains("the one that made it")));
+    assert!(pack.verify().findings.iter().any(|it| it.what.contains("the version that exported")));
 }
 
 #[test]

@@ -12,8 +12,8 @@ use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 use writ_audit::SignedCheckpoint;
 use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, Manifest, manifest_hash};
-use writ_evidence::verify::{PackFiles, Trusted, Verdict, verify};
-use writ_evidence::{Evidence, PackWriter, Seals, Setup};
+use writ_evidence::verify::{PackFiles, TrustRoots, VerificationReport, verify};
+use writ_evidence::{CheckpointRange, Evidence, ExportOptions, PackWriter};
 
 use crate::lake::Lake;
 pub(crate) use crate::lake::{VERSION, setup};
@@ -62,11 +62,14 @@ impl Pack {
     pub(crate) fn export(
         lake: &Lake,
         (first, last): (&SignedCheckpoint, &SignedCheckpoint),
-        setup: &Setup,
+        setup: &ExportOptions,
         borders: BTreeSet<u64>,
     ) -> (Self, Evidence) {
-        let seals =
-            Seals { first: Some(first.clone()), last: last.clone(), key: Some(lake.key.public()) };
+        let seals = CheckpointRange {
+            first: Some(first.clone()),
+            last: last.clone(),
+            key: Some(lake.key.public()),
+        };
         let files = Rc::new(RefCell::new(Self::default()));
         let create = |name: &str| {
             let written = Written(Rc::clone(&files), name.to_owned());
@@ -97,8 +100,8 @@ impl Pack {
         Self::export(&lake, (&first, &last), &setup(with_text), BTreeSet::new())
     }
 
-    pub(crate) fn verify(&self) -> Verdict {
-        verify(self, &Trusted { version: VERSION, ..Trusted::default() }).expect("read")
+    pub(crate) fn verify(&self) -> VerificationReport {
+        verify(self, &TrustRoots { version: VERSION, ..TrustRoots::default() }).expect("read")
     }
 
     pub(crate) fn text(&self, name: &str) -> String {

@@ -8,7 +8,7 @@ use writ_audit::{
     SourceStarted, TextValue,
 };
 use writ_evidence::leavers::Leaver;
-use writ_evidence::{Evidence, Framework, Limits, Moment};
+use writ_evidence::{Evidence, Framework, Moment, Thresholds};
 use writ_model::Timestamp;
 
 use crate::attacks::script;
@@ -245,8 +245,13 @@ fn drawn(seed: u64) -> (Pack, Evidence) {
     }
     let (first, last) = (first.expect("a checkpoint"), lake.seal());
     let mut setup = setup(dice.one_in(2));
-    let limits =
-        Limits { dormant_days: 1, leaver_hours: 4, review_days: 1, refused_burst: 2, bulk_rows: 9 };
+    let limits = Thresholds {
+        dormant_days: 1,
+        leaver_hours: 4,
+        review_days: 1,
+        refused_burst: 2,
+        bulk_rows: 9,
+    };
     setup.settings = limits.settings(start, end);
     setup.framework =
         dice.pick(&[Framework::Soc2, Framework::Nist80053, Framework::Fedramp, Framework::Fedramp]);
@@ -280,6 +285,9 @@ fn the_script_makes_the_rows_and_documents_that_the_exporter_makes() {
         let (pack, evidence) = drawn(seed);
         let (code, text) = script(&pack, &[]);
         assert_eq!(code, 0, "lake {seed}: {text}");
+        for test in &evidence.results {
+            assert_eq!(test.details.len(), test.found.items.len(), "lake {seed}: {}", test.id);
+        }
         seen.extend(cases(&evidence));
     }
     assert!(seen.len() >= 25, "the lakes have too few of the rare cases: {seen:#?}");

@@ -15,9 +15,9 @@ fn records_that_went_by_rule_leave_a_pack_that_can_be_checked() {
     let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
     assert_eq!(pack.verify().findings, []);
     // Who there was is known by events, and the first of them went too.
-    assert!(evidence.incomplete()[0].contains("events 1 to 5 are not known"));
+    assert!(evidence.incomplete()[0].contains("events 1 to 5 are missing"));
     assert_eq!(script(&pack, &[]).0, 0);
-    assert!(pack.text("report.html").contains("events 1 to 5 are not known"));
+    assert!(pack.text("report.html").contains("events 1 to 5 are missing"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! What a pack says, and what it keeps to itself.
 
 use base64::Engine;
+use writ_evidence::evidence::TestStatus;
 use writ_evidence::sample::{Population, sample};
 
 use crate::attacks::{found, script};
@@ -41,13 +42,17 @@ fn a_quarter_shows_what_was_planted() {
     assert_eq!((evidence.doubts.as_slice(), evidence.incomplete().len()), (&[][..], 0));
     assert_eq!(evidence.unknown_leavers, ["stranger"]);
     let report = pack.text("report.html");
-    let top = report.find("</dl>").map(|end| &report[..end]).expect("its first lines");
+    let top = report.rfind("</dl>").map(|end| &report[..end]).expect("its first lines");
     for words in [
         "2026-04-01 to 2026-07-01",
-        "databases shop; 4 accounts",
-        "Yes</span>: all 180 records that 2 sources wrote are here",
-        "says nothing about the controls CC6.4, CC6.5,",
-        "The databases counted 3 sessions, 3 came through Writ</span>.",
+        "<dt>Organization</dt><dd>Acme, Inc.</dd>",
+        "<dt>System</dt><dd>PostgreSQL databases accessed through Writ</dd>",
+        "<dt>Prepared by</dt><dd>user:erin, on 2026-07-02</dd>",
+        "Exceptions noted.</span> Testing found 6 exceptions in 6 of 11 control tests.",
+        "Databases: shop. Activity: 4 accounts",
+        "Complete</span>. Signed checkpoints cover 180 audit records from 2 sources",
+        "<dt>Out of scope</dt><dd>Controls CC6.4, CC6.5,",
+        "the databases counted 3 connections and Writ opened 3.",
     ] {
         assert!(top.contains(words), "{words} in {top}");
     }
@@ -67,14 +72,16 @@ fn texts_and_values_travel_only_where_they_are_asked_for() {
     };
     let (without, _) = Pack::quarter(false);
     assert!(!everything(&without).contains("quux-4711"));
-    let not_proven = "Not proven</span>: 34 statements (who, for whom, when, where, what was used, the decision, the approval); 2 requests for approval (who,";
+    let not_proven = "Redacted records</span>: 34 SQL statements; 2 approval requests.";
     assert!(without.text("report.html").contains(not_proven), "beside that all are there");
-    assert!(without.text("results.json").contains("34 statements (who, for whom, when"));
+    assert!(without.text("results.json").contains("34 SQL statements"));
     assert_eq!(without.verify().findings, []);
     let (with, evidence) = Pack::quarter(true);
     assert!(everything(&with).contains("quux-4711"), "the control");
     assert_eq!(evidence.counts.partial, 0, "and then all is proven");
-    assert!(evidence.not_proven().is_empty() && !with.text("report.html").contains("Not proven"));
+    assert!(
+        evidence.not_proven().is_empty() && !with.text("report.html").contains("Redacted records")
+    );
     assert_eq!(with.verify().findings, []);
 }
 
@@ -115,8 +122,11 @@ fn what_a_record_says_is_proven_without_its_text() {
         let value = serde_json::json!({"index": value["index"], "hash": leaf, "record": engine.encode(&bytes)});
         forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
         let findings: Vec<_> = forged.verify().findings.iter().map(ToString::to_string).collect();
-        assert!(findings.iter().any(|said| said.contains("beside a hash")), "{findings:?}");
-        assert!(script(&forged, &[]).1.contains("beside a hash"));
+        assert!(
+            findings.iter().any(|said| said.contains("does not match its hash")),
+            "{findings:?}"
+        );
+        assert!(script(&forged, &[]).1.contains("does not match its hash"));
     }
 }
 
@@ -124,7 +134,7 @@ fn what_a_record_says_is_proven_without_its_text() {
 fn a_pack_with_texts_says_first_that_some_were_erased() {
     let (mut lake, first, last) = Lake::quarter_written(true);
     let export = |lake: &Lake| Pack::export(lake, (&first, &last), &setup(true), [].into()).0;
-    let says = "Records without their texts and values: 1";
+    let says = "Records without SQL text and values: 1";
     assert!(!export(&lake).text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
@@ -134,7 +144,7 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     assert_eq!(pack.verify().findings, []);
     assert!(pack.text("report.html").contains(says));
     let (code, text) = script(&pack, &[]);
-    assert!(code == 0 && text.contains("the lake that erased texts and values"), "{text}");
+    assert!(code == 0 && text.contains("records lack their SQL text and values"), "{text}");
 }
 
 /// A line of `records.jsonl.gz` whose record has its texts and values beside it, or had, and its bytes.
@@ -156,22 +166,35 @@ fn a_period_that_the_records_do_not_cover_is_not_complete() {
     let mut setup = setup(false);
     setup.settings.period_end = crate::lake::later("2026-07-02", 0);
     let (_, evidence) = Pack::export(&lake, (&first, &last), &setup, [].into());
-    let late = "nothing came from edge-1 after the period ended: idle or silent";
-    let untold = "whether any went around Writ cannot be told for shop 2026-07-01";
-    assert_eq!(evidence.incomplete(), [late, untold]);
+    let late = "a gateway has not reported since the period ended (edge-1)";
+    let untold = "connection counts could not be reconciled (shop 2026-07-01)";
+    let unread = "a connection counter has not been read since the period ended (shop)";
+    assert_eq!(evidence.incomplete(), [late, untold, unread]);
 }
 
 #[test]
 fn the_report_says_when_an_exception_happened() {
     let report = Pack::quarter(false).0.text("report.html");
-    for (item, date) in [
-        (">c2<", "(2026-04-02 00:00:02)"),
-        (">apr-2<", "(asked 2026-04-02 00:01:11)"),
-        (">user:gone<", "(counts as gone from 2026-06-10)"),
+    for row in [
+        "user:ada</td><td>2026-04-02 00:00:02</td><td>Database shop (session c2)",
+        "user:dana</td><td>2026-04-02 00:01:11</td><td>Request apr-2, approved by user:dana",
+        "user:gone</td><td>2026-06-10</td><td>Account not disabled until 2026-06-11 09:00:02",
+        "user:ada</td><td>2026-04-02 00:01:03</td><td>Database shop: select (statement in-clear)",
     ] {
-        let mut after = report.split(item).skip(1).filter_map(|rest| rest.split(')').next());
-        assert!(after.any(|rest| format!("{rest})").ends_with(date)), "{item} {date}");
+        assert!(report.contains(row), "{row} in {report}");
     }
+}
+
+#[test]
+fn accounts_too_young_for_a_review_do_not_pass_the_review_test() {
+    let mut lake = Lake::begin("2026-03-31T20:00");
+    let first = lake.seal();
+    lake.go_on("2026-07-02");
+    let last = lake.seal();
+    let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
+    let reviewed = evidence.result("reviewed").expect("a result");
+    assert_eq!((reviewed.status, reviewed.found.cases), (TestStatus::NotTested, 0));
+    assert_eq!(script(&pack, &[]).0, 0);
 }
 
 #[test]

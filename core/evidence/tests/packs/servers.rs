@@ -2,6 +2,7 @@
 
 use writ_audit::{RecordBody, ServerSessions, SignedCheckpoint};
 use writ_evidence::Evidence;
+use writ_evidence::evidence::TestStatus;
 use writ_evidence::tables::ServerDay;
 use writ_model::Timestamp;
 
@@ -177,5 +178,31 @@ fn an_edge_that_was_killed_leaves_one_day_open_and_one_that_ended_none() {
             .read("2026-04-03", ("edge-3", Some(102), 0, 1, 1))
             .read("2026-04-04", ("edge-3", Some(102), 0, 1, 1));
         assert_eq!(rig.days(), ["01 0 of 0", second, "03 0 of 0"], "{is_last}");
+    }
+}
+
+#[test]
+fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
+    for (last_reading, opened_max, expected) in [
+        ("2026-07-01", 15, TestStatus::NoExceptions),
+        // A direct connection in the last ten seconds would not be counted yet.
+        ("2026-06-30T23:59:50", 15, TestStatus::Inconclusive),
+        // Two connections were being opened during the reading.
+        ("2026-07-01", 17, TestStatus::Inconclusive),
+    ] {
+        let mut rig = Rig::new();
+        let mut day = later("2026-04-01", 0);
+        while day < later("2026-07-01", 0) {
+            rig.read(&day.to_string(), (EDGE, Some(100), 0, 10, 10));
+            day = day.plus(writ_evidence::moment::DAY_US);
+        }
+        rig.read(last_reading, (EDGE, Some(90 + opened_max), 0, 15, opened_max));
+        let (pack, evidence) = rig.pack();
+        let status = evidence.result("nobody-went-around").map(|test| test.status);
+        assert_eq!(status, Some(expected), "{last_reading} {opened_max}");
+        let is_satisfied = pack.text("oscal/assessment-results.json").contains("cc7.1_obj");
+        assert_eq!(is_satisfied, expected == TestStatus::NoExceptions);
+        let (code, text) = script(&pack, &[]);
+        assert_eq!(code, 0, "{text}");
     }
 }

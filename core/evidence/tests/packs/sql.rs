@@ -21,7 +21,7 @@ fn unknown(pack: &Pack, file: &str) {
     assert!(findings.iter().any(|finding| finding.file == file), "{file}: {findings:?}");
     let (code, text) = script(pack, &[]);
     assert_eq!(code, 1, "{file}: {text}");
-    assert!(text.contains("tables/: this is not the SQL that this script knows"), "{file}: {text}");
+    assert!(text.contains("tables/: unrecognized SQL was not run"), "{file}: {text}");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn sql_that_the_script_does_not_know_is_not_run() {
 fn names_of_the_manifest_do_not_become_sql() {
     let (whole, _) = Pack::quarter(false);
     for (old, new) in [("\"access\": [", "\"access (x); --\": ["), ("\"masked\"", "\"x]) --\"")] {
-        let text = found(new, &reworded(&whole, old, new), MANIFEST, "not written as");
+        let text = found(new, &reworded(&whole, old, new), MANIFEST, "not in canonical form");
         assert_eq!(text.lines().count(), 2, "nothing else fails of it: {text}");
     }
 }

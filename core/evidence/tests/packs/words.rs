@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
-use writ_evidence::pack::{Entry, MANIFEST, Manifest};
+use writ_evidence::pack::{MANIFEST, Manifest, ManifestEntry};
 
 use crate::attacks::{SCRIPT, found, script};
 use crate::lake::{Lake, intent, later};
@@ -63,21 +63,21 @@ fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
 fn a_report_that_says_more_than_the_records_is_found() {
     let (quarter, around) = (Pack::quarter(false).0, crate::servers::gone_around());
     for file in ["report.html", "report.pdf", "report.xlsx"] {
-        let same = reworded(&around, file, "Not fully", "Not fully");
+        let same = reworded(&around, file, "Incomplete", "Incomplete");
         assert_eq!(script(&same, &[]).0, 0, "the control: {file}");
         for (pack, old, new) in [
-            (&around, "Not fully", "Yes"),
-            (&around, "counted 2 sessions", "counted 1 sessions"),
-            (&around, "whether any", "that none"),
-            (&quarter, ", found by ", ", found by 1"),
+            (&around, "Incomplete", "Complete"),
+            (&around, "counted 2 ", "counted 1 "),
+            (&around, "could not be", "could all be"),
+            (&quarter, "Testing found ", "Testing found 1"),
             (&quarter, "1 exception", "no exception"),
-            (&quarter, "1 to judge", "nothing to judge"),
+            (&quarter, "1 item to review", "Nothing to review"),
             (&quarter, "2026-04-01 to", "2026-01-01 to"),
         ] {
             found(&format!("{file}: {new}"), &reworded(pack, file, old, new), file, "");
         }
     }
-    for (old, new) in [("\"exception\"", "\"review\""), ("sessions went around", "all is well")] {
+    for (old, new) in [("\"exception\"", "\"review\""), ("connections bypassed", "all is well")] {
         found(new, &reworded(&around, "results.json", old, new), "results.json", "");
     }
 }
@@ -89,8 +89,8 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.html", "</dl>", "</dl><p>All exceptions were explained.</p>"),
         ("report.html", "<tr id=\"four-eyes\"", "<tr hidden id=\"four-eyes\""),
         ("report.html", ".bad { color: var(--bad);", ".bad { display: none;"),
-        ("report.html", "is to be explained", "has been explained"),
-        ("report.pdf", "is to be explained", "has been explained"),
+        ("report.html", "needs a response", "has a response"),
+        ("report.pdf", "needs a response", "has a response"),
         ("report.pdf", "0.702 0.149 0.118 rg", "1 1 1 rg"),
         ("report.pdf", "/F2 900 Tf ", "/F2 900 Tf 3 Tr "),
         ("report.pdf", "\nendstream", "\n1 1 1 rg\n0 0 595 842 re\nf\nendstream"),
@@ -99,9 +99,9 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.pdf", "0.702 0.149 0.118 rg", "0.357 0.404 0.463 rg"),
         ("report.pdf", " 49500 -60 re", " 49500 999 re"),
         ("report.pdf", "\n/F2 1700 Tf", "\n%F2 1700 Tf"),
-        ("report.pdf", "BT 14200 ", "BT 54200 "),
-        ("report.pdf", "(1 exception) Tj", "(1exception() Tj"),
-        ("report.pdf", "(1 exception)", "( 1exception)"),
+        ("report.pdf", "BT 15000 ", "BT 54200 "),
+        ("report.pdf", "(1 exception noted) Tj", "(1exception noted() Tj"),
+        ("report.pdf", "(1 exception noted)", "( 1exception noted)"),
         ("report.pdf", "/Kids [10 0 R ", "/Kids ["),
         ("report.pdf", "/Parent 2 0 R", "/Parent 2 0 R /Annots [<< /Subtype /FreeText >>]"),
         ("report.pdf", "%PDF-1.7\n%", "%PDF-1.7\n%\r11 0 obj\r%"),
@@ -109,10 +109,10 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.pdf", "%%EOF", "%%EOF\0\n11 0 obj"),
         ("report.pdf", "page 1 of ", "page 2 of "),
         ("report.xlsx", "<row r=\"4\">", "<row r=\"4\" hidden=\"1\">"),
-        ("report.xlsx", "name=\"found\"", "name=\"found\" state=\"veryHidden\""),
+        ("report.xlsx", "name=\"findings\"", "name=\"findings\" state=\"veryHidden\""),
         ("report.xlsx", "numFmtId=\"49\"", "numFmtId=\"164\""),
         ("report.xlsx", ">user:gone<", ">user:here<"),
-        ("report.xlsx", ">Access to databases: evidence for SOC 2</dc:title>", ">title</dc:title>"),
+        ("report.xlsx", ">Database Access Evidence Report: SOC 2</dc:title>", ">title</dc:title>"),
     ] {
         found(&format!("{file}: {new}"), &reworded(&whole, file, old, new), file, "");
     }
@@ -123,7 +123,7 @@ fn nothing_travels_with_a_pack_that_nobody_has_looked_at() {
     let whole = Pack::quarter(false).0;
     let (mut pack, file) = (whole.clone(), "oscal/note.html");
     let mut manifest = Manifest::parse(&pack.text(MANIFEST)).expect("a manifest");
-    manifest.files.push(Entry { name: file.to_owned(), bytes: 0, sha256: String::new() });
+    manifest.files.push(ManifestEntry { name: file.to_owned(), bytes: 0, sha256: String::new() });
     pack.put(MANIFEST, &manifest.render());
     pack.put(file, "No exceptions");
     pack.list_anew();
@@ -142,7 +142,7 @@ fn every_program_reads_the_same_workbook() {
         ("another name in a part's own header", renamed),
     ] {
         let text = found(attack, &with_file(&whole, file, bytes), file, "");
-        assert!(text.contains("other bytes beside its parts"), "{attack}: {text}");
+        assert!(text.contains("archive has unexpected bytes"), "{attack}: {text}");
     }
 }
 
@@ -183,7 +183,7 @@ fn documents_for_programs_say_no_more_than_the_records() {
         ("oscal/assessment-plan.json", "\"TEST\"", "\"EXAMINE\""),
         ("oscal/component-definition.json", "ac-7", "ac-2"),
         ("oscal/catalog.json", "\"prose\": \"", "\"prose\": \"Hardly: "),
-        ("fedramp/key-security-indicators.json", " 1 exceptions", " 0 exceptions"),
+        ("fedramp/key-security-indicators.json", " 1 exception noted", " No exceptions noted"),
         ("fedramp/key-security-indicators.json", "\"ksiAssessment\": []", "\"ksiAssessment\": [1]"),
         ("fedramp/daily-values.jsonl", "\"found\":1}", "\"found\":0}"),
     ] {

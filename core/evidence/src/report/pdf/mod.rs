@@ -1,15 +1,15 @@
-//! The report as a PDF of a few pages, in the fonts that every reader has. Nothing in it is packed, and all lengths on a page are whole hundredths of
-//! a point: the same report is the same file everywhere, and `data/documents/3-pdf.sql` makes it too.
+//! Renders the report as an uncompressed PDF with standard fonts. Lengths are integer hundredths of a point, so the
+//! output is identical on every platform and in `data/documents/3-pdf.sql`.
 
-mod letters;
+mod fonts;
+mod layout;
 mod pages;
-mod strips;
 
 use pdf_writer::{Finish, Name, Pdf, Rect, Ref, TextStr};
 
-use self::letters::Font;
+use self::fonts::Font;
 use super::Report;
-use crate::setup::Setup;
+use crate::options::ExportOptions;
 
 /// A4, in points.
 const WIDTH: f32 = 595.0;
@@ -18,20 +18,20 @@ const HEIGHT: f32 = 842.0;
 const CATALOG: Ref = Ref::new(1);
 const TREE: Ref = Ref::new(2);
 const INFO: Ref = Ref::new(3);
-/// Of the first font; the others follow.
+/// The object number of the first font.
 const FONTS: i32 = 4;
-/// Of the first page; its content follows, then the next.
+/// The object number of the first page. Each page is followed by its content stream.
 const PAGES: i32 = 10;
 
-/// The whole file.
-pub(super) fn document(report: &Report, setup: &Setup) -> Vec<u8> {
+/// Returns the PDF file.
+pub(super) fn document(report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let settings = &setup.settings;
     let (from, to) = (settings.period_start.short(), settings.period_end.short());
     let of = format!("{}, {from} to {to}", report.title);
-    file(&pages::pages(&strips::strips(report), &of), report, setup)
+    file(&pages::pages(&layout::strips(report), &of), report, setup)
 }
 
-fn file(pages: &[String], report: &Report, setup: &Setup) -> Vec<u8> {
+fn file(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let mut pdf = Pdf::new();
     let ids = |at: i32| (Ref::new(PAGES + 2 * at), Ref::new(PAGES + 2 * at + 1));
     let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);

@@ -1,24 +1,25 @@
-//! Puts strips on pages. Places are counted downwards through all of them, so a strip that is higher than a page goes on on the next.
+//! Paginates layout boxes. Offsets run continuously through all pages, so a box taller than a page continues on the
+//! next.
 
 use std::fmt::Write;
 
-use super::letters::Colour;
-use super::strips::{INNER, Strip, footer};
+use super::fonts::Colour;
+use super::layout::{INNER, LayoutBox, footer};
 
 const LEFT: u32 = 5_000;
-/// Where strips begin, above the lower edge of the paper.
+/// The top of the content area, measured from the bottom of the page.
 const TOP: u32 = 79_200;
-/// What a page has room for.
-const ROOM: u32 = 73_400;
-/// Where the footer begins.
+/// The height of the content area.
+pub(super) const ROOM: u32 = 73_400;
+/// The top of the footer.
 const FOOT: u32 = 3_400;
 
-/// What each page draws.
+/// The content stream of each page.
 #[derive(Debug, Default)]
-struct Pages(Vec<String>);
+struct PageStreams(Vec<String>);
 
-impl Pages {
-    /// The page that a place is on, and how far above its lower edge that is.
+impl PageStreams {
+    /// Returns the page and the y coordinate for an offset.
     fn at(&mut self, down: u32) -> Option<(&mut String, u32)> {
         let page = usize::try_from(down / ROOM).ok()?;
         self.0.resize(self.0.len().max(page + 1), String::new());
@@ -31,7 +32,7 @@ impl Pages {
         }
     }
 
-    fn draw(&mut self, strip: &Strip, top: u32) {
+    fn draw(&mut self, strip: &LayoutBox, top: u32) {
         if let Some(colour) = strip.frame.ground {
             self.fill(top, colour, strip.height.min(ROOM));
         }
@@ -50,9 +51,9 @@ fn line(x: u32, y: u32, drawn: &str) -> String {
     format!("BT {} {y} Td\n{drawn}ET\n", LEFT + x)
 }
 
-/// Each page's content, with what it is of and its number at its foot.
-pub(super) fn pages(strips: &[Strip], of: &str) -> Vec<String> {
-    let (mut pages, mut top) = (Pages::default(), 0);
+/// Returns each page's content stream, with a footer that has `of` and the page number.
+pub(super) fn pages(strips: &[LayoutBox], of: &str) -> Vec<String> {
+    let (mut pages, mut top) = (PageStreams::default(), 0);
     for strip in strips {
         if top % ROOM == 0 || top % ROOM + strip.height + strip.frame.keep > ROOM {
             top = top.next_multiple_of(ROOM);

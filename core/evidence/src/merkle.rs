@@ -1,56 +1,56 @@
-//! The lake's Merkle tree, put together from leaves and from the roots of subtrees whose records are not here.
+//! Rebuilds the lake's Merkle tree from leaves and from the roots of omitted subtrees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::MerkleHash;
 use writ_audit::merkle::{empty_root, node};
 
-use crate::line::Line;
+use crate::record_line::RecordLine;
 
-/// The highest subtree: its records would not fit any lake.
+/// Maximum subtree height, which exceeds the size of any real lake.
 const LEVEL_MAX: u32 = 62;
 
-/// That a leaf is in the tree.
+/// A proof that a leaf is in the tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proof {
-    /// Its place.
+pub struct InclusionProof {
+    /// The record's index in the lake.
     pub index: u64,
-    /// The leaf.
+    /// The record's leaf hash.
     pub leaf: MerkleHash,
-    /// The hashes beside the way from the leaf to the root.
+    /// The sibling hashes from the leaf to the root.
     pub path: Vec<MerkleHash>,
 }
 
-/// A whole subtree.
+/// A perfect subtree.
 #[derive(Debug)]
 struct Subtree {
     level: u32,
     hash: MerkleHash,
-    /// The chosen leaves in it.
+    /// The leaves in this subtree that need a proof.
     chosen: Vec<u64>,
 }
 
-/// The tree up to now.
+/// A Merkle tree built from left to right.
 #[derive(Debug, Default)]
-pub(crate) struct Tree {
+pub(crate) struct MerkleTree {
     size: u64,
     subtrees: Vec<Subtree>,
-    proofs: BTreeMap<u64, Proof>,
+    proofs: BTreeMap<u64, InclusionProof>,
     chosen: BTreeSet<u64>,
 }
 
-impl Tree {
-    /// A tree that proves these leaves.
+impl MerkleTree {
+    /// Creates a tree that collects inclusion proofs for the `chosen` leaves.
     pub(crate) fn proving(chosen: BTreeSet<u64>) -> Self {
         Self { chosen, ..Self::default() }
     }
 
-    /// How many leaves it has.
+    /// Returns the number of leaves.
     pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
-    /// Adds the subtree over the next 2^`level` leaves. `None`: no subtree of that size begins here.
+    /// Appends a subtree of 2^`level` leaves. Returns `None` if it is misaligned.
     pub(crate) fn push(&mut self, level: u32, hash: MerkleHash) -> Option<()> {
         let count = 1_u64 << level.min(LEVEL_MAX);
         if level > LEVEL_MAX || !self.size.is_multiple_of(count) {
@@ -58,7 +58,7 @@ impl Tree {
         }
         let mut new = Subtree { level, hash, chosen: Vec::new() };
         if level == 0 && self.chosen.contains(&self.size) {
-            let proof = Proof { index: self.size, leaf: hash, path: Vec::new() };
+            let proof = InclusionProof { index: self.size, leaf: hash, path: Vec::new() };
             self.proofs.insert(self.size, proof);
             new.chosen.push(self.size);
         }
@@ -85,14 +85,14 @@ impl Tree {
         }
     }
 
-    /// The root over all leaves so far.
+    /// Returns the current root.
     pub(crate) fn root(&self) -> MerkleHash {
         let hashes = self.subtrees.iter().rev().map(|subtree| subtree.hash);
         hashes.reduce(|right, left| node(left, right)).unwrap_or_else(empty_root)
     }
 
-    /// The proofs of the chosen leaves.
-    pub(crate) fn proofs(mut self) -> Vec<Proof> {
+    /// Returns the proofs of the chosen leaves.
+    pub(crate) fn proofs(mut self) -> Vec<InclusionProof> {
         while let Some(right) = self.subtrees.pop() {
             let Some(left) = self.subtrees.pop() else { break };
             let joined = self.join(left, right);
@@ -102,15 +102,15 @@ impl Tree {
     }
 }
 
-/// Leaves of records that are not shown, in as few subtrees as there can be.
+/// Combines the leaves of omitted records into as few subtrees as possible.
 #[derive(Debug, Default)]
-pub(crate) struct Hidden {
-    /// No subtree goes over these: the root at each can be told.
+pub(crate) struct OmittedRecords {
+    /// Tree sizes that no subtree may span, so that their roots can be computed.
     borders: BTreeSet<u64>,
     subtrees: Vec<(u64, u32, MerkleHash)>,
 }
 
-impl Hidden {
+impl OmittedRecords {
     pub(crate) fn new(borders: BTreeSet<u64>) -> Self {
         Self { borders, subtrees: Vec::new() }
     }
@@ -130,10 +130,14 @@ impl Hidden {
         self.subtrees.push((first, level, hash));
     }
 
-    /// The lines for what was added since the last time.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = Line> {
+    /// Returns the lines for the leaves added since the last call.
+    pub(crate) fn take(&mut self) -> impl Iterator<Item = RecordLine> {
         let subtrees = std::mem::take(&mut self.subtrees);
-        subtrees.into_iter().map(|(index, level, hash)| Line::Elsewhere { index, level, hash })
+        subtrees.into_iter().map(|(index, level, hash)| RecordLine::Elsewhere {
+            index,
+            level,
+            hash,
+        })
     }
 }
 
@@ -147,10 +151,10 @@ mod tests {
         for (count, border) in [(1, 0), (2, 1), (13, 5), (64, 32), (100, 37)] {
             let leaves: Vec<MerkleHash> = (0..count).map(|n: u64| leaf(&n.to_be_bytes())).collect();
             let shown = |index: u64| index % 17 == 3 || index == count - 1;
-            let mut hidden = Hidden::new([border].into());
-            let mut tree = Tree::proving((0..count).filter(|index| shown(*index)).collect());
+            let mut hidden = OmittedRecords::new([border].into());
+            let mut tree = MerkleTree::proving((0..count).filter(|index| shown(*index)).collect());
             let (mut lines, mut at_border) = (0, None);
-            let mut push = |tree: &mut Tree, level, hash| {
+            let mut push = |tree: &mut MerkleTree, level, hash| {
                 tree.push(level, hash).expect("in its place");
                 lines += 1;
                 if tree.size() == border {
@@ -163,7 +167,9 @@ mod tests {
                     continue;
                 }
                 for line in hidden.take() {
-                    let Line::Elsewhere { level, hash, .. } = line else { panic!("{line:?}") };
+                    let RecordLine::Elsewhere { level, hash, .. } = line else {
+                        panic!("{line:?}")
+                    };
                     push(&mut tree, level, hash);
                 }
                 push(&mut tree, 0, *leaf);
@@ -175,7 +181,7 @@ mod tests {
                 assert_eq!(at_border, Some(root(&leaves[..before])), "{count}: the border");
             }
             assert!(count < 64 || lines < count / 2, "{lines} lines for {count} records");
-            for Proof { index, leaf, path } in tree.proofs() {
+            for InclusionProof { index, leaf, path } in tree.proofs() {
                 verify_inclusion(leaf, index, count, &path, top).expect("it holds");
             }
         }
@@ -183,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_subtree_begins_where_it_can() {
-        let mut tree = Tree::default();
+        let mut tree = MerkleTree::default();
         tree.push(0, leaf(b"a")).expect("the first");
         assert_eq!(tree.push(1, leaf(b"b")), None, "two leaves from place 1 on are no subtree");
         assert_eq!(tree.push(64, leaf(b"b")), None);

@@ -1,12 +1,12 @@
-//! How wide a text is, where it breaks, and how a line of it is drawn. The widths are those of the fonts that every PDF reader has.
+//! Measures, wraps and draws text in the standard PDF fonts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::LazyLock;
 
-use super::super::{Line, Tone};
+use super::super::{RichText, TextStyle};
 
-/// A font that every reader has; pages call it by its number.
+/// A standard PDF font.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Font {
     Regular = 1,
@@ -14,12 +14,12 @@ pub(super) enum Font {
     Fixed = 3,
 }
 
-/// By a font's name, from the space to `~`, in thousandths of the size.
+/// Glyph widths from space to `~` by font name, in thousandths of the font size.
 static WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
     serde_json::from_str(include_str!("../../../data/documents/widths.json")).unwrap_or_default()
 });
 const FIXED_THOUSANDTHS: u32 = 600;
-/// Of all other letters: no accented one is wider, so lines break a little early at most.
+/// The width assumed for other glyphs. No accented letter is wider, so lines never overflow.
 const OTHER_THOUSANDTHS: u32 = 1_000;
 
 impl Font {
@@ -44,7 +44,7 @@ impl Font {
     }
 }
 
-/// Red, green and blue, as a page says them.
+/// An RGB color in PDF syntax.
 pub(super) type Colour = &'static str;
 pub(super) const INK: Colour = "0.106 0.141 0.188";
 pub(super) const SOFT: Colour = "0.357 0.404 0.463";
@@ -52,23 +52,23 @@ pub(super) const BAD: Colour = "0.702 0.149 0.118";
 const GOOD: Colour = "0.11 0.478 0.271";
 const LOOK: Colour = "0.541 0.353 0";
 
-/// What letters are written with.
-pub(super) type Pen = (Font, Colour);
+/// A font and a color.
+pub(super) type TextPen = (Font, Colour);
 
-/// That of a tone; what has none is written as its place says.
-fn pen(tone: Tone, plain: Pen) -> Pen {
+/// Returns the font and color for a style, or `plain` for unstyled text.
+fn pen(tone: TextStyle, plain: TextPen) -> TextPen {
     match tone {
-        Tone::Plain => plain,
-        Tone::Strong => (Font::Bold, INK),
-        Tone::Good => (Font::Bold, GOOD),
-        Tone::Bad => (Font::Bold, BAD),
-        Tone::Look => (Font::Bold, LOOK),
-        Tone::Soft => (Font::Regular, SOFT),
-        Tone::Code => (Font::Fixed, INK),
+        TextStyle::Plain => plain,
+        TextStyle::Strong => (Font::Bold, INK),
+        TextStyle::Good => (Font::Bold, GOOD),
+        TextStyle::Bad => (Font::Bold, BAD),
+        TextStyle::Look => (Font::Bold, LOOK),
+        TextStyle::Soft => (Font::Regular, SOFT),
+        TextStyle::Code => (Font::Fixed, INK),
     }
 }
 
-/// A text as these fonts have it; what they have no sign for is written out.
+/// Encodes text as WinAnsi, escaping unsupported characters.
 fn encoded(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for letter in text.chars() {
@@ -86,7 +86,7 @@ fn encoded(text: &str) -> Vec<u8> {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Letter {
-    pen: Pen,
+    pen: TextPen,
     code: u8,
 }
 
@@ -100,8 +100,8 @@ impl Letter {
     }
 }
 
-/// The lines that a text takes up within a width. They break before a word, and within one only where it is wider than a line.
-pub(super) fn wrapped(line: &Line, plain: Pen, size: u32, width: u32) -> Vec<Vec<Letter>> {
+/// Wraps text to a width. A word is split only if it is wider than a line.
+pub(super) fn wrapped(line: &RichText, plain: TextPen, size: u32, width: u32) -> Vec<Vec<Letter>> {
     let letters = line.iter().flat_map(|piece| {
         let pen = pen(piece.tone, plain);
         encoded(&piece.text).into_iter().map(move |code| Letter { pen, code })
@@ -125,7 +125,7 @@ pub(super) fn wrapped(line: &Line, plain: Pen, size: u32, width: u32) -> Vec<Vec
     lines
 }
 
-/// The operators that write a line from where a page's cursor is.
+/// Returns the PDF operators that draw a line at the current position.
 pub(super) fn drawn(line: &[Letter], size: u32) -> String {
     let mut out = String::new();
     for run in line.chunk_by(|one, next| one.pen == next.pen) {
@@ -152,7 +152,7 @@ mod tests {
         let long = "x".repeat(300);
         let text = format!("Ünder the \u{202e}sun {long} and so on, … to 日");
         let mut line = plain(&text);
-        line.push(piece(Tone::Code, "a-hash-that-goes-on"));
+        line.push(piece(TextStyle::Code, "a-hash-that-goes-on"));
         let lines = wrapped(&line, (Font::Regular, INK), 900, 12_000);
         assert!(lines.len() > 10);
         for line in &lines {

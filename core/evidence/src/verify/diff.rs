@@ -1,30 +1,30 @@
-//! What should be in a file against what is there, line by line.
+//! Compares a stored file with its expected content, line by line.
 
 use std::io::{self, Write};
 
-use super::Lines;
+use super::LineReader;
 
-/// So much of a line is shown, in characters.
+/// Maximum number of characters shown.
 const SHOWN_CHARS_MAX: usize = 160;
-/// So many places of one file are named.
+/// Maximum number of differences reported per file.
 const NAMED_MAX: usize = 5;
 
-/// Takes what should be there.
-pub(super) struct Compared<'f> {
-    stored: Lines<'f>,
-    /// The line of the file that was not expected yet.
+/// A writer that compares its input with a stored file.
+pub(super) struct FileComparer<'f> {
+    stored: LineReader<'f>,
+    /// The stored line that has not been matched yet.
     held: Option<Vec<u8>>,
-    /// Its number.
+    /// The number of that line.
     number: u64,
-    /// The end of what was written: a line that is not whole yet.
+    /// The incomplete last line of the input.
     begun: Vec<u8>,
-    /// Expected lines that did not come: the first, and how many.
+    /// The first of a run of missing lines, and the length of the run.
     missing: Option<(Vec<u8>, u64)>,
     found: Vec<String>,
 }
 
-impl<'f> Compared<'f> {
-    pub(super) fn new(stored: Lines<'f>) -> Self {
+impl<'f> FileComparer<'f> {
+    pub(super) fn new(stored: LineReader<'f>) -> Self {
         let (begun, found) = (Vec::new(), Vec::new());
         Self { stored, held: None, number: 0, begun, missing: None, found }
     }
@@ -61,22 +61,19 @@ impl<'f> Compared<'f> {
         }
     }
 
-    /// What is wrong with the file.
+    /// Returns the differences.
     pub(super) fn finish(mut self) -> Vec<String> {
         match (self.next(), self.missing.take()) {
             (Some(line), Some((first, _))) => {
-                // From a little before the place at which they part.
+                // Show the text from shortly before the first difference.
                 let same = line.iter().zip(&first).take_while(|(one, other)| one == other).count();
                 let from = same.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
                 let [line, first] =
                     [line, first].map(|its| shown(its.get(from..).unwrap_or_default()));
-                self.found.push(format!(
-                    "line {} is {line}, and by the records it is {first}",
-                    self.number
-                ));
+                self.found.push(format!("line {} is {line}, expected {first}", self.number));
             }
             (Some(line), None) => {
-                self.found.push(format!("line {} is in no record: {}", self.number, shown(&line)));
+                self.found.push(format!("unexpected line {}: {}", self.number, shown(&line)));
             }
             (None, missing) => {
                 self.missing = missing;
@@ -88,7 +85,7 @@ impl<'f> Compared<'f> {
     }
 }
 
-impl Write for Compared<'_> {
+impl Write for FileComparer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut parts = bytes.split(|byte| *byte == b'\n');
         if let Some(first) = parts.next() {

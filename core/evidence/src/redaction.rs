@@ -1,10 +1,10 @@
-//! What of a record leaves the organisation in a pack. Texts of statements and their values stay unless they are asked for; what would let somebody in
-//! stays always. The leaf of the whole record goes along: what is left out is counted.
+//! Redacts records for export. Credentials and database addresses are always removed, and SQL text and values unless
+//! requested. A redacted record keeps its original leaf hash, and the report counts such records.
 
 use serde_json::Value;
 use writ_audit::{RecordBody, ControlEvent, Record};
 
-/// Where a database is, and as whom edges log in there.
+/// The fields with a database's address and login.
 const PLACE: &[&str] = &[
     "host",
     "port",
@@ -17,64 +17,52 @@ const PLACE: &[&str] = &[
     "roles",
     "restricted",
 ];
-/// Parts of events that help nobody but an attacker. Where databases are the lake itself shows administrators alone.
+/// Event fields that are always removed because they would help an attacker.
 const NEVER: &[(&str, &str, &[&str])] =
     &[("password_set", "", &["salt", "keys"]), ("database_set", "/database", PLACE)];
-/// Parts of events with statements.
+/// Event fields that contain SQL text or values.
 const TEXTS: &[(&str, &str, &[&str])] =
     &[("approval_requested", "/request", &["statement_text", "bind_summary", "ahead"])];
 
-/// Begins the names of the control plane's nodes as sources of records.
+/// The source name prefix of control plane nodes.
 const CONTROL_PLANE: &str = "control-plane:";
-/// Begins the name under which a lake writes what it was asked.
+/// The source name prefix of a lake's own query log.
 const LAKE: &str = "lake:";
 
-/// Records that may stand in a pack without a part. Nothing ties what is left of them to the hash of the whole record.
+/// The kinds of record that may be redacted. Nothing binds a redacted record's content to its leaf hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unproven {
-    /// What clients sent.
+pub enum RedactedKind {
+    /// A client's SQL statement.
     Statement,
-    /// What the lake was asked.
+    /// An audit log query.
     Question,
-    /// What somebody asked others to approve.
+    /// An approval request.
     ApprovalRequest,
-    /// That an account got a password.
+    /// A password change.
     Password,
-    /// That a database was added or changed.
+    /// A database configuration change.
     Database,
 }
 
-impl Unproven {
-    /// One, many, and which fields a pack shows of each.
-    pub(crate) fn words(self) -> (&'static str, &'static str, &'static str) {
+impl RedactedKind {
+    /// Returns the singular and plural name of this kind of record.
+    pub(crate) fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Statement => (
-                "statement",
-                "statements",
-                "who, for whom, when, where, what was used, the decision, the approval",
-            ),
-            Self::Question => ("question to the lake", "questions to the lake", "who, when"),
-            Self::ApprovalRequest => (
-                "request for approval",
-                "requests for approval",
-                "who, for whom, when, the digest of what was asked for",
-            ),
-            Self::Password => {
-                ("password that was set", "passwords that were set", "whose, by whom, when")
-            }
-            Self::Database => {
-                ("change to a database", "changes to databases", "which, by whom, when")
-            }
+            Self::Statement => ("SQL statement", "SQL statements"),
+            Self::Question => ("audit log query", "audit log queries"),
+            Self::ApprovalRequest => ("approval request", "approval requests"),
+            Self::Password => ("password change", "password changes"),
+            Self::Database => ("database configuration change", "database configuration changes"),
         }
     }
 }
 
-/// What the rest of a record is that stands beside the hash of the whole; `None`: a pack leaves nothing out of such a record, or not this.
-pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<Unproven> {
+/// Classifies a redacted record. Returns `None` if an export would not have redacted the record in this way.
+pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<RedactedKind> {
     let writer = [CONTROL_PLANE, LAKE].into_iter().find(|name| left.source.starts_with(name));
     let kind = match (&left.body, writer) {
-        (RecordBody::Intent(_), None) if !with_text => Unproven::Statement,
-        (RecordBody::Question(_), Some(LAKE)) if !with_text => Unproven::Question,
+        (RecordBody::Intent(_), None) if !with_text => RedactedKind::Statement,
+        (RecordBody::Question(_), Some(LAKE)) if !with_text => RedactedKind::Question,
         (RecordBody::ControlEvent(event), Some(CONTROL_PLANE)) => {
             let texts = TEXTS.iter().filter(|_| !with_text);
             let (kind, path, _) =
@@ -82,9 +70,9 @@ pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<Unproven> {
             let payload: Value = serde_json::from_str(&event.payload).ok()?;
             payload.pointer(path)?.as_object()?;
             match *kind {
-                "password_set" => Unproven::Password,
-                "database_set" => Unproven::Database,
-                _ => Unproven::ApprovalRequest,
+                "password_set" => RedactedKind::Password,
+                "database_set" => RedactedKind::Database,
+                _ => RedactedKind::ApprovalRequest,
             }
         }
         _ => return None,
@@ -92,7 +80,7 @@ pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<Unproven> {
     partial(left, with_text).is_none().then_some(kind)
 }
 
-/// The record without what does not travel; `None`: all of it may.
+/// Returns the redacted record, or `None` if nothing needs to be removed.
 pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
     let mut left = record.clone();
     match &mut left.body {

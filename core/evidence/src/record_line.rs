@@ -1,5 +1,5 @@
-//! The lines of `records.jsonl.gz`: every record that a pack shows, and in the place of all others the roots of the subtrees over them. Together they
-//! are the whole Merkle tree of the lake, so none can be missing.
+//! The line format of `records.jsonl.gz`. Each line is a record, or a subtree root that replaces omitted records.
+//! Together the lines rebuild the lake's Merkle tree.
 
 use std::io::{self, Write};
 
@@ -8,51 +8,51 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use writ_audit::MerkleHash;
 
-/// One line.
+/// One line of `records.jsonl.gz`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Line {
-    /// A record, byte for byte.
+pub enum RecordLine {
+    /// A record that matches its leaf hash.
     Whole {
-        /// Its place in the lake.
+        /// The record's index in the lake.
         index: u64,
-        /// Its canonical bytes.
+        /// The record's canonical bytes.
         record: Vec<u8>,
     },
-    /// A record without what does not travel.
+    /// A redacted record.
     Partial {
-        /// Its place in the lake.
+        /// The record's index in the lake.
         index: u64,
-        /// The leaf of the whole record.
+        /// The leaf hash of the original record.
         leaf: MerkleHash,
-        /// The canonical bytes of what is left of it.
+        /// The canonical bytes after redaction.
         record: Vec<u8>,
     },
-    /// Records that are not here.
+    /// A subtree of omitted records.
     Elsewhere {
-        /// The place of the first.
+        /// The index of the first record.
         index: u64,
-        /// There are 2 to the power of this.
+        /// The subtree's height: it covers 2^`level` records.
         level: u32,
-        /// The root of the subtree over them.
+        /// The subtree's root.
         hash: MerkleHash,
     },
 }
 
-/// Why a line is none.
+/// An error parsing a line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LineError {
-    /// Not the JSON that it should be.
-    #[error("it cannot be read: {0}")]
+    /// The JSON is malformed.
+    #[error("invalid JSON: {0}")]
     Json(String),
-    /// Its parts do not fit together.
-    #[error("it is neither a record nor a subtree")]
+    /// The fields describe neither a record nor a subtree.
+    #[error("line is neither a record nor a subtree")]
     Shape,
 }
 
-/// A line as it is written.
+/// The JSON form of a line.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct JsonLine {
     index: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     count: Option<u64>,
@@ -62,28 +62,28 @@ struct Written {
     record: Option<String>,
 }
 
-/// A line with what stands for it in the lake's tree.
+/// A line and its hash in the Merkle tree.
 #[derive(Debug)]
-pub(crate) struct Hashed(Line, MerkleHash);
+pub(crate) struct HashedLine(RecordLine, MerkleHash);
 
-impl From<Line> for Hashed {
-    fn from(line: Line) -> Self {
+impl From<RecordLine> for HashedLine {
+    fn from(line: RecordLine) -> Self {
         let hash = match &line {
-            Line::Whole { record, .. } => writ_audit::merkle::leaf(record),
-            Line::Partial { leaf: hash, .. } | Line::Elsewhere { hash, .. } => *hash,
+            RecordLine::Whole { record, .. } => writ_audit::merkle::leaf(record),
+            RecordLine::Partial { leaf: hash, .. } | RecordLine::Elsewhere { hash, .. } => *hash,
         };
         Self(line, hash)
     }
 }
 
-impl Hashed {
-    pub(crate) fn into_parts(self) -> (Line, MerkleHash) {
+impl HashedLine {
+    pub(crate) fn into_parts(self) -> (RecordLine, MerkleHash) {
         (self.0, self.1)
     }
 }
 
-impl Line {
-    /// What it has of a record.
+impl RecordLine {
+    /// Returns the record's bytes, which are empty for a subtree.
     pub(crate) fn record(&self) -> &[u8] {
         match self {
             Self::Whole { record, .. } | Self::Partial { record, .. } => record,
@@ -91,7 +91,7 @@ impl Line {
         }
     }
 
-    /// The place of its first record.
+    /// Returns the index of the line's first record.
     #[must_use]
     pub fn index(&self) -> u64 {
         match self {
@@ -101,22 +101,22 @@ impl Line {
         }
     }
 
-    /// Writes it with its end.
+    /// Writes the line, including the newline.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let written = match self {
-            Self::Whole { index, record } => Written {
+            Self::Whole { index, record } => JsonLine {
                 index: *index,
                 count: None,
                 hash: None,
                 record: Some(STANDARD.encode(record)),
             },
-            Self::Partial { index, leaf, record } => Written {
+            Self::Partial { index, leaf, record } => JsonLine {
                 index: *index,
                 count: None,
                 hash: Some(leaf.to_string()),
                 record: Some(STANDARD.encode(record)),
             },
-            Self::Elsewhere { index, level, hash } => Written {
+            Self::Elsewhere { index, level, hash } => JsonLine {
                 index: *index,
                 count: 1_u64.checked_shl(*level),
                 hash: Some(hash.to_string()),
@@ -127,10 +127,10 @@ impl Line {
         writeln!(out, "{text}")
     }
 
-    /// Reads a line without its end.
+    /// Parses a line without its newline.
     pub fn parse(text: &str) -> Result<Self, LineError> {
         let json = |error: &dyn ToString| LineError::Json(error.to_string());
-        let Written { index, count, hash, record } =
+        let JsonLine { index, count, hash, record } =
             serde_json::from_str(text).map_err(|error| json(&error))?;
         let hash = hash.as_deref().map(parse_hash).transpose()?;
         let record = record
@@ -148,7 +148,7 @@ impl Line {
     }
 }
 
-/// Reads 64 hexadecimal digits.
+/// Parses 64 hexadecimal digits.
 pub(crate) fn parse_hash(text: &str) -> Result<MerkleHash, LineError> {
     let mut hash = [0; 32];
     hex::decode_to_slice(text, &mut hash).map_err(|error| LineError::Json(error.to_string()))?;
@@ -163,17 +163,17 @@ mod tests {
     fn lines_are_read_as_they_are_written() {
         let hash = MerkleHash([7; 32]);
         for line in [
-            Line::Whole { index: 5, record: vec![1, 2] },
-            Line::Partial { index: 6, leaf: hash, record: vec![] },
-            Line::Elsewhere { index: 8, level: 3, hash },
+            RecordLine::Whole { index: 5, record: vec![1, 2] },
+            RecordLine::Partial { index: 6, leaf: hash, record: vec![] },
+            RecordLine::Elsewhere { index: 8, level: 3, hash },
         ] {
             let mut text = Vec::new();
             line.write(&mut text).expect("written");
             let text = String::from_utf8(text).expect("a text");
-            assert_eq!(Line::parse(text.trim_end()), Ok(line), "{text}");
+            assert_eq!(RecordLine::parse(text.trim_end()), Ok(line), "{text}");
         }
         for text in ["", "{}", r#"{"index":1}"#, r#"{"index":1,"count":3,"hash":"00"}"#, "[]"] {
-            assert!(Line::parse(text).is_err(), "{text}");
+            assert!(RecordLine::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -1,19 +1,19 @@
-//! Texts as a report shows them: nothing in them can pass for something else, and none is endless.
+//! Formats numbers and untrusted text for the report. Invisible characters are escaped and long values are truncated.
 
 use std::collections::BTreeSet;
 
-use crate::text::Text;
+use crate::text::SharedStr;
 
-/// So much of a text is shown, in characters.
+/// Maximum number of characters shown.
 const CHARS_MAX: usize = 120;
-/// So many names stand in a list.
+/// Maximum number of names in a list.
 const NAMES_SHOWN_MAX: usize = 6;
 
-/// What a reader would not see is written out.
+/// Escapes invisible and control characters.
 pub(crate) fn visible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
-        // Marks stand after a letter.
+        // Combining marks are printable only after a letter.
         let is_seen = matches!(letter, ' '..='~')
             || ['a', letter].iter().collect::<String>().escape_debug().nth(1) == Some(letter);
         if is_seen { out.push(letter) } else { out.extend(letter.escape_unicode()) }
@@ -21,7 +21,7 @@ pub(crate) fn visible(text: &str) -> String {
     out
 }
 
-/// The begin of a text, visibly.
+/// Truncates and escapes untrusted text.
 pub(super) fn short(text: &str) -> String {
     let mut short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() {
@@ -47,8 +47,8 @@ pub(super) fn count(number: usize, one: &str, many: &str) -> String {
     format!("{} {}", grouped(number), if number == 1 { one } else { many })
 }
 
-pub(super) fn names<'t>(all: impl Iterator<Item = &'t Text>) -> String {
-    let all: BTreeSet<&Text> = all.filter(|name| !name.is_empty()).collect();
+pub(super) fn names<'t>(all: impl Iterator<Item = &'t SharedStr>) -> String {
+    let all: BTreeSet<&SharedStr> = all.filter(|name| !name.is_empty()).collect();
     let some: Vec<String> = all.iter().take(NAMES_SHOWN_MAX).map(|name| short(name)).collect();
     let more = all.len().saturating_sub(NAMES_SHOWN_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -1,0 +1,170 @@
+//! Resolves each item that a test found to a user, a time and an object. `data/documents/0-results.sql` does the same in SQL.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use crate::checks::{self, TestDefinition};
+use crate::moment::Moment;
+use crate::tables::{AccountRow, PopulationTables};
+
+const UNIDENTIFIED: &str = "Unidentified";
+
+/// One exception or review item. If several rows match an item, the earliest is used.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct ItemDetail {
+    /// The time of the event. For a state, such as a dormant account, the end of the period.
+    pub time: Moment,
+    /// The user, service or agent involved.
+    pub user: String,
+    /// The affected database, account, column or request.
+    pub object: String,
+}
+
+struct DetailCollector<'i> {
+    items: &'i BTreeSet<String>,
+    details: BTreeMap<String, ItemDetail>,
+}
+
+/// Returns the detail of each of `items`, keyed by item.
+pub(crate) fn resolve(
+    tables: &PopulationTables,
+    check: &TestDefinition,
+    items: &BTreeSet<String>,
+) -> BTreeMap<String, ItemDetail> {
+    let mut collector = DetailCollector { items, details: BTreeMap::new() };
+    if !items.is_empty() {
+        collector.add_activity(tables, check.population);
+        collector.add_administration(tables, check.population);
+        collector.add_state(tables, check);
+    }
+    collector.details
+}
+
+impl DetailCollector<'_> {
+    fn add(&mut self, item: &str, time: Moment, user: &str, object: impl FnOnce() -> String) {
+        if !self.items.contains(item) {
+            return;
+        }
+        let user = if user.is_empty() { UNIDENTIFIED } else { user }.to_owned();
+        let detail = ItemDetail { time, user, object: object() };
+        if self.details.get(item).is_none_or(|known| detail < *known) {
+            self.details.insert(item.to_owned(), detail);
+        }
+    }
+
+    fn add_activity(&mut self, tables: &PopulationTables, population: &str) {
+        match population {
+            "statements" => tables.statements.iter().for_each(|row| {
+                let (id, user) = (&row.statement_id, row.actor_user.as_deref().unwrap_or_default());
+                self.add(id, row.time, user, || {
+                    format!("Database {}: {} (statement {id})", row.database, row.statement_kinds)
+                });
+            }),
+            "sessions" => tables.sessions.iter().for_each(|row| {
+                self.add(&row.session_id, row.time, &row.actor_user, || {
+                    format!("Database {} (session {})", row.database, row.session_id)
+                });
+            }),
+            "access" => {
+                let unmasked = tables.access.iter().filter(|row| checks::seen_in_clear(row));
+                for row in unmasked.filter(|row| &*row.operation == "read") {
+                    let column =
+                        format!("{}.{}.{}", row.database, row.relation_name, row.column_name);
+                    let item = format!("{} {column}", row.actor_user);
+                    self.add(&item, row.time, &row.actor_user, || format!("Column {column}"));
+                }
+            }
+            "connections_refused" => tables.connections_refused.iter().for_each(|row| {
+                self.add(&row.claimed_user, row.time, &row.claimed_user, || {
+                    format!("Database {}, from {}", row.database, row.client_address)
+                });
+            }),
+            "record_reads" => tables.record_reads.iter().for_each(|row| {
+                self.add(&row.reader, row.time, &row.reader, || "Audit log".to_owned());
+            }),
+            _ => {}
+        }
+    }
+
+    fn add_administration(&mut self, tables: &PopulationTables, population: &str) {
+        match population {
+            "approvals" => tables.approvals.iter().for_each(|row| {
+                let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
+                self.add(&row.approval_id, row.time, &row.actor_user, || {
+                    let approvers = approvers.unwrap_or("nobody");
+                    format!("Request {}, approved by {approvers}", row.approval_id)
+                });
+            }),
+            "approval_uses" => {
+                let requesters: BTreeMap<&str, &str> =
+                    tables.approvals.iter().map(|r| (&*r.approval_id, &*r.actor_user)).collect();
+                for row in &tables.approval_uses {
+                    let (id, session) = (&*row.approval_id, &row.session_id);
+                    let user = requesters.get(id).copied().unwrap_or_default();
+                    self.add(&format!("{id} {session}"), row.used_at, user, || {
+                        format!("Statement run under request {id} (session {session})")
+                    });
+                }
+            }
+            "account_changes" => tables.account_changes.iter().for_each(|row| {
+                self.add(&row.event_seq.to_string(), row.time, &row.actor, || {
+                    format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
+                });
+            }),
+            "rule_changes" => tables.rule_changes.iter().for_each(|row| {
+                self.add(&row.event_seq.to_string(), row.time, &row.actor, || {
+                    format!("Configuration ({}): {}", row.kind.replace('_', " "), row.summary)
+                });
+            }),
+            "refused_commands" => tables.refused_commands.iter().for_each(|row| {
+                let item = format!("{} {}", row.actor, row.command);
+                self.add(&item, row.time, &row.actor, || format!("Command: {}", row.command));
+            }),
+            _ => {}
+        }
+    }
+
+    fn add_state(&mut self, tables: &PopulationTables, check: &TestDefinition) {
+        let (start, end) = (tables.settings.period_start, tables.settings.period_end);
+        match check.population {
+            "accounts" => tables.accounts.iter().for_each(|row| {
+                let left_at = row.left_at.filter(|_| checks::OF_LEAVERS.contains(&check.id));
+                let object = || account_state(check.id, row);
+                self.add(&row.principal, left_at.unwrap_or(end), &row.principal, object);
+            }),
+            "streams" => tables.streams.iter().for_each(|row| {
+                self.add(&row.source, end, "System", || format!("Audit log of {}", row.source));
+            }),
+            "server_sessions" => tables.server_sessions.iter().for_each(|row| {
+                let day = row.day.parse().map_or(start, |day: Moment| day.max(start));
+                self.add(&checks::place_of(row), day, "", || {
+                    format!("Database {}; see its server log for that day", row.database)
+                });
+            }),
+            "server_roles" => tables.server_roles.iter().for_each(|row| {
+                let item = format!("{} {}", row.database, row.role);
+                let object = || format!("Login role on database {}", row.database);
+                self.add(&item, end, &row.role, object);
+            }),
+            _ => {}
+        }
+    }
+}
+
+fn account_state(test: &str, account: &AccountRow) -> String {
+    match test {
+        "leaver-disabled" => match account.disabled_at {
+            Some(at) => format!("Account not disabled until {}", at.short()),
+            None => "Account not disabled".to_owned(),
+        },
+        "leaver-silent" => {
+            format!("Account used after termination (sessions: {})", account.sessions_after_leaving)
+        }
+        "dormant" => format!("Account unused for {} days", account.idle_days.unwrap_or(0)),
+        "reviewed" => {
+            format!("Account not reviewed for {} days", account.review_age_days.unwrap_or(0))
+        }
+        _ => format!("Agent account created by {}", account.added_by),
+    }
+}

@@ -1,0 +1,145 @@
+//! Export options and their validation.
+
+use serde::{Deserialize, Serialize};
+
+use crate::framework::Framework;
+use crate::leavers::Leaver;
+use crate::moment::{DAY_US, Moment};
+use crate::tables::PeriodSettings;
+
+/// A statement that started this long before the period ended must have an outcome, in microseconds.
+const OUTCOME_GRACE_US: i64 = DAY_US;
+
+/// Maximum length of a version number.
+const VERSION_BYTES_MAX: usize = 40;
+
+/// Maximum length of the organization, system and preparer names, in characters.
+const NAME_CHARS_MAX: usize = 120;
+
+/// The organization's thresholds, which the report states.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Thresholds {
+    /// Days without use after which an account is dormant.
+    pub dormant_days: u32,
+    /// Hours allowed for disabling a terminated user.
+    pub leaver_hours: u32,
+    /// Maximum number of days between access reviews.
+    pub review_days: u32,
+    /// Failed logins per user name and hour that are listed for review.
+    pub refused_burst: u32,
+    /// Rows per statement that count as bulk retrieval.
+    pub bulk_rows: u32,
+}
+
+impl Thresholds {
+    /// Combines the thresholds with a period.
+    #[must_use]
+    pub fn settings(self, period_start: Moment, period_end: Moment) -> PeriodSettings {
+        PeriodSettings {
+            period_start,
+            period_end,
+            dormant_days: self.dormant_days.into(),
+            leaver_hours: self.leaver_hours.into(),
+            review_days: self.review_days.into(),
+            refused_burst: self.refused_burst.into(),
+            bulk_rows: self.bulk_rows.into(),
+            outcome_before: period_end.plus(-OUTCOME_GRACE_US),
+        }
+    }
+}
+
+/// All inputs to a pack other than records and checkpoints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportOptions {
+    /// The framework to map the tests to.
+    pub framework: Framework,
+    /// The period and the thresholds.
+    pub settings: PeriodSettings,
+    /// True if the pack includes SQL text and parameter values.
+    pub with_text: bool,
+    /// The termination list, if one was provided.
+    pub leavers: Option<Vec<Leaver>>,
+    /// The URL where the pack will be published. The FedRAMP documents link to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub published_at: Option<String>,
+    /// The audited organization, as stated by the preparer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub organization: Option<String>,
+    /// The audited system, as stated by the preparer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<String>,
+    /// The person who exported the pack, as stated by that person.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparer: Option<String>,
+    /// The time of the export.
+    pub made_at: Moment,
+    /// The version of `writ` that exported the pack.
+    pub made_by: String,
+}
+
+impl ExportOptions {
+    /// Returns the first invalid option. The preparer controls these values and the report repeats them, so verifiers
+    /// check them too.
+    #[must_use]
+    pub fn fault(&self) -> Option<&'static str> {
+        let PeriodSettings { period_start, period_end, outcome_before, .. } = self.settings;
+        let PeriodSettings {
+            dormant_days,
+            leaver_hours,
+            review_days,
+            refused_burst,
+            bulk_rows,
+            ..
+        } = self.settings;
+        let limits = [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows];
+        let is_version = |version: &str| {
+            let is_its = |letter: char| letter.is_ascii_alphanumeric() || ".+-".contains(letter);
+            (1..=VERSION_BYTES_MAX).contains(&version.len()) && version.chars().all(is_its)
+        };
+        let is_address = |address: &String| {
+            let is_of_the_web = ["http://", "https://"].iter().any(|its| address.starts_with(its));
+            is_of_the_web && !address.contains('"')
+        };
+        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left);
+        let is_name = |name: &String| {
+            (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.chars().all(|c| c >= ' ')
+        };
+        let names = [&self.organization, &self.system, &self.preparer];
+        let faults = [
+            (
+                !names.into_iter().flatten().all(is_name),
+                "organization, system and preparer must each be one line of 1 to 120 characters",
+            ),
+            (period_end <= period_start, "the period ends before it starts"),
+            // An earlier cutoff would hide statements without an outcome.
+            (
+                outcome_before != period_end.plus(-OUTCOME_GRACE_US),
+                "`outcome_before` is not one day before the period ends",
+            ),
+            (
+                limits.iter().any(|limit| u32::try_from(*limit).is_err()),
+                "a threshold is out of range",
+            ),
+            (
+                self.leavers.iter().flatten().any(is_back_early),
+                "a return date precedes its termination date",
+            ),
+            (
+                !self.published_at.iter().all(is_address),
+                "the publication URL must start with https:// or http://",
+            ),
+            (
+                !self.made_by.strip_prefix("writ ").is_some_and(is_version),
+                "`made_by` is not a valid version of `writ`",
+            ),
+        ];
+        faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
+    }
+
+    /// Returns the earliest time at which a session affects the dormancy test.
+    #[must_use]
+    pub fn uses_since(&self) -> Moment {
+        self.settings.period_end.plus(-self.settings.dormant_days.saturating_mul(DAY_US))
+    }
+}
