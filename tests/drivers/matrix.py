@@ -1,7 +1,7 @@
 """The driver matrix: each driver's program runs a list of checks ("cells") through the edge and directly.
 
 A program prints one JSON line per cell. A cell passes if both results are equal, or if NAMED explains the difference.
-`Matrix.report` produces the tables of docs/drivers.md.
+`Matrix.report` produces the tables of docs/guides/drivers.md.
 """
 
 import collections
@@ -135,7 +135,7 @@ class Matrix:
         return f"{self.versions[driver]}: {cells} cells, {sum(counts[g, 'named'] for g in GROUPS)} differ as named"
 
     def report(self):
-        """The tables of docs/drivers.md."""
+        """The tables of docs/guides/drivers.md."""
         lines = [f"| driver | {' | '.join(GROUPS)} |", "|---|" + "---|" * len(GROUPS)]
         for driver, counts in self.counts.items():
             words = [self.cell(driver, counts, group) for group in GROUPS]

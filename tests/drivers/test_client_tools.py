@@ -149,7 +149,7 @@ def test_psql(dev):
     for command in commands:
         outputs = []
         for who in ["DEVELOPER", "DIRECT"]:
-            # Who has masked columns reads the table beside an index (docs/masking.md).
+            # Who has masked columns reads the table beside an index (docs/concepts/masking.md).
             options = "-c enable_indexonlyscan=off" if who == "DIRECT" else ""
             done = subprocess.run(["psql", dev.url(who), "-X", "-f", "-"], input=command + "\n", text=True, capture_output=True,
                                   env={**dev.env, "PSQL_EDITOR": "cat", "EDITOR": "cat", "PGOPTIONS": options}, cwd=dev.dir)

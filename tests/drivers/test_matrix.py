@@ -1,4 +1,4 @@
-"""Eleven drivers behave the same through the edge as directly. CLIENTS_REPORT=FILE writes the tables of docs/drivers.md."""
+"""Eleven drivers behave the same through the edge as directly. CLIENTS_REPORT=FILE writes the tables of docs/guides/drivers.md."""
 
 import os
 import pathlib

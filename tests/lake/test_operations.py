@@ -280,7 +280,7 @@ def test_a_siem_gets_each_statement(dev):
 
 
 def test_a_lake_goes_on_from_a_copy_and_so_does_the_siem(dev):
-    """Follows the restore procedure of docs/operations.md. Uses the streams that the previous test started."""
+    """Follows the restore procedure of docs/guides/operations.md. Uses the streams that the previous test started."""
     is_sent = lambda statement: any(event["metadata"]["uid"] == statement for event in Collector.events)
     place = lambda statement: ask(dev, "WRIT_LAKE_URL", f"SELECT lake_index FROM statements WHERE statement_id = '{statement}'")[0][0]
     stop_lake(dev)

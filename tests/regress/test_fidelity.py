@@ -1,7 +1,7 @@
 """Runs PostgreSQL's regression tests through the statement analysis, and compares each result with the server's own view.
 
 The comparison is a Rust test; this module provides its input. WRIT_FIDELITY_FILES="int4 text" runs only those files, and
-WRIT_FIDELITY_REPORT sets the path of the full report. See docs/fidelity.md.
+WRIT_FIDELITY_REPORT sets the path of the full report. See docs/internals/fidelity.md.
 """
 
 import os

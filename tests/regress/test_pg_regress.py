@@ -1,7 +1,7 @@
 """Runs PostgreSQL's regression tests directly and through an edge that allows everything, and compares psql's output.
 
 Each run has a fresh server whose superuser has the principal's name. Only differences listed in known_differences.json
-are accepted. REGRESS_TESTS="int4 text" runs only those tests. See docs/regression.md.
+are accepted. REGRESS_TESTS="int4 text" runs only those tests. See docs/internals/regression.md.
 """
 
 import collections

@@ -5,8 +5,8 @@ import pathlib
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
-INSTALL_GUIDE = ROOT / "docs/install.md"
-EVIDENCE_GUIDE = ROOT / "docs/evidence.md"
+INSTALL_GUIDE = ROOT / "docs/guides/install.md"
+EVIDENCE_GUIDE = ROOT / "docs/guides/evidence.md"
 REGIONS_SCRIPT = ROOT / "deploy/regions"
 VERIFY_EVIDENCE = ROOT / "deploy/verify-evidence.py"
 # An absolute CARGO_TARGET_DIR replaces ROOT.

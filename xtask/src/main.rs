@@ -29,7 +29,7 @@ const LONG_SUITES: &[&str] = &[
     "WRIT_FUZZ_STATEMENTS=100000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
      cargo test -p writ-edge-core --test it -- --nocapture oracle::",
     "WRIT_FUZZ_STATEMENTS=100000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
-     WRIT_TEST_PG_BIN=$(tests/tools/postgres-build 18) \
+     WRIT_TEST_PG_BIN=$(tests/testkit/postgres-build 18) \
      cargo test -p writ-edge-core --test it -- --nocapture oracle::",
     "tests/run -m long",
     "fuzz/run 300",

@@ -3,7 +3,7 @@
 //! A statement is parsed once and never converted back to SQL. [`syntax`] resolves names and
 //! rewrites each operator, cast and function as a named call. [`typing`] resolves these calls while
 //! DataFusion plans, using PostgreSQL's type rules and the tables in [`functions`]. Anything else
-//! is refused, so no result depends on DataFusion's behavior by accident. `deploy/answers-test`
+//! is refused, so no result depends on DataFusion's behavior by accident. `tests/lake/test_sql_answers.py`
 //! compares the results with PostgreSQL's.
 
 pub(crate) mod passthrough_exec;

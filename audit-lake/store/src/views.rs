@@ -1,5 +1,5 @@
 //! The tables that auditors see, as SQL over `records`. Their columns are documented in
-//! `docs/lake-tables.md`.
+//! `docs/reference/lake-tables.md`.
 
 /// The name and definition of each view. A view may use earlier ones, and the internal table
 /// `events`.

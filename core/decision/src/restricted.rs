@@ -1,5 +1,5 @@
 //! Decides which sessions connect as a database's restricted role, and which masks apply to them
-//! (docs/restricted-role.md).
+//! (docs/guides/restricted-role.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

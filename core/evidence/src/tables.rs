@@ -30,7 +30,7 @@ pub struct PeriodSettings {
 
 /// A statement that a client sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // documented in docs/lake-tables.md, whose names these are
+#[allow(missing_docs)] // documented in docs/reference/lake-tables.md, whose names these are
 pub struct StatementRow {
     pub time: Moment,
     #[serde(default)]

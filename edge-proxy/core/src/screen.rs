@@ -3,7 +3,7 @@
 //!
 //! Letters and digits are replaced in place with `*`, so values keep their length and rows keep
 //! their framing. Screening is best effort and backs up masking by query rewriting. A value that no
-//! detector recognizes is not hidden (see docs/masking.md).
+//! detector recognizes is not hidden (see docs/concepts/masking.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! OpenTelemetry tracing of logins and statements (docs/tracing.md). Nothing is recorded unless a
+//! OpenTelemetry tracing of logins and statements (docs/guides/tracing.md). Nothing is recorded unless a
 //! collector is configured.
 //!
 //! A span is built once its outcome is known, from timestamps taken along the way. Sessions queue

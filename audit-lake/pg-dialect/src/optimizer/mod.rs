@@ -1,5 +1,5 @@
 //! Workarounds for DataFusion's logical optimizer rules, where those would change a query's result.
-//! `deploy/answers_grammar.py` generates statements that expose these cases.
+//! `tests/lake/sql_grammar.py` generates statements that expose these cases.
 
 pub(crate) mod physical;
 

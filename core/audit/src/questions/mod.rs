@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn the_page_has_all_of_them() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/questions.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/questions.md");
         let page = std::fs::read_to_string(page).expect("the page");
         for (place, AuditQuestion { name, title, .. }) in QUESTIONS.iter().enumerate() {
             let line = format!("| {} | `{name}` | {title} |", place + 1);

@@ -287,7 +287,7 @@ fn a_session_is_read_only_where_its_connect_rule_says_so() {
 
 #[test]
 fn the_examples_of_the_documentation_compile_with_the_pack() {
-    let page = include_str!("../../../../docs/policy.md");
+    let page = include_str!("../../../../docs/reference/policy.md");
     let mut examples = vec![String::new()];
     for line in page.lines() {
         match line.strip_prefix("    ") {

@@ -1,4 +1,4 @@
-//! Writes the SQL that creates a database's restricted role, and the query that checks it (docs/restricted-role.md).
+//! Writes the SQL that creates a database's restricted role, and the query that checks it (docs/guides/restricted-role.md).
 //!
 //! Only the edge knows both the catalog and what is masked, so `writ databases harden` asks it with a call that the edge answers
 //! itself: `SELECT * FROM writ.hardening_script('ROLE')` or `writ.hardening_check('ROLE')`.

@@ -135,7 +135,7 @@ pub enum ChainDivergence {
     /// The lake lost records that it had acknowledged (L2).
     #[error(
         "the lake was rolled back: it has this edge's records up to {lake}, but it acknowledged {acked}; \
-         restore the lake's newer state, or follow \"A lake from a copy\" in docs/operations.md"
+         restore the lake's newer state, or follow \"A lake from a copy\" in docs/guides/operations.md"
     )]
     LakeBehind {
         /// The lake's last sequence number.

@@ -3,7 +3,7 @@
 //! Forms and ORMs write all columns of a record. A user who was shown `***`, edits another field
 //! and saves would overwrite the real value with `***`. So an assigned value that equals the mask
 //! of the current value leaves the column unchanged. A new row that consists of masks is refused if
-//! the table holds real values (docs/masking.md).
+//! the table holds real values (docs/concepts/masking.md).
 //!
 //! PostgreSQL compares each value, row by row, with the expression that masks the column. This
 //! works for every form of value and every kind of mask. It reveals nothing new, because the client

@@ -1,5 +1,5 @@
 //! Notices that tell the client when a statement writes back, stores or computes on masked values
-//! (docs/masking.md).
+//! (docs/concepts/masking.md).
 
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};

@@ -77,7 +77,7 @@ pub struct Server {
     dirty: bool,
     pub refuses: bool,
     /// In a transaction that has failed no statement is described, whether it has a result or not: what a client of a shared
-    /// connection sees that lacks a statement (docs/pooling.md).
+    /// connection sees that lacks a statement (docs/concepts/pooling.md).
     shared: bool,
     pub closed: bool,
 }
