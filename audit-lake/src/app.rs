@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_audit::PublicKey;
 use writ_model::PrincipalId;
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, config_follower, private_directory};
+use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, follow, private_directory};
 use writ_node::metrics_port;
 use writ_proto::v1;
 

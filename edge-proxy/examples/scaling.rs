@@ -35,7 +35,7 @@ impl Bench {
         let (done, took) = thread::scope(|scope| {
             let work = || {
                 let of_session = || {
-                    let journal = self.journal.of_session(&hot::profile());
+                    let journal = self.journal.of_session(&writ_edge_testkit::workload::profile());
                     Hot::recording(journal, Arc::clone(&self.state), mode, true)
                 };
                 let mut sessions: Vec<_> = (0..SESSIONS).map(|_| of_session()).collect();

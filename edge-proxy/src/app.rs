@@ -15,7 +15,7 @@ use writ_audit::LONE_ID_BYTES;
 use writ_audit::record::RECORD_VERSION;
 use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
-use writ_node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
+use writ_node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow};
 use writ_node::usage::process_name;
 use writ_node::{metrics_port, peer};
 use writ_proto::v1;
@@ -124,7 +124,7 @@ pub struct EdgePorts {
     /// Generates session ids that are unique across the fleet.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
-    pub random: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
+    pub random: crate::accept::acceptor::RandomSource,
 }
 
 /// An error that prevents an edge from starting.

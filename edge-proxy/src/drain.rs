@@ -70,7 +70,7 @@ impl DrainController {
         if let Some(DrainDirective { by, .. }) = &order {
             tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
-        let (state, _) = watch::channel(DrainStatus { order, ..State::default() });
+        let (state, _) = watch::channel(DrainStatus { order, ..DrainStatus::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
     }
 

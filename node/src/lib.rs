@@ -16,11 +16,11 @@ pub mod config_store;
 pub mod token;
 pub mod usage;
 mod backoff;
-mod directory;
+pub mod directory;
 pub mod files;
-mod config_follower;
+pub mod config_follower;
 mod last_contact;
-mod identity;
+pub mod identity;
 mod removal;
 
 pub use backoff::Backoff;

@@ -1,5 +1,5 @@
-//! The interfaces between planes: generated gRPC messages and services, fail-closed conversions to
-//! the model, the configuration store of edges and lakes, and tokens.
+//! The interfaces between planes: generated gRPC messages and services, and fail-closed conversions
+//! to the model.
 
 pub mod convert;
 pub mod session_credentials;

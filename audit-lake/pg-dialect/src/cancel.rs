@@ -17,11 +17,11 @@ use super::error::{ENDED, fault, unsupported};
 /// A statement's cancellation flag. It is stored in the session's options, the only session state
 /// that functions receive.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CancelFlag(Arc<AtomicBool>);
+pub struct CancelFlag(Arc<AtomicBool>);
 
 impl CancelFlag {
     /// Installs this flag for everything that is planned with `state` from now on.
-    pub(crate) fn of(&self, state: &mut SessionState) {
+    pub fn of(&self, state: &mut SessionState) {
         state.config_mut().options_mut().extensions.insert(self.clone());
         // Functions receive a snapshot of the options, taken by this call.
         state.mark_start_execution();
@@ -32,7 +32,7 @@ impl CancelFlag {
         options.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn set(&self) {
+    pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 

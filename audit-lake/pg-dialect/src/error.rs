@@ -9,7 +9,7 @@ use writ_model::sqlstate::{
 };
 
 /// The error message for a statement that needs more disk space than it may use.
-pub(crate) const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
+pub const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
 
 pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
 pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");
@@ -17,21 +17,21 @@ pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
 pub(crate) const TIME_OUT_OF_RANGE: SqlState = SqlState("22008");
 pub(crate) const DIVISION_BY_ZERO: SqlState = SqlState("22012");
 pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
-pub(crate) const INVALID_VALUE: SqlState = SqlState("22023");
+pub const INVALID_VALUE: SqlState = SqlState("22023");
 pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
 pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
 /// The statement cannot be planned, and no more specific SQLSTATE applies.
 pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
 pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
-pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
+pub const UNDEFINED_OBJECT: SqlState = SqlState("42704");
 pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
 pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
 pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
-pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
-pub(crate) const ENDED: SqlState = SqlState("57014");
-pub(crate) const DISK_FULL: SqlState = SqlState("53100");
+pub const OUT_OF_MEMORY: SqlState = SqlState("53200");
+pub const ENDED: SqlState = SqlState("57014");
+pub const DISK_FULL: SqlState = SqlState("53100");
 const FILE_ERROR: SqlState = SqlState("58030");
-pub(crate) const INTERNAL: SqlState = SqlState("XX000");
+pub const INTERNAL: SqlState = SqlState("XX000");
 
 /// The maximum number of characters of a value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -39,35 +39,35 @@ const QUOTED_CHARS_MAX: usize = 200;
 /// An error as it is reported to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct PgError {
-    pub(crate) state: SqlState,
-    pub(crate) text: String,
+pub struct PgError {
+    pub state: SqlState,
+    pub text: String,
 }
 
 /// Creates an error with this SQLSTATE, which DataFusion propagates unchanged.
-pub(crate) fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
+pub fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
     DataFusionError::External(Box::new(PgError { state, text: text.into() }))
 }
 
 /// Wraps a library's error as a DataFusion error.
-pub(crate) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+pub fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
 /// Creates the error for a PostgreSQL feature that the lake cannot reproduce.
-pub(crate) fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
+pub fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
     fault(NOT_SUPPORTED, format!("the lake does not support {what}"))
 }
 
 /// Quotes a value for an error message, truncating it if it is long.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
 }
 
 impl PgError {
     /// Converts a DataFusion error, which may wrap a `PgError`, to the error that the client sees.
-    pub(crate) fn of(error: &DataFusionError) -> Self {
+    pub fn of(error: &DataFusionError) -> Self {
         let root = error.find_root();
         if let DataFusionError::External(cause) = root
             && let Some(own) = cause.downcast_ref::<Self>()

@@ -18,12 +18,12 @@ const STEPS_MAX: (usize, usize) = (10_000, 8);
 
 /// The dialect and the remaining step budget for one statement.
 #[derive(Debug, Default)]
-pub(crate) struct BoundedDialect {
+pub struct BoundedDialect {
     steps_left: Cell<usize>,
 }
 
 impl BoundedDialect {
-    pub(crate) fn parser(&self, tokens: Vec<Token>) -> Parser<'_> {
+    pub fn parser(&self, tokens: Vec<Token>) -> Parser<'_> {
         self.steps_left.set(STEPS_MAX.0 + STEPS_MAX.1 * tokens.len());
         Parser::new(self).with_tokens(tokens)
     }

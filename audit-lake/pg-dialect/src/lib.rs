@@ -6,21 +6,21 @@
 //! is refused, so no result depends on DataFusion's behavior by accident. `tests/lake/test_sql_answers.py`
 //! compares the results with PostgreSQL's.
 
-pub(crate) mod passthrough_exec;
-pub(crate) mod materialize;
-pub(crate) mod semi_join_dedup;
-pub(crate) mod to_char;
-pub(crate) mod catalog;
-pub(crate) mod error;
-pub(crate) mod functions;
+pub mod passthrough_exec;
+pub mod materialize;
+pub mod semi_join_dedup;
+pub mod to_char;
+pub mod catalog;
+pub mod error;
+pub mod functions;
 mod grammar;
-pub(crate) mod optimizer;
+pub mod optimizer;
 mod cancel;
 mod subqueries;
 mod syntax;
-pub(crate) mod tokens;
+pub mod tokens;
 mod typing;
-pub(crate) mod values;
+pub mod values;
 
 use std::sync::Arc;
 
@@ -34,9 +34,9 @@ use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use grammar::BoundedDialect;
-pub(crate) use cancel::CancelFlag;
-pub(crate) use syntax::read_only;
+pub use grammar::BoundedDialect;
+pub use cancel::CancelFlag;
+pub use syntax::read_only;
 use typing::TypeResolver;
 use values::{PgType, PgValue, PgTimeZone};
 
@@ -44,7 +44,7 @@ use values::{PgType, PgValue, PgTimeZone};
 pub const DATABASE: &str = "writ";
 
 /// Starts a suffix that only distinguishes a column or table from others with the same name.
-pub(crate) const MARK: char = '\u{1f}';
+pub const MARK: char = '\u{1f}';
 
 /// The maximum length of an identifier, in bytes.
 const NAME_BYTES_MAX: usize = 63;
@@ -55,7 +55,7 @@ fn shown(name: &str) -> &str {
 }
 
 /// Removes the internal name suffixes from a DataFusion message.
-pub(crate) fn unmarked(text: &str) -> String {
+pub fn unmarked(text: &str) -> String {
     let mut parts = text.split(MARK);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -70,59 +70,59 @@ pub(crate) fn unmarked(text: &str) -> String {
 
 /// The session state that affects the meaning of a statement.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct StatementContext {
-    pub(crate) zone: PgTimeZone,
+pub struct StatementContext {
+    pub zone: PgTimeZone,
     /// The start times of the transaction and of the statement, in microseconds since the Unix
     /// epoch.
-    pub(crate) began: (i64, i64),
+    pub began: (i64, i64),
     /// The session's settings, as (name, value).
-    pub(crate) settings: Vec<(String, String)>,
-    pub(crate) who: SessionIdentity,
+    pub settings: Vec<(String, String)>,
+    pub who: SessionIdentity,
 }
 
 /// The attributes of a session that never change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct SessionIdentity {
-    pub(crate) user: String,
+pub struct SessionIdentity {
+    pub user: String,
     /// The scope that the user may read, or `None` for everything.
-    pub(crate) scope: Option<String>,
+    pub scope: Option<String>,
     /// The database name that the client connected with.
-    pub(crate) database: String,
-    pub(crate) session: i32,
+    pub database: String,
+    pub session: i32,
 }
 
 /// A parameter of a statement.
 #[derive(Debug, Clone)]
-pub(crate) struct QueryParameter {
+pub struct QueryParameter {
     /// The parameter's type. If it is unknown, it is inferred from the parameter's use in the
     /// statement.
-    pub(crate) kind: PgType,
-    pub(crate) value: PgValue<'static>,
+    pub kind: PgType,
+    pub value: PgValue<'static>,
 }
 
 /// A setting change that `set_config` applies when its statement runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SettingChange {
-    pub(crate) name: String,
+pub struct SettingChange {
+    pub name: String,
     /// The new value, or `None` to reset to the default.
-    pub(crate) value: Option<String>,
-    pub(crate) is_local: bool,
+    pub value: Option<String>,
+    pub is_local: bool,
 }
 
 /// A planned query that is ready to run.
 #[derive(Debug, Clone)]
-pub(crate) struct PlannedQuery {
-    pub(crate) plan: LogicalPlan,
+pub struct PlannedQuery {
+    pub plan: LogicalPlan,
     /// The parameter types. A type that could not be inferred is unknown.
-    pub(crate) parameters: Vec<PgType>,
-    pub(crate) changes: Vec<SettingChange>,
+    pub parameters: Vec<PgType>,
+    pub changes: Vec<SettingChange>,
     /// The settings that the query reads, with their values.
-    pub(crate) settings: Vec<(String, String)>,
+    pub settings: Vec<(String, String)>,
 }
 
 impl PlannedQuery {
     /// Returns the name and type of each result column.
-    pub(crate) fn columns(&self) -> Vec<(String, PgType)> {
+    pub fn columns(&self) -> Vec<(String, PgType)> {
         let fields = self.plan.schema().fields();
         fields
             .iter()
@@ -131,14 +131,14 @@ impl PlannedQuery {
     }
 
     /// Wraps the plan in `EXPLAIN`, or in `EXPLAIN ANALYZE` if `analyze` is set.
-    pub(crate) fn explained(self, verbose: bool, analyze: bool) -> Result<Self> {
+    pub fn explained(self, verbose: bool, analyze: bool) -> Result<Self> {
         let plan = LogicalPlanBuilder::from(self.plan).explain(verbose, analyze)?.build()?;
         Ok(Self { plan, changes: Vec::new(), ..self })
     }
 }
 
 /// Plans a query. Refuses a query that would modify anything.
-pub(crate) fn plan(
+pub fn plan(
     mut query: Query,
     state: SessionState,
     scene: StatementContext,
@@ -171,7 +171,7 @@ fn has(expr: &Expr, holds: impl Fn(&Expr) -> bool) -> bool {
 }
 
 /// Returns the current time in microseconds since the Unix epoch.
-pub(crate) fn now() -> i64 {
+pub fn now() -> i64 {
     let since =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)

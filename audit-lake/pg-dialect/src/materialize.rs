@@ -117,7 +117,7 @@ impl UserDefinedLogicalNodeCore for MaterializeNode {
 }
 
 /// Returns DataFusion's physical planner, extended with the materialization node.
-pub(crate) fn planner() -> DefaultPhysicalPlanner {
+pub fn planner() -> DefaultPhysicalPlanner {
     DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(MaterializePlanner)])
 }
 
@@ -144,7 +144,7 @@ impl ExtensionPlanner for MaterializePlanner {
 /// The physical materialization node. It declares no ordering, because another copy may have
 /// computed the rows.
 #[derive(Debug)]
-pub(crate) struct MaterializeExec {
+pub struct MaterializeExec {
     input: Arc<dyn ExecutionPlan>,
     once: MaterializedRows,
     properties: Arc<PlanProperties>,

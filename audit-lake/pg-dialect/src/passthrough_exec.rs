@@ -19,7 +19,7 @@ use datafusion::physical_plan::{
 };
 
 /// A strategy for executing the input of a pass-through node.
-pub(crate) trait ExecutionStrategy: Clone + fmt::Debug + Send + Sync + 'static {
+pub trait ExecutionStrategy: Clone + fmt::Debug + Send + Sync + 'static {
     /// The node's name in a plan.
     const NAME: &'static str;
     /// If true, hides the input's ordering, constants and column equivalences from the nodes above.
@@ -56,10 +56,10 @@ pub(crate) trait ExecutionStrategy: Clone + fmt::Debug + Send + Sync + 'static {
 
 /// A pass-through node that executes its input with the strategy `W`.
 #[derive(Debug)]
-pub(crate) struct PassthroughExec<W> {
+pub struct PassthroughExec<W> {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
-    pub(crate) way: W,
+    pub way: W,
 }
 
 impl<W: ExecutionStrategy> DisplayAs for PassthroughExec<W> {

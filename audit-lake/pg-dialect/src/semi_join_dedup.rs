@@ -27,12 +27,12 @@ type JoinInputPlan = Arc<dyn ExecutionPlan>;
 
 /// Best-effort deduplication on these columns. At least one row of each distinct value passes.
 #[derive(Debug, Clone)]
-pub(crate) struct SemiJoinDedup(pub(crate) Vec<usize>);
+pub struct SemiJoinDedup(pub Vec<usize>);
 
 impl SemiJoinDedup {
     /// Wraps the lookup side of a join of this kind. `read` returns the columns that the join uses
     /// from a side.
-    pub(crate) fn sides(
+    pub fn sides(
         kind: JoinType,
         [left, right]: [JoinInputPlan; 2],
         read: impl Fn(JoinSide, &JoinInputPlan) -> Vec<usize>,

@@ -16,15 +16,15 @@ use super::error::fault;
 
 /// One statement of a query string.
 #[derive(Debug)]
-pub(crate) struct StatementTokens<'t> {
+pub struct StatementTokens<'t> {
     /// The statement's SQL, including the comments before it.
-    pub(crate) text: &'t str,
+    pub text: &'t str,
     /// The tokens, without whitespace and comments. All string literals are converted to the
     /// single-quoted form.
-    pub(crate) tokens: Vec<Token>,
+    pub tokens: Vec<Token>,
 }
 
-pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
+pub fn syntax_error(error: ParserError) -> DataFusionError {
     match error {
         ParserError::RecursionLimitExceeded => fault(
             TOO_LARGE,
@@ -37,7 +37,7 @@ pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
 }
 
 /// Splits a query string into statements. If there is only one, its `text` is the whole string.
-pub(crate) fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
+pub fn pieces(text: &str) -> Result<Vec<StatementTokens<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
@@ -142,7 +142,7 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
 }
 
 /// Parses a string that holds exactly one query.
-pub(crate) fn query(text: &str) -> Result<Query> {
+pub fn query(text: &str) -> Result<Query> {
     let mut pieces = pieces(text)?;
     let one = pieces
         .pop()

@@ -1,16 +1,16 @@
 //! The PostgreSQL-protocol port for auditors. It authenticates clients and relays messages between
 //! them and their SQL sessions, which run elsewhere.
 
-pub(crate) mod launch;
-pub(crate) mod listen;
-pub(crate) mod runners;
-pub(crate) mod sql_host;
+pub mod launch;
+pub mod listen;
+pub mod runners;
+pub mod sql_host;
 pub mod sql_process;
 mod admission;
 mod query_report;
 mod auditor;
 mod login;
-pub(crate) mod recorder;
+pub mod recorder;
 mod refused_logins;
 mod relay;
 pub(crate) mod session;
@@ -33,7 +33,6 @@ use writ_model::time::Timestamp;
 use writ_node::Clock;
 use writ_node::token::VerifiedToken;
 
-use crate::listen;
 use writ_lake_query::scope::ReadScope;
 use crate::sql_host::{SessionConnector, SessionEndpoint};
 use admission::{SessionAdmission, LoginSlot};
@@ -97,28 +96,28 @@ pub trait Authenticator: Send + Sync {
 
 /// The server's dependencies, other than its listener.
 #[derive(Clone)]
-pub(crate) struct PgPorts {
+pub struct PgPorts {
     /// Connects to the SQL sessions.
-    pub(crate) connector: Arc<SessionConnector>,
+    pub connector: Arc<SessionConnector>,
     /// Authenticates clients.
-    pub(crate) authenticator: Arc<dyn Authenticator>,
+    pub authenticator: Arc<dyn Authenticator>,
     /// Records queries and refused logins.
-    pub(crate) recorder: Arc<LakeRecorder>,
+    pub recorder: Arc<LakeRecorder>,
     /// The source of the current time.
-    pub(crate) clock: Clock,
+    pub clock: Clock,
     /// The TLS configuration. A new certificate applies from the next connection on.
-    pub(crate) tls: watch::Receiver<Arc<rustls::ServerConfig>>,
+    pub tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Announces principals whose sessions must end now.
-    pub(crate) end_sessions: broadcast::Sender<PrincipalId>,
+    pub end_sessions: broadcast::Sender<PrincipalId>,
     /// Cancelled when the lake stops.
-    pub(crate) stop: CancellationToken,
+    pub stop: CancellationToken,
     /// Open connections and usage counters.
-    pub(crate) usage: Arc<PortUsage>,
+    pub usage: Arc<PortUsage>,
 }
 
 /// Usage of the port, for metrics.
 #[derive(Debug, Default)]
-pub(crate) struct PortUsage {
+pub struct PortUsage {
     admission: Arc<SessionAdmission>,
     questions: AtomicU64,
     refused: AtomicU64,
@@ -126,23 +125,23 @@ pub(crate) struct PortUsage {
 
 impl PortUsage {
     /// Returns the number of open sessions.
-    pub(crate) fn sessions(&self) -> u64 {
+    pub fn sessions(&self) -> u64 {
         self.admission.sessions() as u64
     }
 
     /// Returns the number of queries recorded since startup.
-    pub(crate) fn questions(&self) -> u64 {
+    pub fn questions(&self) -> u64 {
         self.questions.load(Ordering::Relaxed)
     }
 
     /// Returns the number of connections that were refused with an error message.
-    pub(crate) fn refused(&self) -> u64 {
+    pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
 
 /// Serves auditors until the lake stops, and then notifies them of the shutdown.
-pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
+pub async fn serve(listener: TcpListener, ports: PgPorts) {
     let sum_up = async {
         while tokio::time::timeout(refused_logins::PERIOD, ports.stop.cancelled()).await.is_err() {
             ports.stop.run_until_cancelled(ports.recorder.sum_up_refusals()).await;

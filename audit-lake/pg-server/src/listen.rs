@@ -16,7 +16,7 @@ use writ_lake_query::lake_error::LakeError;
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on `address`. `option` is the configuration option to name in an error.
-pub(crate) async fn bind(
+pub async fn bind(
     address: SocketAddr,
     option: &'static str,
 ) -> Result<TcpListener, LakeError> {
@@ -28,7 +28,7 @@ pub(crate) async fn bind(
 }
 
 /// Accepts the next connection. Logs errors and retries after a pause.
-pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok((socket, peer)) => {

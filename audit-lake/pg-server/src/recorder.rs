@@ -65,7 +65,7 @@ impl OwnChainEnd {
 
 /// Persists the end of the lake's own record chain.
 #[derive(Debug)]
-pub(crate) struct OwnChainEndFile {
+pub struct OwnChainEndFile {
     file: PathBuf,
     /// The current contents of the file.
     last: Lock<OwnChainEnd>,
@@ -73,17 +73,17 @@ pub(crate) struct OwnChainEndFile {
 
 impl OwnChainEndFile {
     /// Loads the file from the directory `private`, which only the lake writes.
-    pub(crate) fn read(private: &Path) -> Arc<Self> {
+    pub fn read(private: &Path) -> Arc<Self> {
         let file = private.join(FILE);
         let last = std::fs::read(&file).ok();
         let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A first start counts as following a clean shutdown.
-        let last = Lock::new(last.unwrap_or(OwnChainEnd { clean: true, ..End::default() }));
+        let last = Lock::new(last.unwrap_or(OwnChainEnd { clean: true, ..OwnChainEnd::default() }));
         Arc::new(Self { file, last })
     }
 
     /// Marks a clean shutdown.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         let last = self.last.lock().clone();
         self.keep(OwnChainEnd { clean: true, ..last });
     }
@@ -103,7 +103,7 @@ impl OwnChainEndFile {
 }
 
 /// Writes the lake's own audit records.
-pub(crate) struct LakeRecorder {
+pub struct LakeRecorder {
     ingest: IngestHandle,
     source: String,
     clock: Clock,
@@ -122,7 +122,7 @@ pub(crate) struct LakeRecorder {
 
 impl LakeRecorder {
     /// Creates the recorder for the lake named `lake`.
-    pub(crate) fn new(
+    pub fn new(
         ingest: IngestHandle,
         (lake, ends): (&str, &Arc<OwnChainEndFile>),
         clock: Clock,
@@ -146,7 +146,7 @@ impl LakeRecorder {
 
     /// Queues the records of the lake's start and of its retention rule, ahead of anything ingested
     /// later. The returned future waits for their commit.
-    pub(crate) async fn begin(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+    pub async fn begin(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let (recorder, written) = (Arc::clone(self), self.put(None).await);
         async move {
             if let Err(error) = recorder.settle(written).await {

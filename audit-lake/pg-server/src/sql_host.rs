@@ -44,7 +44,7 @@ pub enum SqlHost {
 
 /// Connects readers with their sessions.
 #[derive(Debug)]
-pub(crate) struct SessionConnector {
+pub struct SessionConnector {
     auditors: SessionEndpoint,
     others: SessionEndpoint,
     /// Cancelled once a non-auditor has connected.
@@ -111,7 +111,7 @@ struct ProcessSupervisor {
 impl SqlHost {
     /// Returns the connector, and the supervisors that the caller must run for auditors and other
     /// readers. In-process sessions use `engine` and need no supervisors.
-    pub(crate) fn open(
+    pub fn open(
         self,
         engine: &SqlEngine,
         data_dir: &Path,
@@ -139,7 +139,7 @@ impl SqlHost {
 
 /// Keeps both session processes running.
 #[derive(Debug)]
-pub(crate) struct SessionSupervisors {
+pub struct SessionSupervisors {
     of_auditors: ProcessSupervisor,
     of_others: ProcessSupervisor,
     others_came: CancellationToken,
@@ -147,7 +147,7 @@ pub(crate) struct SessionSupervisors {
 
 impl SessionSupervisors {
     /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
-    pub(crate) async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
+    pub async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
         let Self { of_auditors, of_others, others_came } = self;
         let others = async {
             // Remove the spill files of a killed process now, because the next one may not start

@@ -48,7 +48,7 @@ impl SessionWatcher<'_> {
         }
     }
 
-    fn question(&self, asked: QueryReport) -> LakeQuery {
+    fn question(&self, asked: &QueryReport) -> LakeQuery {
         let actor = self.identity.token.actor();
         LakeQuery {
             principal: actor.principal.id.clone(),
@@ -102,7 +102,7 @@ impl RelayHooks for SessionWatcher<'_> {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
-        recorder.write(self.question(asked)).await.map_err(|error| refusal(&error.to_string()))?;
+        recorder.write(self.question(&asked)).await.map_err(|error| refusal(&error.to_string()))?;
         self.ports.usage.questions.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(crate) fn register(context: &SessionContext) {
 
 /// Returns every function that a plan may call: those registered in sessions, and those that appear
 /// only in plans.
-pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
+pub fn all() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
     register(&context);
     let of_plans = [leaf(), without_place(), ocsf()].map(Arc::new).into_iter().chain(DispatchUdf::both());

@@ -1,8 +1,8 @@
 //! The audit lake's query engine: DataFusion over the lake's files, with row-level scopes, memory
 //! limits and optional workers.
 
-pub(crate) mod derive;
-pub(crate) mod internal_udfs;
+pub mod derive;
+pub mod internal_udfs;
 pub mod lake_error;
 pub(crate) mod proof_tables;
 pub(crate) mod provider;
@@ -10,8 +10,8 @@ pub(crate) mod parquet_reader;
 pub(crate) mod scan;
 pub mod scope;
 pub mod sql;
-pub(crate) mod task_tracker;
+pub mod task_tracker;
 pub mod workers;
-mod memory;
-mod plan;
+pub mod memory;
+pub mod plan;
 

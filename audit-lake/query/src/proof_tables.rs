@@ -3,6 +3,7 @@
 //! They let verifiers other than `writ audit verify` check the remaining records against the
 //! checkpoints. Both are empty until something is deleted.
 
+use crate::lake_error::from_store;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -85,7 +86,7 @@ pub(crate) fn tables(
 
 impl ProofsPartition {
     fn batch(&self) -> Result<RecordBatch> {
-        let all = (self.read)(&*self.lake)?;
+        let all = (self.read)(&*self.lake).map_err(from_store)?;
         let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
         let sizes: Int64Array = all.iter().map(|one| one.records.map(bigint)).collect();
         let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();

@@ -1,5 +1,6 @@
 //! The lake's files as tables for DataFusion: plain Parquet scans, each over the files of one snapshot.
 
+use crate::lake_error::from_store;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
@@ -176,7 +177,7 @@ impl LakeTableProvider {
     fn selected(&self, filters: &[Expr]) -> Result<SelectedFiles> {
         let least = least_index(filters);
         Ok(match &self.seen {
-            ReadPoint::Now(lake) => self.selection.of(&lake.snapshot()?, least),
+            ReadPoint::Now(lake) => self.selection.of(&lake.snapshot().map_err(from_store)?, least),
             ReadPoint::At(snapshot) => self.selection.of(snapshot, least),
         })
     }

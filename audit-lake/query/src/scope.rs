@@ -17,9 +17,9 @@ use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::ViewAsTable;
 
 /// Members of any of these may read the whole lake.
-pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
+pub const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
 /// The prefix of groups whose members may read one environment, such as `auditors-prod`.
-pub(crate) const OF_ENVIRONMENT: &str = "auditors-";
+pub const OF_ENVIRONMENT: &str = "auditors-";
 /// The column with the database planner's row estimate. The statement's author was never shown it,
 /// so only auditors may see it (E3).
 const OF_AUDITORS: &str = "rows_expected";
@@ -39,7 +39,7 @@ pub struct ReadScope(Vec<PrincipalReach>);
 
 /// The records that a restricted principal may read: the union of these sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct PrincipalReach {
+pub struct PrincipalReach {
     /// The environments that it audits.
     environments: BTreeSet<String>,
     /// The databases that one of its groups owns.
@@ -50,7 +50,7 @@ pub(crate) struct PrincipalReach {
 
 impl PrincipalReach {
     /// Returns a principal's reach, or `None` if it may read everything.
-    pub(crate) fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
+    pub fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
         let groups = || principal.groups.iter().map(GroupName::as_str);
         if groups().any(|group| READER_GROUPS.contains(&group)) {
             return None;
@@ -66,7 +66,7 @@ impl PrincipalReach {
     }
 
     /// Returns true if the principal may read nothing.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
@@ -131,23 +131,23 @@ impl ReadScope {
     pub const ALL: Self = Self(Vec::new());
 
     /// No record.
-    pub(crate) fn none() -> Self {
+    pub fn none() -> Self {
         Self(vec![PrincipalReach::default()])
     }
 
     /// Returns true if this scope includes everything in `other`.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub fn covers(&self, other: &Self) -> bool {
         self.0.iter().all(|reach| other.0.iter().any(|its| reach.covers(its)))
     }
 
     /// Returns true if the reader audits everything, or at least one environment.
-    pub(crate) fn is_of_an_auditor(&self) -> bool {
+    pub fn is_of_an_auditor(&self) -> bool {
         self.0.iter().all(|reach| !reach.environments.is_empty())
     }
 
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
-    pub(crate) fn words(&self) -> Option<String> {
+    pub fn words(&self) -> Option<String> {
         self.0.iter().map(PrincipalReach::words).reduce(|one, other| format!("{one}, and also {other}"))
     }
 

@@ -1,5 +1,6 @@
 //! SQL over the lake: one DataFusion session per connection, over a shared read-only catalog.
 
+use crate::lake_error::from_store;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ impl std::fmt::Debug for SessionTemplate {
 }
 
 /// Creates the DataFusion runtime for queries over the lake in `lake`.
-pub(crate) fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillManager) -> Result<Arc<RuntimeEnv>> {
+pub fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillManager) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(shares.of(OURSELVES))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
@@ -97,39 +98,39 @@ pub(crate) fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillMa
 
 impl SqlEngine {
     /// Creates an engine over `lake` with its own memory pool.
-    pub(crate) fn new(lake: Arc<dyn LakeView>) -> Result<Self> {
+    pub fn new(lake: Arc<dyn LakeView>) -> Result<Self> {
         Self::sharing(lake, QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX))
     }
 
     /// Creates an engine whose queries take their memory from `shares`.
-    pub(crate) fn sharing(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
+    pub fn sharing(lake: Arc<dyn LakeView>, shares: Arc<QueryMemoryPool>) -> Result<Self> {
         let (spill, (templates, workers)) = (SpillManager::new(None)?, Default::default());
         let runtime = runtime(lake.directory(), &shares, spill.clone())?;
         Ok(Self { lake, runtime, shares, spill, templates, workers })
     }
 
     /// Sets the workers. Must be called before any session is created.
-    pub(crate) fn with_workers(self, workers: Arc<WorkerPool>) -> Self {
+    pub fn with_workers(self, workers: Arc<WorkerPool>) -> Self {
         Self { workers, ..self }
     }
 
     /// Returns the workers across which large queries are distributed.
-    pub(crate) fn workers(&self) -> &Arc<WorkerPool> {
+    pub fn workers(&self) -> &Arc<WorkerPool> {
         &self.workers
     }
 
     /// Returns the spill file factory.
-    pub(crate) fn spill(&self) -> &SpillManager {
+    pub fn spill(&self) -> &SpillManager {
         &self.spill
     }
 
     /// Returns the lake's public checkpoint key.
-    pub(crate) fn key(&self) -> PublicKey {
+    pub fn key(&self) -> PublicKey {
         self.lake.key()
     }
 
     /// Returns the memory share of this person, which all of their sessions use together.
-    pub(crate) fn share(&self, person: &str) -> Arc<MemoryShare> {
+    pub fn share(&self, person: &str) -> Arc<MemoryShare> {
         self.shares.of(person)
     }
 
@@ -139,7 +140,7 @@ impl SqlEngine {
     }
 
     /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
-    pub(crate) async fn session_of(
+    pub async fn session_of(
         &self,
         share: Arc<MemoryShare>,
         scope: &ReadScope,
@@ -242,7 +243,7 @@ impl SqlEngine {
     }
 
     /// Scans the records for the environments of each source.
-    pub(crate) async fn served(&self) -> Result<SourceEnvironments> {
+    pub async fn served(&self) -> Result<SourceEnvironments> {
         let config = parquet_reader::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let all = context.read_table(self.files(RowSubset::Records, columns::schema()))?;
@@ -261,7 +262,7 @@ impl SqlEngine {
 
     /// Returns the receive time of the last of the first `records` records, or `None` if it has
     /// none.
-    pub(crate) async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
+    pub async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
         let last = RowSubset::Range(records.saturating_sub(1)..records);
         let config = parquet_reader::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
@@ -422,13 +423,13 @@ impl PartitionStream for CheckpointsPartition {
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
         let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
         let read = move || -> Result<_> {
-            let mut all = checkpoint_bundles::all(this.lake.directory())?.peekable();
+            let mut all = checkpoint_bundles::all(this.lake.directory()).map_err(from_store)?.peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
                 let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
                 let shown =
                     next.map(|signed| signed.map(CheckpointsTableRow::from)).collect::<Result<Vec<_>, _>>();
-                Some(shown.map_err(DataFusionError::from).and_then(|shown| this.batch(&shown)))
+                Some(shown.map_err(from_store).and_then(|shown| this.batch(&shown)))
             }))
         };
         let batches: Box<dyn Iterator<Item = _> + Send> = match read() {

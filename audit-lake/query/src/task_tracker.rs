@@ -14,16 +14,16 @@ use tokio::sync::RwLock;
 
 /// The time that work may continue after cancellation. Including the process kill, it ends within a
 /// second.
-pub(crate) const GRACE: Duration = Duration::from_millis(600);
+pub const GRACE: Duration = Duration::from_millis(600);
 /// The CPU time below which a process is considered starved during the grace period, not stuck.
-pub(crate) const WORKED_MIN: Duration = Duration::from_millis(200);
+pub const WORKED_MIN: Duration = Duration::from_millis(200);
 
 tokio::task_local! {
     static CURRENT: QueryTasks;
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct QueryTasks(Arc<QueryTasksState>);
+pub struct QueryTasks(Arc<QueryTasksState>);
 
 #[derive(Debug, Default)]
 struct QueryTasksState {
@@ -33,14 +33,20 @@ struct QueryTasksState {
     paused: Mutex<Option<Vec<Waker>>>,
 }
 
+impl Default for QueryTasks {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl QueryTasks {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let _set_before = set_join_set_tracer(&QueryTaskTracer);
         Self(Arc::default())
     }
 
     /// Runs `task` as part of this query. Once the query has ended, the task is never polled again.
-    pub(crate) fn of<T: 'static>(
+    pub fn of<T: 'static>(
         self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
@@ -49,23 +55,24 @@ impl QueryTasks {
     }
 
     /// Runs `step` as part of this query. Returns `None` if the query has ended.
-    pub(crate) fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+    pub fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _on_a_thread = self.0.running.try_read().ok()?;
         Some(CURRENT.sync_scope(self.clone(), step))
     }
 
     /// Suspends the tasks that DataFusion has spawned.
-    pub(crate) fn pause(&self) {
+    pub fn pause(&self) {
         self.0.paused.lock().get_or_insert_default();
     }
 
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         let waiting = self.0.paused.lock().take();
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
     /// Ends the query, and waits until none of its tasks is running.
-    pub(crate) async fn end(&self) {
+    pub async fn end(&self) {
+        #[expect(clippy::mem_forget, reason = "the lock stays held, so that no task starts again")]
         std::mem::forget(self.0.running.write().await);
     }
 }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
-use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follower, private_directory};
+use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, follow, private_directory};
 use writ_node::peer::PeerRole;
 
 use self::cancellation::{CancelOnRequestEnd, UntilEnded};
@@ -156,7 +156,7 @@ fn admit(
 ) -> Result<Request<()>, Status> {
     let (peer, key) = grpc::peer_of(&request)?;
     let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
-    if peer.role != PeerRole::Lake || writ_lake_store::checkpoints::keys(&config).get(&peer.name) != Some(&key) {
+    if peer.role != PeerRole::Lake || writ_lake_query::workers::keys(&config).get(&peer.name) != Some(&key) {
         return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }
     Ok(request)

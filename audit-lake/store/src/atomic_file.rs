@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const UNFINISHED: &str = ".new";
 
 /// Atomically replaces the file's contents with `bytes`.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(UNFINISHED);
     let beside = PathBuf::from(beside);

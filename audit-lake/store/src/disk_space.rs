@@ -4,13 +4,13 @@
 use std::path::Path;
 
 /// The free space that spilling must leave, in bytes.
-pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
+pub const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 /// The free space below which existing spill files must be released, in bytes.
-pub(crate) const SHORT_BYTES: u64 = RESERVE_BYTES / 2;
+pub const SHORT_BYTES: u64 = RESERVE_BYTES / 2;
 
 /// Returns true if the file system of `path` has more than `bytes` free, or if that cannot be
 /// determined.
-pub(crate) fn has_free(path: &Path, bytes: u64) -> bool {
+pub fn has_free(path: &Path, bytes: u64) -> bool {
     rustix::fs::statvfs(path)
         .map_or(true, |disk| disk.f_bavail.saturating_mul(disk.f_frsize) > bytes)
 }

@@ -31,7 +31,7 @@ pub struct ErasureFilter {
 
 impl ErasureFilter {
     /// Returns true if the record is selected.
-    pub(crate) fn has(&self, record: &Record) -> bool {
+    pub fn has(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
             RecordBody::Intent(intent) => {
                 let (session, id) = (&intent.session, Some(&intent.statement));
@@ -50,21 +50,21 @@ impl ErasureFilter {
 /// An order to erase statement text and bind values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ErasureOrder {
+pub struct ErasureOrder {
     /// The lake's id.
-    pub(crate) lake: String,
+    pub lake: String,
     /// The lake's record count when the order was made. The order covers no later record.
-    pub(crate) records: u64,
-    pub(crate) of: ErasureFilter,
+    pub records: u64,
+    pub of: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
-    pub(crate) found: u64,
-    pub(crate) reason: String,
-    pub(crate) at: Timestamp,
+    pub found: u64,
+    pub reason: String,
+    pub at: Timestamp,
 }
 
 impl ErasureOrder {
     /// Returns true if the order covers this record, which is at lake index `index`.
-    pub(crate) fn covers(&self, index: u64, record: &Record) -> bool {
+    pub fn covers(&self, index: u64, record: &Record) -> bool {
         index < self.records && self.of.has(record)
     }
 
@@ -73,7 +73,7 @@ impl ErasureOrder {
         [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
-    fn sign(self, key: &SigningKey) -> SignedErasure {
+    pub fn sign(self, key: &SigningKey) -> SignedErasure {
         SignedErasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
     }
 }
@@ -96,8 +96,8 @@ impl fmt::Display for ErasureOrder {
 /// An order and its hexadecimal signature by the lake's checkpoint key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SignedErasure {
-    pub(crate) order: ErasureOrder,
+pub struct SignedErasure {
+    pub order: ErasureOrder,
     signature: String,
 }
 
@@ -109,7 +109,7 @@ impl SignedErasure {
     }
 
     /// Returns the JSON that the table's log stores.
-    pub(crate) fn to_json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         serde_json::to_value(self).unwrap_or_default()
     }
 }

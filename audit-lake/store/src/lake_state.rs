@@ -63,7 +63,7 @@ pub struct LakeStatus {
 
 impl LakeState {
     /// Creates the state of a newly opened lake.
-    pub(crate) fn new(
+    pub fn new(
         (directory, key): (PathBuf, PublicKey),
         files: Vec<DataFile>,
         (position, retired): (LakePosition, Option<SignedRetirement>),
@@ -87,7 +87,7 @@ impl LakeState {
     }
 
     /// Sets the erasure orders.
-    pub(crate) fn with_erased(self, erased: Vec<SignedErasure>) -> Self {
+    pub fn with_erased(self, erased: Vec<SignedErasure>) -> Self {
         Self { erased, ..self }
     }
 
@@ -114,7 +114,7 @@ impl LakeState {
     }
 
     /// Returns the committed head of a source's chain.
-    pub(crate) fn head(&self, source: &str) -> ChainState {
+    pub fn head(&self, source: &str) -> ChainState {
         self.position.read().heads.get(source).copied().unwrap_or_default()
     }
 
@@ -149,7 +149,7 @@ impl LakeState {
     }
 
     /// Returns true if the last commit failed.
-    pub(crate) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
     }
 

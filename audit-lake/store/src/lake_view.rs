@@ -16,16 +16,16 @@ use crate::delta::table::DataFile;
 
 /// The state of the lake at one point in time.
 #[derive(Debug, Default)]
-pub(crate) struct LakeSnapshot {
+pub struct LakeSnapshot {
     /// The files of records, in lake order.
-    pub(crate) files: Arc<Vec<DataFile>>,
+    pub files: Arc<Vec<DataFile>>,
     /// The manifest of the derived tables.
-    pub(crate) derived: DerivedManifest,
+    pub derived: DerivedManifest,
 }
 
 /// The lake as its readers see it. In the process that writes it this is [`LakeState`]; elsewhere it is
 /// [`LogFollower`](crate::delta::log_follower::LogFollower).
-pub(crate) trait LakeView: Debug + Send + Sync {
+pub trait LakeView: Debug + Send + Sync {
     /// Returns the visible files in lake order. They always reflect whole commits (L3).
     fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError>;
 

@@ -7,4 +7,4 @@ pub const TABLES_DIRECTORY: &str = "tables";
 /// extension `.pub`.
 pub const CHECKPOINT_KEY_FILE: &str = "keys/checkpoint.key";
 /// The directory, inside the lake's, that holds one log head for each control-plane stream.
-pub(crate) const HEADS: &str = "heads";
+pub const HEADS: &str = "heads";

@@ -3,18 +3,18 @@
 
 pub mod bucket;
 pub mod checkpoints;
-pub(crate) mod derived;
-pub(crate) mod disk_space;
+pub mod derived;
+pub mod disk_space;
 pub mod erasure;
 pub mod error;
 pub mod ingest;
-pub(crate) mod atomic_file;
+pub mod atomic_file;
 pub mod lake_state;
 pub mod layout;
 pub mod retention;
 pub mod verify;
 pub mod views;
-pub(crate) mod lake_view;
+pub mod lake_view;
 pub mod records;
 pub mod delta;
 

@@ -26,7 +26,7 @@ SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payloa
 FROM records
 WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
-pub(crate) const STATEMENTS: &str = r#"
+pub const STATEMENTS: &str = r#"
 SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user,
   i.principal_kind AS actor_kind, i.on_behalf_of, i.client_address, i.application_name,
   i.environment, i.database_name AS "database", i.database_role, i.statement_text, i.statement_kinds,
@@ -40,7 +40,7 @@ LEFT JOIN (
   FROM records WHERE kind = 'outcome'
 ) o ON o.source = i.source AND o.statement_id = i.statement_id"#;
 
-pub(crate) const SESSIONS: &str = r#"
+pub const SESSIONS: &str = r#"
 SELECT o."at" AS "time", o.session_id, o.principal AS actor_user, o.principal_kind AS actor_kind,
   o.on_behalf_of, o.client_address, o.application_name, o.environment,
   o.database_name AS "database", o.database_role, o.authentication, o.tls, o.epoch,
@@ -63,7 +63,7 @@ SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, e
   facts, rows_expected, source, seq, statement_text
 FROM statements"#;
 
-pub(crate) const ACCESS: &str = r#"
+pub const ACCESS: &str = r#"
 SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, environment,
   "database", decision, effect, a['schema_name'] AS schema_name,
   a['relation_name'] AS relation_name, a['column_name'] AS column_name,

@@ -27,7 +27,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     let ca = settings.ca()?;
     let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
     let control_plane = settings.control_plane()?.to_owned();
-    let place = SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..Stored::default() };
+    let place = SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
     let (stored, name, ends) = if let Some(invitation) = &login.invitation {
         let invitation = match invitation.as_str() {
             "" => paste("invitation")?,

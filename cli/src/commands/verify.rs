@@ -37,7 +37,7 @@ pub(crate) fn run(
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent = verify::VerifyOptions { kept: &kept, since: days.map(ago), progress: &progress };
     let mut report =
-        verify::verify_with(&tables, &[key], extent).map_err(|e| Failure::no(e.to_string()))?;
+        writ_audit_lake::verify::verify_with(&tables, &[key], extent).map_err(|e| Failure::no(e.to_string()))?;
     report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));
     let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     let json = serde_json::json!({

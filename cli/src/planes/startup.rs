@@ -130,7 +130,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         }),
         _ => return Err(Failure::usage("vault_address and vault_token_file must be set together")),
     };
-    let config = ControlPlaneConfig {
+    let config = EdgeProcessConfig {
         traces,
         name: file.name.parse().map_err(|_| name(&file.name))?,
         environment: file.environment.parse().map_err(|_| name(&file.environment))?,
@@ -158,7 +158,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         },
         mask_key_file: file.mask_key_file,
     };
-    let ports = ControlPlanePorts {
+    let ports = EdgePorts {
         clock: clock(),
         session_id: Arc::new(session_id),
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),

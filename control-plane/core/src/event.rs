@@ -88,6 +88,7 @@ impl NodeKind {
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+#[expect(clippy::large_enum_variant, reason = "values are few and short-lived")]
 pub enum Event {
     /// The first event of every log.
     ClusterBootstrapped {

@@ -433,7 +433,10 @@ async fn main() -> Result<()> {
         // Control experiment: without fsync, killing all nodes loses writes, and the check must
         // detect that.
         ["control"] => match run(&[InjectedFault::KillAll], Durability::Lost).await?.first() {
-            Some(fault) => Ok(println!("control: {fault}")),
+            Some(fault) => {
+                println!("control: {fault}");
+                Ok(())
+            },
             None => Err("nothing is lost without fsync: the check is blind".into()),
         },
         ["apart", takes_ms, clients, seconds] => {

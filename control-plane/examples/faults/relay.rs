@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,7 +123,7 @@ impl SimulatedNetwork {
         let has = |process: u32| {
             let files = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
             files.flatten().any(|file| {
-                std::fs::read_link(file.path()).is_ok_and(|to| to == PathBuf::from(&socket))
+                std::fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str())
             })
         };
         let processes = self.processes.lock().clone();

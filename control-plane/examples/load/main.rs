@@ -217,7 +217,7 @@ async fn fill_edge(
         schema: "public".into(),
         relation: format!("table_{}", number / 100),
         column: format!("column_{}", number % 100),
-        tag: if number % 10 == 0 { "pii.email".into() } else { String::new() },
+        tag: if number.is_multiple_of(10) { "pii.email".into() } else { String::new() },
         confidence_percent: 95,
         reason: "its name, and 50 of 50 values".into(),
         source: v1::ClassificationSource::Detected.into(),

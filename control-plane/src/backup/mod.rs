@@ -129,7 +129,7 @@ pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, S
     keys.retain(|file| file.name != RECIPIENT || known.is_some());
     let mut sealed = Vec::new();
     let sealer = PartSealer::new(&mut sealed, &recipient);
-    let part = BackupPart { keys, ..Part::default() };
+    let part = BackupPart { keys, ..BackupPart::default() };
     sealer.and_then(|mut sealer| sealer.put(&part)).map_err(|e| e.to_string())?;
     Ok(sealed)
 }
@@ -221,7 +221,7 @@ impl BackupWriter {
         let sealer = sealer.inspect_err(|_| drop(fs::remove_file(&beside)))?;
         let (path, last) = (path.to_owned(), ChainLinks::default());
         let mut backup = Self { path, beside, sealer, recovery_key, last };
-        backup.put(&BackupPart { keys, ..Part::default() })?;
+        backup.put(&BackupPart { keys, ..BackupPart::default() })?;
         Ok(backup)
     }
 
@@ -236,7 +236,7 @@ impl BackupWriter {
     /// Appends the next events, in their stored form.
     pub fn add(&mut self, events: Vec<String>) -> Result<(), BackupError> {
         self.last = following(self.last, &events).map_err(BackupError::Log)?;
-        self.put(&BackupPart { events, ..Part::default() })
+        self.put(&BackupPart { events, ..BackupPart::default() })
     }
 
     /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
@@ -246,7 +246,7 @@ impl BackupWriter {
         if got != all {
             return Err(BackupError::Incomplete { got, all });
         }
-        self.put(&BackupPart { end: all, ..Part::default() })?;
+        self.put(&BackupPart { end: all, ..BackupPart::default() })?;
         self.keep().map_err(|error| self.failed(error))?;
         Ok(self.recovery_key.take())
     }

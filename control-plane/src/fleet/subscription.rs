@@ -108,7 +108,7 @@ impl Subscription {
             feed: service.publisher.subscribe(who.environment.as_ref()),
             who,
             sender,
-            told: SubscriptionProgress { oldest, ..Told::default() },
+            told: SubscriptionProgress { oldest, ..SubscriptionProgress::default() },
         }
     }
 

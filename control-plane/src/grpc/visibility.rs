@@ -12,10 +12,13 @@ use writ_policy::{Policies, RequestContext, PolicySubject};
 use writ_proto::redaction;
 use writ_proto::v1;
 
+/// Policy files and the result of compiling them.
+type CompiledPolicies = (CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>);
+
 /// Filters databases by policy, and caches the most recently compiled policy set.
 #[derive(Default)]
 pub(crate) struct DatabaseVisibility {
-    compiled: Mutex<Option<(CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>)>>,
+    compiled: Mutex<Option<CompiledPolicies>>,
 }
 
 impl DatabaseVisibility {

@@ -18,6 +18,9 @@ use crate::raft::RaftStore;
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
 
+/// Returns an error if the state no longer allows a stream.
+type StateCheck = Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>;
+
 /// Maximum number of messages queued for a slow reader.
 pub(crate) const WAITING_MESSAGES_MAX: usize = 64;
 /// The number of events read in one page.
@@ -34,7 +37,7 @@ type WatchSender<T> = mpsc::Sender<Result<T, Status>>;
 /// permissions can be revoked while the stream is open (C6).
 pub(crate) struct StreamAuthorization {
     /// Checks that the authorization still holds in the given state.
-    pub(crate) holds: Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>,
+    pub(crate) holds: StateCheck,
     /// The expiry of the user's token.
     pub(crate) ends: Instant,
 }

@@ -22,7 +22,6 @@ use writ_node::token::SignatureCache;
 use crate::membership::cluster_view;
 use crate::membership::cluster_view::{ClusterView, until};
 use crate::raft::{PeerTracker, RaftNode, Raft};
-use crate::leader::refusal_log;
 use crate::leader::refusal_log::RefusalRateLimiter;
 use crate::leader::batch_writer::{OutcomeLookup, QueuedCommand, BatchWriter};
 

@@ -72,7 +72,7 @@ impl PasswordSealer {
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = self.key.open_in_place(nonce, belonging(principal, salt), &mut bytes).ok()?;
         let (stored_key, rest) = opened.split_first_chunk::<KEY_BYTES>()?;
-        let server_key: &[u8; KEY_BYTES] = (&*rest).try_into().ok()?;
+        let server_key: &[u8; KEY_BYTES] = rest.try_into().ok()?;
         Some(PasswordKeys {
             stored_key: Secret::new(*stored_key),
             server_key: Secret::new(*server_key),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::type_config::async_runtime::WatchReceiver;
 
-use super::{PeerFeatureLevel, PeerNetwork, Raft, leadership_transfer};
+use super::{PeerFeatureLevel, PeerNetwork, Raft, hand_over};
 use crate::membership::peer_tracker::{PeerTracker, PeerReport, is_clock_off};
 use crate::membership::cluster_view::ClusterView;
 use crate::membership::feature_level::ALONE;

@@ -42,17 +42,17 @@ impl ReplicationHandler {
     fn check<T>(&self, request: &Request<T>, call: Option<&v1::NodeCall>) -> Result<(), Status> {
         let certificates = request.peer_certs().unwrap_or_default();
         let subject = certificates.first().and_then(CertificateSubject::of);
-        self.check_call(subject, call)
+        self.check_call(subject.as_ref(), call)
     }
 
     fn check_call(
         &self,
-        subject: Option<CertificateSubject>,
+        subject: Option<&CertificateSubject>,
         call: Option<&v1::NodeCall>,
     ) -> Result<(), Status> {
         let call = call.ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
         let v1::NodeCall { log, from, to } = call;
-        if subject != Some(CertificateSubject::ControlPlane(*from)) {
+        if subject != Some(&CertificateSubject::ControlPlane(*from)) {
             return Err(Status::permission_denied(format!("the client certificate does not belong to node {from}")));
         }
         if *log != self.own.log || *to != self.own.id {
@@ -179,7 +179,7 @@ impl ReplicationService for ReplicationHandler {
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?;
         let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        self.check_call(subject, first.call.as_ref())?;
+        self.check_call(subject.as_ref(), first.call.as_ref())?;
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
         let (vote, last) = (wire::of_vote(vote)?, EventSeq(last_event));
         let (last_log_id, last_membership, _) = codec::decode_applied(&position).map_err(failed)?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio_stream::wrappers::ReceiverStream;
 use writ_model::{DurationMs, Timestamp};
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
+use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow};
 use writ_proto::chunking::PART_BYTES_MAX;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -342,10 +342,7 @@ async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     let mut incoming = incoming.expect("subscribed").into_inner();
     loop {
         let next = tokio::time::timeout(PATIENCE, incoming.message()).await.expect("in time");
-        match next.expect("no error").expect("more").message.expect("a message") {
-            sent @ (ToEdge::Snapshot(_) | ToEdge::Delta(_)) => return sent,
-            _ => {}
-        }
+        if let sent @ (ToEdge::Snapshot(_) | ToEdge::Delta(_)) = next.expect("no error").expect("more").message.expect("a message") { return sent }
     }
 }
 

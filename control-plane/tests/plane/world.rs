@@ -11,7 +11,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
 use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start};
 use writ_model::config::{EdgeConfig, PolicyFile};
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, config_follower};
+use writ_node::{Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, follow};
 use writ_node::peer::PeerRole;
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
@@ -51,7 +51,7 @@ impl World {
         port: u16,
         lake_ingest: Option<String>,
     ) -> Result<RunningControlPlane, StartError> {
-        let config = ControlPlaneConfig { lake_ingest, ..Config::loopback(dir.path().join("control"), port) };
+        let config = ControlPlaneConfig { lake_ingest, ..ControlPlaneConfig::loopback(dir.path().join("control"), port) };
         start(config, ports()).await
     }
 

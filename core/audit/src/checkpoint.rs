@@ -15,7 +15,7 @@ use crate::signed::{SignableContent, Signed};
 const CONTEXT: &[u8] = b"writ checkpoint v1\n";
 
 /// SHA-256 over a checkpoint's canonical bytes.
-#[derive(Clone, Copy, PartialEq, Eq, MerkleHash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CheckpointHash(pub [u8; 32]);
 
 impl fmt::Debug for CheckpointHash {

@@ -212,7 +212,7 @@ impl RecordedFacts {
             defined: DdlFacts {
                 schemas: self.defined_schemas.iter().cloned().collect(),
                 kinds: self.defined_kinds.iter().cloned().collect(),
-                ..Defined::default()
+                ..DdlFacts::default()
             },
             ..StatementFacts::default()
         })

@@ -15,7 +15,7 @@ const NODE_PREFIX: &[u8] = &[1];
 pub const PROOF_HASHES_MAX: usize = 64;
 
 /// The hash of a leaf, a node or a whole tree.
-#[derive(Clone, Copy, PartialEq, Eq, MerkleHash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct MerkleHash(pub [u8; 32]);
 
 impl fmt::Debug for MerkleHash {

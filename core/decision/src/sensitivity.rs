@@ -512,7 +512,7 @@ mod tests {
         let columns = [("id", 'N'), ("ssn", 'S'), ("hash", 'N'), ("again", 'N'), ("double", 'N')];
         let behind = ImplicitCode {
             dependences: vec![pair(3, 2), pair(4, 3), pair(5, 1), pair(0, 2)],
-            ..Behind::default()
+            ..ImplicitCode::default()
         };
         let catalog =
             Catalog::new(150_000, vec![table("people", &columns)], vec![]).with_behind(behind);

@@ -85,7 +85,7 @@ impl Policies {
         sensitive: &[ColumnSensitivity],
         ask: impl FnOnce(&PolicyEvaluator<'_>, &[(PrincipalId, EntityUid)], &mut DecisionBuilder) -> CheckResult,
     ) -> Decision {
-        let mut tally = DecisionBuilder { strict: facts.is_strict(), ..Tally::default() };
+        let mut tally = DecisionBuilder { strict: facts.is_strict(), ..DecisionBuilder::default() };
         let outcome =
             self.asker(s, c, facts, sensitive).map_err(|e| broken(&e)).and_then(|asker| {
                 let principals = principals(s).map_err(|e| broken(&e))?;

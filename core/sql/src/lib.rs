@@ -452,7 +452,7 @@ impl Analysis {
                     return Err(OpaqueReason::Rewrite(why.to_owned()));
                 }
                 let defined_over = std::mem::take(&mut walk.defined_over);
-                return Ok(Some(RewriteOutcome { defined_over, ..Rewritten::default() }));
+                return Ok(Some(RewriteOutcome { defined_over, ..RewriteOutcome::default() }));
             }
             if !expects && !tells && !walk.is_changed {
                 return Ok(Some(RewriteOutcome::default()));

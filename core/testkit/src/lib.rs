@@ -1,5 +1,6 @@
 //! Test helpers that several crates share.
 
+pub mod dirty_pages;
 mod postgres;
 
 pub use postgres::PostgresServer;

@@ -167,7 +167,7 @@ impl DatabaseRegistry {
     }
 
     /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
-    pub fn apply(&self, config: Arc<EdgeConfig>) -> Result<(), String> {
+    pub fn apply(&self, config: &Arc<EdgeConfig>) -> Result<(), String> {
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
             Some(before) if *before.files == config.policies => {

@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 use writ_edge_core::{ActivitySnapshot, SessionState};
 use writ_model::SessionId;
 use writ_proto::v1;
-use writ_proto::v1::SessionState;
 
 use crate::session::registry::{ActivityReport, SessionHandle, SessionRegistry};
 
@@ -60,14 +59,14 @@ async fn gather(
 }
 
 /// Returns the sort priority of a state. States that matter most to an operator rank highest.
-fn weight(state: SessionState) -> u8 {
+fn weight(state: v1::SessionState) -> u8 {
     match state {
-        SessionState::Held => 6,
-        SessionState::Unspecified => 5,
-        SessionState::WaitingForConnection | SessionState::Recording => 4,
-        SessionState::Running => 3,
-        SessionState::FailedTransaction | SessionState::InTransaction => 2,
-        SessionState::Idle => 1,
+        v1::SessionState::Held => 6,
+        v1::SessionState::Unspecified => 5,
+        v1::SessionState::WaitingForConnection | v1::SessionState::Recording => 4,
+        v1::SessionState::Running => 3,
+        v1::SessionState::FailedTransaction | v1::SessionState::InTransaction => 2,
+        v1::SessionState::Idle => 1,
     }
 }
 
@@ -86,13 +85,13 @@ fn row(reach: &SessionHandle, described: Option<&ActivityReport>, shows_text: bo
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
     let ActivitySnapshot { doing, statements, text } = activity;
     let (state, since, request) = match doing {
-        SessionState::Idle => (SessionState::Idle, None, None),
-        SessionState::InTransaction => (SessionState::InTransaction, None, None),
-        SessionState::FailedTransaction => (SessionState::FailedTransaction, None, None),
-        SessionState::Running { since } => (SessionState::Running, Some(*since), None),
-        SessionState::Held { request } => (SessionState::Held, *held_since, request.as_ref()),
-        SessionState::Recording => (SessionState::Recording, None, None),
-        SessionState::WaitingForConnection => (SessionState::WaitingForConnection, None, None),
+        SessionState::Idle => (v1::SessionState::Idle, None, None),
+        SessionState::InTransaction => (v1::SessionState::InTransaction, None, None),
+        SessionState::FailedTransaction => (v1::SessionState::FailedTransaction, None, None),
+        SessionState::Running { since } => (v1::SessionState::Running, Some(*since), None),
+        SessionState::Held { request } => (v1::SessionState::Held, *held_since, request.as_ref()),
+        SessionState::Recording => (v1::SessionState::Recording, None, None),
+        SessionState::WaitingForConnection => (v1::SessionState::WaitingForConnection, None, None),
     };
     row.set_state(state);
     row.since_micros = since.unwrap_or_default().0;
@@ -148,9 +147,9 @@ mod tests {
         assert_eq!(
             rows,
             [
-                ("held", SessionState::Held),
-                ("busy", SessionState::Unspecified),
-                ("idle", SessionState::Idle)
+                ("held", v1::SessionState::Held),
+                ("busy", v1::SessionState::Unspecified),
+                ("idle", v1::SessionState::Idle)
             ]
         );
         let held = &listed.sessions[0];

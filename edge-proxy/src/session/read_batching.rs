@@ -153,7 +153,7 @@ mod tests {
         let mut room = [0; 16];
         // The first read of a connection is tried without waiting for the kernel.
         server.write_all(b"hello").await.expect("sent");
-        tcp.read(&mut room).await.expect("open");
+        assert_eq!(tcp.read(&mut room).await.expect("open"), 5);
         wake_at(&tcp, PIECE_BYTES).expect("set");
         server.write_all(b"less").await.expect("sent");
         let early = timeout(LULL * 50, tcp.read(&mut room)).await;

@@ -108,7 +108,7 @@ impl World {
 }
 
 fn settings(address: SocketAddr) -> TracingSettings {
-    TracingSettings { delay: Duration::from_millis(10), ..Settings::new(format!("http://{address}")) }
+    TracingSettings { delay: Duration::from_millis(10), ..TracingSettings::new(format!("http://{address}")) }
 }
 
 fn profile() -> SessionProfile {
@@ -281,7 +281,7 @@ async fn a_held_statement_says_what_it_waited_for() {
         assert_eq!(value(whole, key).as_deref(), Some(expected), "{key}");
     }
     assert!(value(whole, "writ.on_behalf_of").is_some_and(|list| list.contains("user:dana")));
-    assert_eq!((whole.status.clone(), value(whole, "error.type")), (None, None));
+    assert_eq!((whole.status, value(whole, "error.type")), (None, None));
     assert_eq!(value(&spans[5], "db.namespace").as_deref(), Some("orders"), "its name there");
     let mut requests = collected.requests.lock().clone();
     assert!(!holds(&requests, SECRET), "texts, values and reasons stay here");

@@ -142,7 +142,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             security_definer: false,
         }],
     )
-    .with_behind(ImplicitCode { keys: [20_000, 20_001].map(by_id).into(), ..Behind::default() });
+    .with_behind(ImplicitCode { keys: [20_000, 20_001].map(by_id).into(), ..ImplicitCode::default() });
     let found = [
         classified("customers", "id", None),
         classified("customers", "ssn", Some("pii.national_id")),

@@ -147,12 +147,12 @@ impl PgCatalog {
 
 /// Exposes `pg_catalog` to DataFusion.
 #[derive(Debug)]
-pub(crate) struct CatalogSchemaProvider;
+pub struct CatalogSchemaProvider;
 
 impl CatalogSchemaProvider {
     /// Creates the provider for a lake with these tables. Only the first call's tables are used,
     /// because all lakes have the same ones.
-    pub(crate) fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
+    pub fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
         LAKE.get_or_init(|| tables);
         Arc::new(Self)
     }

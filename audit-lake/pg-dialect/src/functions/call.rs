@@ -22,10 +22,10 @@ use crate::error::{OUT_OF_MEMORY, fault};
 use crate::values::{Decimal, PgInterval, PgType, ValueReader, PgValue, ValueWriter, PgTimeZone};
 
 /// The UDF name for functions whose results are no longer than their arguments.
-pub(crate) const PLAIN: &str = "pg";
+pub const PLAIN: &str = "pg";
 /// The UDF name for functions whose results can be longer than their arguments. Each statement has
 /// a limit for these.
-pub(crate) const GROWING: &str = "pg_growing";
+pub const GROWING: &str = "pg_growing";
 
 /// The maximum size of a string that a function returns, in bytes. A function that consumes the
 /// string may need many times as much memory.
@@ -33,10 +33,10 @@ const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The implementation of the [`PLAIN`] and [`GROWING`] UDFs.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct DispatchUdf(&'static str, Signature);
+pub struct DispatchUdf(&'static str, Signature);
 
 impl DispatchUdf {
-    pub(crate) fn both() -> [Arc<ScalarUDF>; 2] {
+    pub fn both() -> [Arc<ScalarUDF>; 2] {
         [false, true].map(udf)
     }
 }
@@ -102,12 +102,12 @@ impl ScalarUDFImpl for DispatchUdf {
 }
 
 /// Returns true if the first argument of a call names `generate_series`.
-pub(crate) fn is_series(said: &ScalarValue) -> bool {
+pub fn is_series(said: &ScalarValue) -> bool {
     said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
 }
 
 /// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
-pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
+pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
     let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
     let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
         return Err(unknown());

@@ -19,9 +19,9 @@ use std::sync::LazyLock;
 use datafusion::error::Result;
 
 pub(super) use call::CallArgs;
-pub(crate) use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
+pub use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
 pub(super) use call::{CallDescriptor, udf};
-pub(crate) use strings::in_quotes;
+pub use strings::in_quotes;
 
 use super::values::{PgType, PgValue};
 
@@ -180,8 +180,7 @@ impl FunctionEntry {
 }
 
 /// Returns the names of the functions that SQL can call by name.
-#[cfg(test)]
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+pub fn names() -> impl Iterator<Item = &'static str> {
     FUNCTIONS
         .keys()
         .map(String::as_str)

@@ -236,7 +236,7 @@ fn padded<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Quotes an identifier if SQL requires it.
-pub(crate) fn in_quotes(text: &str) -> String {
+pub fn in_quotes(text: &str) -> String {
     let is_plain = text.starts_with(|letter: char| letter.is_ascii_lowercase() || letter == '_')
         && text
             .bytes()

@@ -1,7 +1,7 @@
 //! Workarounds for DataFusion's logical optimizer rules, where those would change a query's result.
 //! `tests/lake/sql_grammar.py` generates statements that expose these cases.
 
-pub(crate) mod physical;
+pub mod physical;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 }
 
 /// Returns the rules for one optimizer pass.
-pub(crate) fn rules() -> Vec<LogicalRuleRef> {
+pub fn rules() -> Vec<LogicalRuleRef> {
     let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let spell = || own("spell_out_null_keys", spell_out_null_keys as fn(_) -> _);
     let mut rules = vec![spell()];

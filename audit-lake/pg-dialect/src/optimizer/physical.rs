@@ -47,7 +47,7 @@ impl PhysicalOptimizerRule for RewriteRule<PhysicalPlanRef> {
 }
 
 /// Returns DataFusion's physical rules, interleaved with the workarounds.
-pub(crate) fn rules() -> Vec<PhysicalRuleRef> {
+pub fn rules() -> Vec<PhysicalRuleRef> {
     let mut rules: Vec<PhysicalRuleRef> = vec![
         Arc::new(RewriteRule("pad", pad)),
         Arc::new(RewriteRule("hide_labels", hide_labels)),
@@ -94,7 +94,7 @@ impl ExecutionStrategy for FilterHints {
 
 /// Pushes `hints`, which are filters over the plan's columns, down to the file scans of an already
 /// optimized plan.
-pub(crate) fn hinted(
+pub fn hinted(
     plan: PhysicalPlanRef,
     hints: Vec<Arc<dyn PhysicalExpr>>,
     config: &ConfigOptions,
@@ -109,7 +109,7 @@ pub(crate) fn hinted(
 /// Hides the ordering and constants of its input from DataFusion, which would draw false
 /// conclusions from them.
 #[derive(Debug, Clone)]
-pub(crate) struct PropertyBarrier;
+pub struct PropertyBarrier;
 
 impl ExecutionStrategy for PropertyBarrier {
     const NAME: &'static str = "OpaqueExec";

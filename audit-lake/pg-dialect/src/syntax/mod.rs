@@ -31,7 +31,7 @@ use super::error::{fault, unsupported};
 use super::{tokens, typing};
 
 /// Returns the error for a statement that writes.
-pub(crate) fn read_only() -> DataFusionError {
+pub fn read_only() -> DataFusionError {
     fault(
         REFUSED,
         "the lake is read-only: use SELECT, EXPLAIN, SHOW, SET, COPY … TO STDOUT or a cursor",
@@ -186,7 +186,7 @@ fn text(text: impl Into<String>) -> Expr {
     Expr::value(Value::SingleQuotedString(text.into()))
 }
 
-fn number(number: impl ToString) -> Expr {
+fn number(number: impl std::fmt::Display) -> Expr {
     Expr::value(Value::Number(number.to_string(), false))
 }
 

@@ -182,7 +182,7 @@ pub(super) fn table(table: &mut TableFactor) -> Result<()> {
     let lateral = visit_expressions(&arguments, is_column).is_break();
     let (query, mut columns) = match catalog::view(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::query(view)?, Vec::new()),
-        None => rows_of(&name, arguments, is_numbered)?,
+        None => rows_of(&name, &arguments, is_numbered)?,
     };
     if let Some(first) = columns.first_mut().filter(|first| first.is_empty()) {
         *first =
@@ -233,7 +233,7 @@ fn named(table: &mut TableFactor) -> Result<()> {
 
 /// Returns the query that produces a function's rows, and its column names. An empty name means
 /// that the column is named after the table.
-fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query, Vec<String>)> {
+fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, Vec<String>)> {
     let whole = |argument: &Expr| match argument {
         Expr::Value(said) => matches!(said.value, Value::Number(..))
             .then(|| said.to_string().parse::<i64>().ok())
@@ -260,11 +260,11 @@ fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query
             vec![String::new()],
         ));
     }
-    let call = |name: &str| Expr::Function(function(name, arguments.clone()));
-    let list = |name: &str| Expr::Function(function(&format!("{MARK}{name}"), arguments.clone()));
+    let call = |name: &str| Expr::Function(function(name, arguments.to_vec()));
+    let list = |name: &str| Expr::Function(function(&format!("{MARK}{name}"), arguments.to_vec()));
     let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
-        "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.clone()),
-        "unnest" => (vec![""], arguments.clone()),
+        "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
+        "unnest" => (vec![""], arguments.to_owned()),
         _ if name.starts_with("json") && name.contains("_each") => (
             vec!["key", "value"],
             vec![

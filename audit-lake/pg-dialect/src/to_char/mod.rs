@@ -18,13 +18,19 @@ use datafusion::logical_expr::{
 
 /// Formats a date, timestamp or number with a template pattern.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ToChar {
+pub struct ToChar {
     signature: Signature,
     aliases: [String; 1],
 }
 
+impl Default for ToChar {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl ToChar {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         // DataFusion's `to_char` has this alias, and would otherwise remain reachable through it.
         let aliases = ["date_format".to_owned()];
         Self { signature: Signature::any(2, Volatility::Stable), aliases }

@@ -106,7 +106,7 @@ impl ExprContext<'_> {
             }
             ("in list", [value, items @ ..]) => self.in_list(take(value), items.to_vec()),
             ("any item" | "all items", [operator, value, list]) => self.in_array(said(operator), take(value), take(list), name == "any item"),
-            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.in_rows(said(operator), take(value), &rows.subquery, name == "any row"),
+            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.in_rows(said(operator), &take(value), &rows.subquery, name == "any row"),
             ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.matches(name, take(text), take(pattern)),
             ("+" | "-" | "*" | "/", [_, _]) => self.function(name, self.operands(arguments)?),
             _ => self.function(name, arguments),
@@ -259,9 +259,9 @@ impl ExprContext<'_> {
         }
     }
 
-    fn in_rows(self, operator: &str, value: Expr, rows: &Subquery, is_any: bool) -> Result<Expr> {
+    fn in_rows(self, operator: &str, value: &Expr, rows: &Subquery, is_any: bool) -> Result<Expr> {
         let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
-        let values = fields(&value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
+        let values = fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
         if values.len() != columns.len() {
             return Err(fault(
                 SYNTAX_ERROR,

@@ -17,7 +17,7 @@ const JSONB_VERSION: u8 = 1;
 const NULL: i32 = -1;
 
 /// Appends a length-prefixed value, as used in rows and arrays. `body` writes the value itself.
-pub(crate) fn framed(
+pub fn framed(
     value: &PgValue<'_>,
     out: &mut BytesMut,
     body: impl FnOnce(&mut BytesMut) -> Result<()>,
@@ -32,7 +32,7 @@ pub(crate) fn framed(
     Ok(())
 }
 
-pub(crate) fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
+pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
     match kind {
         PgType::Bool => out.put_u8(value.int() as u8),
         PgType::Int2 => out.put_i16(value.int() as i16),
@@ -90,7 +90,7 @@ fn write_numeric(number: Decimal, out: &mut BytesMut) {
     groups.into_iter().for_each(|group| out.put_i16(group));
 }
 
-pub(crate) fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
+pub fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
     let value = match kind {
         PgType::Bytea => return Ok(bytes.into()),
         PgType::Unknown | PgType::Text | PgType::Json => {
@@ -109,7 +109,7 @@ pub(crate) fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>
 }
 
 /// Decodes a string from the client. Rejects invalid UTF-8 and NUL bytes.
-pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
+pub fn utf8(bytes: &[u8]) -> Result<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     text.ok_or_else(|| {
         fault(

@@ -61,7 +61,7 @@ pub(crate) fn cast<'v>(
             i64::try_from(number.scaled(0)?.digits).map_err(|_| too_large())?.into()
         }
         _ if to.is_integer() => value.int().into(),
-        (_, _, K::Interval) => PgInterval { micros: value.int(), ..Interval::default() }.into(),
+        (_, _, K::Interval) => PgInterval { micros: value.int(), ..PgInterval::default() }.into(),
         _ => {
             let local = match from {
                 K::Date => value.int().saturating_mul(DAY),

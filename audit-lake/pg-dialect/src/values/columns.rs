@@ -26,7 +26,7 @@ fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 }
 
 /// Reads values from an Arrow array.
-pub(crate) struct ValueReader {
+pub struct ValueReader {
     nulls: Option<NullBuffer>,
     values: TypedColumn,
 }
@@ -46,7 +46,7 @@ enum TypedColumn {
 impl ValueReader {
     /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
     /// in them.
-    pub(crate) fn of(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
+    pub fn of(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
         let kind = PgType::of(array.data_type());
         let own = || cast(array, &kind.arrow());
         let values = match &kind {
@@ -83,7 +83,7 @@ impl ValueReader {
         Ok(Self { nulls: array.logical_nulls(), values })
     }
 
-    pub(crate) fn get(&self, row: usize) -> Result<PgValue<'_>> {
+    pub fn get(&self, row: usize) -> Result<PgValue<'_>> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(PgValue::Null);
         }

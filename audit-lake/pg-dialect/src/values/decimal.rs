@@ -16,7 +16,7 @@ pub(crate) const QUOTIENT_SCALE: u8 = 18;
 
 /// The number `digits` / 10^`scale`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Decimal {
+pub struct Decimal {
     pub(crate) digits: i128,
     pub(crate) scale: u8,
 }

@@ -15,7 +15,7 @@ pub(crate) const DAYS_PER_MONTH: i32 = 30;
 
 /// An `interval`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct PgInterval {
+pub struct PgInterval {
     pub(crate) months: i32,
     pub(crate) days: i32,
     pub(crate) micros: i64,

@@ -1,29 +1,30 @@
 //! PostgreSQL values: their types, their text and binary wire formats, and their conversion to and
 //! from Arrow arrays.
 
-pub(crate) mod binary;
+pub mod binary;
 pub(crate) mod casts;
 mod columns;
 pub(crate) mod decimal;
 pub(crate) mod interval;
 pub(crate) mod json;
 mod pg_type;
-pub(crate) mod text;
-pub(crate) mod time;
+pub mod text;
+pub mod time;
 mod zone;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-pub(crate) use columns::{ValueReader, ValueWriter};
+pub use columns::ValueReader;
+pub(crate) use columns::ValueWriter;
 pub(crate) use decimal::Decimal;
 pub(crate) use interval::PgInterval;
-pub(crate) use pg_type::PgType;
-pub(crate) use zone::PgTimeZone;
+pub use pg_type::PgType;
+pub use zone::PgTimeZone;
 
 /// A single value. Its [`PgType`] determines how to interpret it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) enum PgValue<'a> {
+pub enum PgValue<'a> {
     #[default]
     Null,
     Bool(bool),
@@ -42,7 +43,7 @@ pub(crate) enum PgValue<'a> {
 /// The accessors return zero or an empty value if the type is wrong. Callers already know the type
 /// from planning.
 impl<'a> PgValue<'a> {
-    pub(crate) fn is_null(&self) -> bool {
+    pub fn is_null(&self) -> bool {
         matches!(self, Self::Null)
     }
 
@@ -75,7 +76,7 @@ impl<'a> PgValue<'a> {
         }
     }
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
             other => other.text().as_bytes(),
@@ -89,7 +90,7 @@ impl<'a> PgValue<'a> {
         }
     }
 
-    pub(crate) fn items(&self) -> &[PgValue<'a>] {
+    pub fn items(&self) -> &[PgValue<'a>] {
         match self {
             Self::List(items) => items,
             _ => &[],
@@ -110,7 +111,7 @@ impl<'a> PgValue<'a> {
     }
 
     /// Converts to a value that owns its data.
-    pub(crate) fn owned(self) -> PgValue<'static> {
+    pub fn owned(self) -> PgValue<'static> {
         match self {
             Self::Null => PgValue::Null,
             Self::Bool(truth) => PgValue::Bool(truth),
@@ -135,7 +136,7 @@ macro_rules! values {
     )*};
 }
 
-values!(bool => Bool, i64 => Int, i32 => Int, u32 => Int, Decimal => Numeric, f64 => Float, PgInterval => PgInterval);
+values!(bool => Bool, i64 => Int, i32 => Int, u32 => Int, Decimal => Numeric, f64 => Float, PgInterval => Interval);
 values!(String => Text, &'a str => Text, Cow<'a, str> => Text, Vec<u8> => Bytes, &'a [u8] => Bytes);
 
 impl From<usize> for PgValue<'_> {

@@ -14,7 +14,7 @@ const UTC: &str = "UTC";
 
 /// A PostgreSQL type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum PgType {
+pub enum PgType {
     /// The type of NULL, a quoted literal or a parameter, until its context determines the type.
     Unknown,
     Bool,
@@ -199,13 +199,13 @@ impl PgType {
     }
 
     /// Returns the wire protocol type.
-    pub(crate) fn wire(&self) -> Type {
+    pub fn wire(&self) -> Type {
         let (.., own, list) = self.row();
         if self.item().is_some() { list } else { own }
     }
 
     /// Converts a wire protocol type. Returns `None` if the lake does not support it.
-    pub(crate) fn of_wire(wire: &Type) -> Option<Self> {
+    pub fn of_wire(wire: &Type) -> Option<Self> {
         match wire.name().strip_prefix('_') {
             Some(item) => Self::named(item).map(Self::list),
             None => Self::named(wire.name()),

@@ -12,7 +12,7 @@ use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, json};
 use crate::error::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// Formats a value. NULL becomes an empty string.
-pub(crate) fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
+pub fn write<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
     Ok(Cow::Owned(match (value, kind) {
         (PgValue::Null | PgValue::Text(_), _) => return Ok(value.text().into()),
         (PgValue::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
@@ -93,7 +93,7 @@ pub(super) fn invalid(text: &str, kind: &PgType) -> DataFusionError {
 }
 
 /// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
-pub(crate) fn read<'t>(
+pub fn read<'t>(
     text: &'t str,
     kind: &PgType,
     zone: PgTimeZone,
@@ -152,7 +152,7 @@ pub(crate) fn read<'t>(
     })
 }
 
-pub(crate) fn truth(text: &str) -> Option<bool> {
+pub fn truth(text: &str) -> Option<bool> {
     let text = text.to_ascii_lowercase();
     let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
     let (yes, no) = (says(["true", "yes", "on", "1"]), says(["false", "no", "off", "0"]));

@@ -39,7 +39,7 @@ const OFFSET_MAX: i64 = 16 * HOUR;
 
 /// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum PgTimeZone {
+pub enum PgTimeZone {
     Named(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Tz),
     /// A fixed offset, in microseconds ahead of UTC.
     Fixed(i64),
@@ -54,11 +54,11 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Tz, D::Error> {
 }
 
 impl PgTimeZone {
-    pub(crate) const UTC: Self = Self::Fixed(0);
+    pub const UTC: Self = Self::Fixed(0);
 
     /// Parses a value of the `TimeZone` setting: a name such as `Europe/Berlin`, or a POSIX
     /// specification, where `UTC+2` is two hours behind UTC.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub fn named(name: &str) -> Option<Self> {
         if name.eq_ignore_ascii_case("utc") {
             return Some(Self::UTC);
         }
@@ -86,7 +86,7 @@ impl PgTimeZone {
     }
 
     /// Returns the name that DataFusion uses for this zone.
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         match self {
             Self::Named(zone) => zone.name().to_owned(),
             Self::UTC => "UTC".to_owned(),

@@ -115,7 +115,7 @@ impl ClientConnection {
 
     async fn refuse_format(&mut self) -> io::Result<Option<ClientInput>> {
         let text = "invalid message format".to_owned();
-        self.refuse("FATAL", PgError { state: PROTOCOL_VIOLATION, text });
+        self.refuse("FATAL", &PgError { state: PROTOCOL_VIOLATION, text });
         self.flush().await.map(|()| None)
     }
 
@@ -142,7 +142,7 @@ impl ClientConnection {
         self.say(&PgWireBackendMessage::CommandComplete(CommandComplete::new(tag.to_owned())));
     }
 
-    pub(super) fn refuse(&mut self, severity: &str, fault: PgError) {
+    pub(super) fn refuse(&mut self, severity: &str, fault: &PgError) {
         let fields =
             [(b'S', severity), (b'V', severity), (b'C', fault.state.0), (b'M', &fault.text)];
         let fields = fields.map(|(kind, text)| (kind, text.replace('\0', "")));

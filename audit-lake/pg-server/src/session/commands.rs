@@ -199,7 +199,8 @@ impl CommandParser<'_> {
         let sign = if self.mark(&Token::Minus) {
             "-"
         } else {
-            self.mark(&Token::Plus).then_some("").unwrap_or_default()
+            self.mark(&Token::Plus);
+""
         };
         match self.0.peek_token().token {
             Token::SingleQuotedString(text) | Token::Number(text, _) => {

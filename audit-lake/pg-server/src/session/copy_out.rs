@@ -265,7 +265,7 @@ mod tests {
         let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
         let line = |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
         assert_eq!(line(CopyOutOptions::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
-        let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..Style::default() };
+        let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..CopyOutOptions::default() };
         assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
         assert_eq!(line(csv.clone()), "\"a,b\",,\"\",\"\"\"x\"\"\n\",t\tab\\,\\.\n");
         let other = CopyOutOptions { delimiter: Some(';'), null: Some("NULL".into()), ..csv };

@@ -168,7 +168,7 @@ fn expanded(tokens: &[Token]) -> u64 {
         match token {
             Token::LParen => {
                 let name = query.named.filter(|_| after_as);
-                outer.push(std::mem::replace(&mut query, QueryTokenCount { name, ..Query::default() }));
+                outer.push(std::mem::replace(&mut query, QueryTokenCount { name, ..QueryTokenCount::default() }));
             }
             Token::RParen => {
                 let Some(around) = outer.pop() else { continue };

@@ -126,7 +126,7 @@ impl SqlSessions {
         let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
-                client.refuse("FATAL", PgError::of(&error));
+                client.refuse("FATAL", &PgError::of(&error));
                 return client.flush().await;
             }
         };

@@ -293,7 +293,10 @@ impl Session {
         self.admit(&statement.command)?;
         let tag = match &statement.command {
             SessionCommand::Empty => {
-                return Ok(self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new())));
+                return {
+                    self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new()));
+                    Ok(())
+                };
             }
             SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
                 return Err(fault(SqlState("55000"), "this portal has run already"));
@@ -312,7 +315,10 @@ impl Session {
             SessionCommand::Query(purpose) => {
                 match (self.send(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
                     (count, _) if Some(count) == most => {
-                        return Ok(self.client.say(&Said::PortalSuspended(PortalSuspended::new())));
+                        return {
+                            self.client.say(&Said::PortalSuspended(PortalSuspended::new()));
+                            Ok(())
+                        };
                     }
                     (_, QueryPurpose::Show) => "SHOW".to_owned(),
                     (_, QueryPurpose::Explain { .. }) => "EXPLAIN".to_owned(),

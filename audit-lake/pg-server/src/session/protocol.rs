@@ -101,7 +101,7 @@ impl Session {
     /// error.
     fn settle(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
-        self.client.refuse("ERROR", PgError::of(&error));
+        self.client.refuse("ERROR", &PgError::of(&error));
         match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
             Some(block) => block.status = TransactionStatus::Error,
             None => self.end_transaction(false),

@@ -119,7 +119,7 @@ fn too_large() -> RunnerFailure {
     ))
 }
 
-fn unreachable(error: io::Error) -> RunnerFailure {
+fn unreachable(error: impl std::fmt::Display) -> RunnerFailure {
     let text = format!("no process is available to run this statement: {error}; try again later");
     RunnerFailure::Failed(fault(SYSTEM_ERROR, text))
 }
@@ -191,7 +191,7 @@ impl RunnerConnection {
                 };
                 let Ok((kind, body)) = link.next().await else { return Err(lost(lease).await) };
                 let said = (kind == OURS).then(|| serde_json::from_slice(&body)).transpose();
-                let sent = match (said.map_err(|error| unreachable(error.into()))?, &mut to) {
+                let sent = match (said.map_err(unreachable)?, &mut to) {
                     (Some(RunnerReply::Reads), Some((client, _))) => client.announce().await,
                     (Some(RunnerReply::Reads) | None, None) => Ok(()),
                     (Some(reply), _) => return Ok(reply),
@@ -258,7 +258,7 @@ impl QueryDispatcher {
 fn refusal(reply: RunnerReply) -> RunnerFailure {
     match reply {
         RunnerReply::Failed(state, text) => RunnerFailure::Failed(runner_protocol::failure(state, text)),
-        _ => unreachable(io::ErrorKind::InvalidData.into()),
+        _ => unreachable(io::ErrorKind::InvalidData),
     }
 }
 

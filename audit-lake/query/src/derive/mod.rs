@@ -33,7 +33,7 @@ use writ_lake_store::lake_view::LakeSnapshot;
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Derives the tables from the records in `range` of the lake in `lake`, and from those that were `open` before it.
-pub(crate) fn derive(
+pub fn derive(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     range: Range<u64>,
@@ -62,7 +62,7 @@ async fn rows(
         .with_disk_manager_builder(nowhere)
         .build_arc()?;
     register_stores(&runtime, lake)?;
-    let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..Snapshot::default() });
+    let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
     let new = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
         Arc::new(LakeTableProvider::of(Arc::clone(&snapshot), selection, columns::schema()))

@@ -9,7 +9,15 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{derive, over};
-use writ_lake_store::derived::*;
+use std::sync::Arc;
+use std::time::Duration;
+use arrow::array::RecordBatch;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use writ_audit::keys::{PublicKey, SigningKey};
+use writ_lake_store::delta::table::DataFile;
+use writ_lake_store::derived::{DIRECTORY, DerivedFile, OPEN_BYTES_MAX, DerivedManifest, DerivedTable, LIST, STEP_BYTES, SignedDerivedManifest, extend, merging, put, read, said, write_list};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::delta::log::{CommittedFile, DeltaLog};
 use crate::provider::{LakeTableProvider, RowSubset, register_stores};
 use writ_lake_store::records::row::{ColumnAccessRow, RecordRow, bigint};
@@ -86,7 +94,7 @@ fn records(any: &mut TestRng, count: u64) -> Vec<RecordRow> {
             // Clocks differ.
             at: bigint(1_000_000 + index * 10 + any.below(500)),
             record: vec![7; RECORD_BYTES],
-            ..Row::default()
+            ..RecordRow::default()
         };
         match any.below(50) {
             0 => {
@@ -181,7 +189,7 @@ impl FakeLakeView {
         let listed = |file: &DataFile| CommittedFile { file: file.clone(), sha256: String::new() };
         let files = files.iter().map(|file| (file.first, listed(file))).collect();
         let mut findings = Vec::new();
-        let log = DeltaLog { files, ..Log::default() };
+        let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public()];
         let said = said(self.directory(), &keys);
         check_derived(self.directory(), (said, &keys), (&log, 0), derive, &mut findings);
@@ -209,7 +217,7 @@ async fn from_records(lake: &Arc<FakeLakeView>, definition: &str) -> Vec<String>
     let runtime: Arc<RuntimeEnv> = Arc::default();
     register_stores(&runtime, lake.directory()).expect("registered");
     let snapshot =
-        Arc::new(LakeSnapshot { files: lake.files().expect("files"), ..Snapshot::default() });
+        Arc::new(LakeSnapshot { files: lake.files().expect("files"), ..LakeSnapshot::default() });
     let records = LakeTableProvider::of(snapshot, RowSubset::Records, columns::schema());
     let context = over(&runtime, 100, vec![Arc::new(records)]).expect("a session");
     lines(&context.sql(definition).await.expect("planned").collect().await.expect("run"))
@@ -426,7 +434,7 @@ async fn what_has_no_end_for_long_is_set_aside() {
         kind,
         statement_id: Some(format!("st-{id}")),
         record: vec![7; if kind == "intent" { LONG } else { RECORD_BYTES }],
-        ..Row::default()
+        ..RecordRow::default()
     };
     let begun: Vec<RecordRow> = (0..count).map(|n| row(n, "intent", n)).collect();
     let ended: Vec<RecordRow> = (0..count / 2).map(|n| row(count + n, "outcome", 2 * n)).collect();

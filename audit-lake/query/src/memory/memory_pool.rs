@@ -23,7 +23,7 @@ const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 
 /// The query memory budget, and each person's use of it.
 #[derive(Debug)]
-pub(crate) struct QueryMemoryPool {
+pub struct QueryMemoryPool {
     bytes_max: usize,
     /// The memory in use in this process.
     used_bytes: Mutex<usize>,
@@ -41,18 +41,18 @@ struct PersonMemory {
 
 /// One session's handle to its person's share of the pool.
 #[derive(Debug)]
-pub(crate) struct MemoryShare {
+pub struct MemoryShare {
     all: Arc<QueryMemoryPool>,
     name: String,
     person: Arc<PersonMemory>,
 }
 
 impl QueryMemoryPool {
-    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+    pub fn new(bytes_max: usize) -> Arc<Self> {
         Self::beside_others(bytes_max, None)
     }
 
-    pub(crate) fn beside_others(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
+    pub fn beside_others(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
         let (used_bytes, people) = Default::default();
         Arc::new(Self { bytes_max, used_bytes, account, people })
     }

@@ -8,26 +8,26 @@ use std::time::Duration;
 
 /// The limit on their total resident memory, excluding the executable, in bytes. Together with
 /// ingest, this stays below 1 GB.
-pub(crate) const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
+pub const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
 /// The resident size at which a session process or a worker restarts, in bytes.
-pub(crate) const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
+pub const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
 /// The growth of its runner below which a statement is never aborted, in bytes. This protects a
 /// small query that runs next to a large one.
-pub(crate) const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
+pub const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Resident memory sizes, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ResidentSizes {
+pub struct ResidentSizes {
     /// The size of the statement's runner, or 0 if it has not been measured yet.
-    pub(crate) own: u64,
+    pub own: u64,
     /// The total size if that runner is the largest, and 0 otherwise.
-    pub(crate) all: u64,
+    pub all: u64,
 }
 
 /// Returns a process's resident memory in bytes, excluding file-backed pages, or `None` if it is
 /// unknown.
-pub(crate) fn of(process: u32) -> Option<u64> {
+pub fn of(process: u32) -> Option<u64> {
     let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
     let (all, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
@@ -35,7 +35,7 @@ pub(crate) fn of(process: u32) -> Option<u64> {
 }
 
 /// Returns the CPU time that a process has used.
-pub(crate) fn busy(process: u32) -> Option<Duration> {
+pub fn busy(process: u32) -> Option<Duration> {
     let said = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // User and system time, counted from the end of the process name.
     let times = said.rsplit(')').next()?.split_whitespace().skip(11).take(2);
@@ -55,7 +55,7 @@ impl MemoryBaseline {
 }
 
 /// Waits until a statement that starts now must be aborted for its memory use.
-pub(crate) async fn outgrown(sizes: impl Fn() -> ResidentSizes) {
+pub async fn outgrown(sizes: impl Fn() -> ResidentSizes) {
     let mut least = MemoryBaseline(u64::MAX);
     while !least.is_outgrown(sizes()) {
         tokio::time::sleep(LOOK_EVERY).await;

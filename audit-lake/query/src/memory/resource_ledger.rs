@@ -15,21 +15,21 @@ use std::path::PathBuf;
 
 /// The maximum number of runners. If more people query at once, they share a runner and are all
 /// affected if it is killed.
-pub(crate) const RUNNERS_MAX: usize = 12;
+pub const RUNNERS_MAX: usize = 12;
 
 /// The environment variable that gives a runner its slot and the ledger's path.
-pub(crate) const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
+pub const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
 /// The environment variable that gives a session process its slot and the ledger's path.
-pub(crate) const SESSIONS_VARIABLE: &str = "WRIT_LAKE_SESSIONS";
+pub const SESSIONS_VARIABLE: &str = "WRIT_LAKE_SESSIONS";
 /// The slot of the session process that serves auditors.
-pub(crate) const OF_AUDITORS: usize = 0;
+pub const OF_AUDITORS: usize = 0;
 const NUMBER_BYTES: usize = size_of::<u64>();
 /// The size of all runners' slots for one resource, in bytes.
 const ROW_BYTES: usize = RUNNERS_MAX * NUMBER_BYTES;
 
 /// A shared resource, measured in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum SharedResource {
+pub enum SharedResource {
     Memory,
     Disk,
     /// The resident memory of a session process and its runners. The lake keeps a separate ledger
@@ -39,34 +39,34 @@ pub(crate) enum SharedResource {
 
 /// The ledger file, owned by the process that starts the runners. They inherit it.
 #[derive(Debug)]
-pub(crate) struct ResourceLedger(File);
+pub struct ResourceLedger(File);
 
 /// One runner's slot in the ledger.
 #[derive(Debug)]
-pub(crate) struct LedgerSlot {
+pub struct LedgerSlot {
     file: File,
     place: usize,
 }
 
 impl ResourceLedger {
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         let file = File::from(memfd_create("ledger", MemfdFlags::empty())?);
         file.write_all_at(&[0; (SharedResource::Resident as usize + 1) * ROW_BYTES], 0)?;
         Ok(Self(file))
     }
 
     /// Returns the name by which [`LedgerSlot::open`] opens the slot `place`.
-    pub(crate) fn name(&self, place: usize) -> String {
+    pub fn name(&self, place: usize) -> String {
         format!("{place} {}", reach(&self.0).display())
     }
 
     /// Returns the usage of the runner in slot `place`.
-    pub(crate) fn of(&self, place: usize, what: SharedResource) -> u64 {
+    pub fn of(&self, place: usize, what: SharedResource) -> u64 {
         read(&self.0, what)[place]
     }
 
     /// Clears the slot of a runner that has exited.
-    pub(crate) fn clear(&self, place: usize) {
+    pub fn clear(&self, place: usize) {
         write(&self.0, place, SharedResource::Memory, 0);
         write(&self.0, place, SharedResource::Disk, 0);
     }
@@ -85,28 +85,28 @@ fn write(file: &File, place: usize, what: SharedResource, bytes: u64) {
 }
 
 impl LedgerSlot {
-    pub(crate) fn open(name: &str) -> io::Result<Self> {
+    pub fn open(name: &str) -> io::Result<Self> {
         let (place, path) = name.split_once(' ').unwrap_or_default();
         let place = place.parse().map_err(io::Error::other)?;
         Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, place })
     }
 
-    pub(crate) fn place(&self) -> usize {
+    pub fn place(&self) -> usize {
         self.place
     }
 
-    pub(crate) fn set(&self, what: SharedResource, bytes: u64) {
+    pub fn set(&self, what: SharedResource, bytes: u64) {
         write(&self.file, self.place, what, bytes);
     }
 
     /// Returns the total usage of all other slots.
-    pub(crate) fn of_others(&self, what: SharedResource) -> u64 {
+    pub fn of_others(&self, what: SharedResource) -> u64 {
         let places = read(&self.file, what).into_iter().enumerate();
         places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()
     }
 }
 
 /// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
-pub(crate) fn reach(file: &File) -> PathBuf {
+pub fn reach(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }

@@ -32,7 +32,7 @@ const QUICK: Duration = Duration::from_millis(1);
 
 /// The spill file factory of one process.
 #[derive(Debug, Clone)]
-pub(crate) struct SpillManager {
+pub struct SpillManager {
     /// Creates the files, and accounts for them until they are deleted.
     disk: Arc<DiskManager>,
     /// Locked during disk I/O, so that a process has only one write in flight, however many threads
@@ -81,7 +81,7 @@ impl UnsyncedFiles {
 
 impl SpillManager {
     /// Spills under `directory`, or under the temporary directory if it is `None`.
-    pub(crate) fn new(directory: Option<PathBuf>) -> Result<Self> {
+    pub fn new(directory: Option<PathBuf>) -> Result<Self> {
         let mode = directory.map(|it| DiskManagerMode::Directories(vec![it])).unwrap_or_default();
         let disk = DiskManager::builder().with_mode(mode);
         let disk = disk.with_max_temp_directory_size(SPILL_BYTES_MAX).build()?;
@@ -94,7 +94,7 @@ impl SpillManager {
 
     /// Limits this process to three quarters of the space that `of_others` leaves, and returns the
     /// bytes that it uses.
-    pub(crate) fn beside(&self, of_others: u64) -> u64 {
+    pub fn beside(&self, of_others: u64) -> u64 {
         let room = SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3;
         let _has_a_disk = self.disk.set_max_temp_directory_size(room);
         self.disk.used_disk_space()
@@ -212,7 +212,7 @@ mod tests {
     use futures::TryStreamExt;
 
     use super::*;
-    use writ_lake_store::records::write_throttle::tests::{MUCH_BYTES, is_bounded, piles_up};
+    use writ_testkit::dirty_pages::{is_bounded, piles_up};
     use crate::memory::memory_pool::QueryMemoryPool;
 
     fn written(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
@@ -284,13 +284,13 @@ mod tests {
     #[test]
     fn little_waits_for_the_disk_however_it_is_spread_over_files() {
         for files in [1, 7, 100] {
-            let bytes = vec![7; MUCH_BYTES / files];
+            let bytes = vec![7; 5 * DIRTY_BYTES_MAX / files];
             let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
             let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
             let ours = |at: &Path| of_queries(at, &spill(at));
-            assert!(is_bounded(|at| close_last(at, all(ours(at)))), "{files} files");
+            assert!(is_bounded(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))), "{files} files");
             assert!(
-                piles_up(|at| close_last(at, all(spill(at).disk))),
+                piles_up(DIRTY_BYTES_MAX, |at| close_last(at, all(spill(at).disk))),
                 "the control: the engine's own"
             );
         }

@@ -35,7 +35,7 @@ fn row(n: i64) -> RecordRow {
         rows: (any % 7 != 0).then_some(any),
         tls: (any % 5 != 0).then_some(any % 4 == 0),
         facts: (n >= FILE_ROWS).then(|| format!("f{}", any % 2)),
-        ..Row::default()
+        ..RecordRow::default()
     }
 }
 
@@ -71,7 +71,7 @@ fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
         }
     };
     let files = Arc::new((0..).zip(rows.chunks(FILE_ROWS as usize)).map(file).collect());
-    let snapshot = Arc::new(LakeSnapshot { files, ..Snapshot::default() });
+    let snapshot = Arc::new(LakeSnapshot { files, ..LakeSnapshot::default() });
     let config = config().with_batch_size(at_once).with_target_partitions(2);
     let [read, kept] = [(); 2].map(|()| SessionContext::new_with_config(config.clone()));
     register_stores(&read.runtime_env(), lake.path()).expect("known");

@@ -23,17 +23,17 @@ const INDEX_BYTES: usize = 32;
 
 /// The result of measuring a statement's joins.
 #[derive(Debug)]
-pub(crate) struct JoinMeasurement {
+pub struct JoinMeasurement {
     /// A plan that builds on the smaller side of each join, or `None` if neither side of some join
     /// fits in memory.
-    pub(crate) plan: Option<Arc<dyn ExecutionPlan>>,
+    pub plan: Option<Arc<dyn ExecutionPlan>>,
     /// The largest average row size of any batch, in bytes.
-    pub(crate) row_bytes: usize,
+    pub row_bytes: usize,
 }
 
 /// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
 /// in a recursive query, is left as written.
-pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
+pub async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
     let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
     scales.state.config_mut().options_mut().optimizer.join_reordering = false;

@@ -1,6 +1,7 @@
 //! Pins all tables of a statement to one snapshot. Otherwise each scan would see the lake at a
 //! different time, and a row could appear in two tables or in none.
 
+use crate::lake_error::from_store;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
@@ -30,7 +31,7 @@ impl AnalyzerRule for PinSnapshot {
 
 /// Pins the plan's scans to the snapshot `now`. If `now` is `None`, sets it to the current
 /// snapshot.
-pub(crate) fn at_one_moment(
+pub fn at_one_moment(
     plan: LogicalPlan,
     now: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
@@ -57,7 +58,7 @@ fn shown(mut scan: TableScan, now: &mut Option<Arc<LakeSnapshot>>) -> Result<Tra
     };
     let snapshot = match now {
         Some(now) => Arc::clone(now),
-        None => Arc::clone(now.insert(Arc::new(lake.snapshot()?))),
+        None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store)?))),
     };
     scan.source = provider_as_source(Arc::new(files.at(snapshot)));
     Ok(Transformed::yes(LogicalPlan::TableScan(scan)))

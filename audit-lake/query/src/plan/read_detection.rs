@@ -10,7 +10,7 @@ use datafusion::prelude::SessionConfig;
 
 /// A per-session flag that every scan of the lake sets.
 #[derive(Debug, Default)]
-pub(crate) struct LakeReadFlag(AtomicBool);
+pub struct LakeReadFlag(AtomicBool);
 
 impl LakeReadFlag {
     /// Notes that the session with this configuration reads the lake, or is about to.
@@ -21,19 +21,19 @@ impl LakeReadFlag {
         }
     }
 
-    pub(crate) fn set(&self) {
+    pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
     /// Installs a new flag in the configuration, and returns it.
-    pub(crate) fn of(config: &mut SessionConfig) -> Arc<Self> {
+    pub fn of(config: &mut SessionConfig) -> Arc<Self> {
         let asking = Arc::<Self>::default();
         config.set_extension(Arc::clone(&asking));
         asking
     }
 
     /// Clears the flag, and returns true if it was set.
-    pub(crate) fn take(&self) -> bool {
+    pub fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
 }

@@ -57,7 +57,7 @@ const SHORT: &[&str] = &[
 
 /// Returns the batch size for a statement whose SQL and parameters total `bytes`. Each constant is
 /// repeated for every row of a batch.
-pub(crate) fn rows_at_once(bytes: usize) -> usize {
+pub fn rows_at_once(bytes: usize) -> usize {
     (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, ROWS_AT_ONCE)
 }
 

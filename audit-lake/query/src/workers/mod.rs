@@ -3,7 +3,7 @@
 //! Workers are processes on other machines that read the lake's files and run parts of a plan. They
 //! are only an optimization: the lake itself runs any query that they cannot.
 
-pub(crate) mod plan_codec;
+pub mod plan_codec;
 mod planner;
 mod streams;
 
@@ -40,7 +40,7 @@ const LOST_FOR: Duration = Duration::from_secs(30);
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// The version that workers must have, because plans are not portable between versions.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The configuration of a lake's workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct WorkerPoolConfig {
 
 impl WorkerPoolConfig {
     /// Returns the workers' URLs. The error names the first invalid address.
-    pub(crate) fn urls(&self) -> Result<Vec<Url>, LakeError> {
+    pub fn urls(&self) -> Result<Vec<Url>, LakeError> {
         let url = |address: &String| {
             let url = Url::parse(&format!("https://{address}")).ok();
             let has_port = address.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
@@ -68,7 +68,7 @@ impl WorkerPoolConfig {
 /// The SHA-256 of the key of each enrolled lake and worker, by its name.
 type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
 
-fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
+pub fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
     let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
     lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
 }
@@ -76,7 +76,7 @@ fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
 /// The addresses and credentials needed to reach the workers. The lake sends them to its SQL
 /// process, which has no connection to the control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WorkerRoster {
+pub struct WorkerRoster {
     team: WorkerPoolConfig,
     certificate_pem: String,
     key_pem: String,
@@ -93,7 +93,7 @@ impl std::fmt::Debug for WorkerRoster {
 impl WorkerRoster {
     /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
     /// is renewed or a node is enrolled or removed (C6).
-    pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
+    pub fn follow<F: Fn(Self) + Send + 'static>(
         team: WorkerPoolConfig,
         followed: &FollowerHandle,
         tell: F,
@@ -141,7 +141,7 @@ impl WorkerRoster {
 
 /// The connections to the workers, from a lake or from another worker.
 #[derive(Debug, Default)]
-pub(crate) struct WorkerPool(Mutex<WorkerPoolState>);
+pub struct WorkerPool(Mutex<WorkerPoolState>);
 
 #[derive(Debug, Default)]
 struct WorkerPoolState {
@@ -153,8 +153,8 @@ struct WorkerPoolState {
 
 impl WorkerPool {
     /// Replaces the roster, and discards all existing connections.
-    pub(crate) fn set(&self, roster: WorkerRoster) {
-        *self.0.lock() = WorkerPoolState { roster, ..Ways::default() };
+    pub fn set(&self, roster: WorkerRoster) {
+        *self.0.lock() = WorkerPoolState { roster, ..WorkerPoolState::default() };
     }
 
     fn share_bytes(&self) -> usize {
@@ -215,7 +215,7 @@ impl WorkerPool {
 }
 
 /// Adapts the worker connections to `datafusion-distributed`.
-struct WorkerChannelResolver(Arc<WorkerPool>);
+pub struct WorkerChannelResolver(pub Arc<WorkerPool>);
 
 #[async_trait]
 impl ChannelResolver for WorkerChannelResolver {

@@ -29,7 +29,7 @@ const SETTINGS_HEADER: &str = "writ-settings";
 
 /// The session settings that a serialized plan does not contain.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct PlanSettings {
+pub struct PlanSettings {
     rows_at_once: usize,
     /// The limits of the bounded functions, which are serialized only by name.
     bounds: FunctionSizeLimits,
@@ -49,13 +49,13 @@ impl PlanSettings {
     }
 
     /// Reads the settings that came with a plan.
-    pub(super) fn received(headers: &HeaderMap) -> Result<Self> {
+    pub fn received(headers: &HeaderMap) -> Result<Self> {
         let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
         serde_json::from_slice(said).map_err(external)
     }
 
     /// Builds the session in which a worker decodes and runs the plan.
-    pub(super) fn session(
+    pub fn session(
         &self,
         mut session: SessionStateBuilder,
         functions: &[Arc<ScalarUDF>],

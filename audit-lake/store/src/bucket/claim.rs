@@ -16,7 +16,7 @@ const COPY_OF: &str = "copy-of";
 
 /// Claims `bucket` for the lake in `lake`, and returns the lake's key. Creates the key if the lake
 /// is new.
-pub(crate) fn claim(
+pub fn claim(
     bucket: Option<&Bucket>,
     lake: &Path,
     key_file: &Path,

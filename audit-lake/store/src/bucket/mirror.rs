@@ -34,7 +34,7 @@ const SAID_EVERY_FILES: usize = 100;
 
 /// Synchronizes a lake's directory with its bucket.
 #[derive(Debug)]
-pub(crate) struct BucketMirror {
+pub struct BucketMirror {
     bucket: Arc<Bucket>,
     lake: PathBuf,
     key: Arc<SigningKey>,
@@ -56,7 +56,7 @@ pub(crate) struct BucketMirror {
 impl BucketMirror {
     /// Downloads every file that `lake` lacks, except data files. The bucket must have been
     /// [claimed](super::claim) with `key`.
-    pub(crate) fn join(
+    pub fn join(
         bucket: Arc<Bucket>,
         lake: PathBuf,
         key: Arc<SigningKey>,
@@ -292,7 +292,7 @@ impl BucketMirror {
 
     /// Brings the bucket up to date. An object that is missing locally is deleted only if another
     /// file supersedes it, so losing the disk deletes nothing.
-    pub(crate) fn follow(&self, shared: &LakeState) -> Result<(), StoreError> {
+    pub fn follow(&self, shared: &LakeState) -> Result<(), StoreError> {
         let mut changing = self.changing.lock();
         self.check_is_newest()?;
         let newer = SupersedingFiles::of(&self.upload(&mut changing)?);
@@ -318,7 +318,7 @@ impl BucketMirror {
     }
 
     /// Syncs the bucket periodically until `stop` is cancelled.
-    pub(crate) async fn keep_up(self: Arc<Self>, shared: Arc<LakeState>, stop: CancellationToken) {
+    pub async fn keep_up(self: Arc<Self>, shared: Arc<LakeState>, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
             let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
             if let Ok(Err(error)) =
@@ -331,7 +331,7 @@ impl BucketMirror {
 
     /// Waits until another lake has written what this one was about to write. This lake then writes
     /// nothing more.
-    pub(crate) async fn superseded(&self) -> StoreError {
+    pub async fn superseded(&self) -> StoreError {
         self.superseded.cancelled().await;
         self.why_superseded()
     }

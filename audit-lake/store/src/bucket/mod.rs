@@ -5,7 +5,7 @@
 //! bucket.
 
 mod claim;
-mod fetch;
+pub mod fetch;
 mod layout;
 mod mirror;
 mod object;
@@ -24,9 +24,9 @@ use object_store::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-pub(crate) use claim::claim;
+pub use claim::claim;
 pub use fetch::fetch;
-pub(crate) use mirror::BucketMirror;
+pub use mirror::BucketMirror;
 use object::SignedObject;
 use diagnostics::{NO_BUCKET, check_endpoint, explain};
 

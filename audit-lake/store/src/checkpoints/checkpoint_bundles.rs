@@ -208,7 +208,7 @@ impl Iterator for CheckpointFileIter {
 }
 
 /// A lazy iterator over all checkpoints of a lake, oldest first. It tolerates concurrent bundling.
-pub(crate) struct CheckpointIter {
+pub struct CheckpointIter {
     lake: PathBuf,
     /// The next number; smaller ones were returned.
     next: u64,
@@ -217,7 +217,7 @@ pub(crate) struct CheckpointIter {
 }
 
 /// Returns an iterator over all checkpoints of the lake in `lake`.
-pub(crate) fn all(lake: &Path) -> Result<CheckpointIter, StoreError> {
+pub fn all(lake: &Path) -> Result<CheckpointIter, StoreError> {
     Ok(CheckpointIter { lake: lake.to_owned(), next: 0, parts: parts(lake)?.into(), reading: None })
 }
 
@@ -285,7 +285,7 @@ pub(crate) fn sealing(
 }
 
 /// Returns a lake's latest checkpoint.
-pub(crate) fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
+pub fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
     let Some(part) = parts(lake)?.into_iter().max_by_key(|part| *part.numbers.end()) else {
         return Ok(None);
     };

@@ -1,9 +1,9 @@
 //! Signed checkpoint files, `checkpoints/NNNNNNNNNNNNNNNNNNNN.json`. Each holds human-readable
 //! fields and the exact signed bytes. Older checkpoints are in [bundles](crate::checkpoints::checkpoint_bundles).
 
-pub(crate) mod checkpoint_bundles;
+pub mod checkpoint_bundles;
 pub mod keys;
-pub(crate) mod sealing;
+pub mod sealing;
 
 use std::io::Write;
 use std::path::Path;

@@ -13,7 +13,7 @@ use crate::lake_state::LakeState;
 use crate::delta::table::LakePosition;
 
 /// Signs and writes the checkpoints of one lake.
-pub(crate) struct CheckpointWriter {
+pub struct CheckpointWriter {
     pub(crate) lake: String,
     pub(crate) key: Arc<SigningKey>,
     mirror: Option<Arc<BucketMirror>>,
@@ -22,7 +22,7 @@ pub(crate) struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    pub(crate) fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
+    pub fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
         Self { lake, key, mirror, doubt: None }
     }
 

@@ -41,47 +41,47 @@ pub(crate) const MISSING_NAMED_MAX: usize = 100;
 
 /// A data file in the log, with its committed SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CommittedFile {
-    pub(crate) file: DataFile,
-    pub(crate) sha256: String,
+pub struct CommittedFile {
+    pub file: DataFile,
+    pub sha256: String,
 }
 
 /// The environments for which each source has written records.
-pub(crate) type SourceEnvironments = BTreeMap<String, BTreeSet<String>>;
+pub type SourceEnvironments = BTreeMap<String, BTreeSet<String>>;
 
 /// The table state that results from replaying the commits.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DeltaLog {
+pub struct DeltaLog {
     /// The table's id, which is also the lake's id.
-    pub(crate) lake: String,
+    pub lake: String,
     /// The table's `metaData` action. `schema` is its column version.
-    pub(crate) metadata: Value,
-    pub(crate) schema: u32,
+    pub metadata: Value,
+    pub schema: u32,
     /// The last commit's version.
-    pub(crate) version: u64,
+    pub version: u64,
     /// The SHA-256 of the last commit's file; `None`: there are no commits.
-    pub(crate) last: Option<String>,
+    pub last: Option<String>,
     /// The visible files, by their first record.
-    pub(crate) files: BTreeMap<u64, CommittedFile>,
+    pub files: BTreeMap<u64, CommittedFile>,
     /// Files that were replaced, and are no longer visible.
-    pub(crate) merged: Vec<String>,
+    pub merged: Vec<String>,
     /// The lake's position after the last commit.
-    pub(crate) position: LakePosition,
+    pub position: LakePosition,
     /// The change in position at the end of each visible file, keyed by record count.
-    pub(crate) steps: BTreeMap<u64, LakePosition>,
+    pub steps: BTreeMap<u64, LakePosition>,
     /// The proof for the records that retention has deleted, if any.
-    pub(crate) retired: Option<SignedRetirement>,
+    pub retired: Option<SignedRetirement>,
     /// The erasure orders. The verifier checks their signatures.
-    pub(crate) erased: Vec<SignedErasure>,
+    pub erased: Vec<SignedErasure>,
     /// The environments of each source. `None` if only earlier versions, which did not record them,
     /// have written commits.
-    pub(crate) served: Option<SourceEnvironments>,
+    pub served: Option<SourceEnvironments>,
     /// The highest checkpoint number in any commit.
-    pub(crate) checkpoint: u64,
+    pub checkpoint: u64,
     /// The problems found in the log.
-    pub(crate) findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
     /// Files in the log directory that interrupted writes left behind.
-    pub(crate) leftovers: Vec<String>,
+    pub leftovers: Vec<String>,
 }
 
 /// The name of commit `version`'s file.
@@ -90,12 +90,12 @@ pub(crate) fn commit_name(version: u64) -> String {
 }
 
 /// The SHA-256 in hexadecimal.
-pub(crate) fn sha256(bytes: &[u8]) -> String {
+pub fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
 /// The names in a directory, sorted.
-pub(crate) fn names(directory: &Path) -> std::io::Result<Vec<String>> {
+pub fn names(directory: &Path) -> std::io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         names.push(entry?.file_name().to_string_lossy().into_owned());

@@ -20,7 +20,7 @@ use crate::lake_view::LakeView;
 
 /// Reads a lake that another process writes.
 #[derive(Debug)]
-pub(crate) struct LogFollower {
+pub struct LogFollower {
     directory: PathBuf,
     key: PublicKey,
     seen: Mutex<FollowerState>,
@@ -35,14 +35,14 @@ struct FollowerState {
 
 impl LogFollower {
     /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
-    pub(crate) fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
+    pub fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
         let records = directory.join(table::DIRECTORY);
         let seen = Mutex::new(FollowerState::begin(&records)?);
         Ok(Self { directory: directory.to_owned(), key, seen })
     }
 
     /// Reads any new commits.
-    pub(crate) fn catch_up(&self) -> Result<(), StoreError> {
+    pub fn catch_up(&self) -> Result<(), StoreError> {
         self.seen.lock().catch_up(&self.directory.join(table::DIRECTORY))
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod actions;
 pub(crate) mod delta_checkpoints;
-pub(crate) mod log;
-pub(crate) mod log_follower;
+pub mod log;
+pub mod log_follower;
 pub(crate) mod log_maintenance;
 pub(crate) mod snapshots;
 pub mod table;

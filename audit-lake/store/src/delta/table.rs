@@ -128,7 +128,7 @@ impl LakePosition {
 
 /// The change that a commit makes.
 #[derive(Debug, Clone)]
-pub(crate) enum TableChange {
+pub enum TableChange {
     /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
     /// environments that are new for a source.
     Append { added: CommittedFile, position: LakePosition, sources: BTreeSet<String>, served: SourceEnvironments },
@@ -170,7 +170,7 @@ pub struct RecordsTable {
     /// reading them.
     merged: Vec<(Instant, String)>,
     /// The time for which replaced files are kept.
-    pub(crate) merged_kept: Duration,
+    pub merged_kept: Duration,
     /// The bucket mirror, to which commits are written first.
     mirror: Option<Arc<BucketMirror>>,
 }
@@ -186,10 +186,10 @@ pub struct OpenedTable {
     pub position: LakePosition,
     /// The schema upgrade to commit first, if an earlier version created the table with fewer
     /// columns.
-    pub(crate) upgrade: Option<TableChange>,
+    pub upgrade: Option<TableChange>,
 }
 
-pub(crate) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_ {
+pub fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_ {
     |source| StoreError::File { path: path.to_owned(), source }
 }
 
@@ -238,7 +238,7 @@ impl RecordsTable {
 
     /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
     /// have all files.
-    pub(crate) fn mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
+    pub fn mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
         mirror.complete(&self.log)?;
         self.mirror = Some(mirror);
         Ok(())
@@ -251,27 +251,27 @@ impl RecordsTable {
     }
 
     /// Returns the signed proof for the records that retention has deleted.
-    pub(crate) fn retired(&self) -> Option<&SignedRetirement> {
+    pub fn retired(&self) -> Option<&SignedRetirement> {
         self.log.retired.as_ref()
     }
 
     /// Returns the erasure orders.
-    pub(crate) fn erased(&self) -> &[SignedErasure] {
+    pub fn erased(&self) -> &[SignedErasure] {
         &self.log.erased
     }
 
     /// The visible files, in lake order.
-    pub(crate) fn listed(&self) -> impl Iterator<Item = &CommittedFile> {
+    pub fn listed(&self) -> impl Iterator<Item = &CommittedFile> {
         self.log.files.values()
     }
 
     /// Deletes all replaced files now. There must be no concurrent readers.
-    pub(crate) fn remove_replaced(&mut self) {
+    pub fn remove_replaced(&mut self) {
         self.remove_merged(Duration::ZERO);
     }
 
     /// Returns the environments of each source, or `None` if the commits predate that field.
-    pub(crate) fn served(&self) -> Option<&SourceEnvironments> {
+    pub fn served(&self) -> Option<&SourceEnvironments> {
         self.log.served.as_ref()
     }
 
@@ -291,7 +291,7 @@ impl RecordsTable {
     }
 
     /// Returns the table's directory.
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         &self.directory
     }
 
@@ -319,7 +319,7 @@ impl RecordsTable {
 
     /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
     /// number. After an error, call [`RecordsTable::settle`] to learn whether it took effect.
-    pub(crate) fn commit(
+    pub fn commit(
         &mut self,
         change: TableChange,
         checkpoint: u64,

@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::delta::table::file_error;
 
 /// The number of single-step parts that are merged into one.
-pub(super) const MERGE_PARTS: usize = 16;
+pub const MERGE_PARTS: usize = 16;
 /// The maximum time span of a merged part, in microseconds. Retention deletes its records together,
 /// when the newest has expired.
 const MERGE_SPAN_US: i64 = 7 * 24 * 3_600 * 1_000_000;

@@ -8,8 +8,8 @@
 //! statements and sessions were open where the tables begin. The manifest is therefore signed with
 //! the checkpoint key.
 
-mod merging;
-pub(crate) mod tables;
+pub mod merging;
+pub mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -33,21 +33,21 @@ use crate::records::value_sizes::LongValueSizes;
 use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::records::{columns, data_files};
 
-pub(crate) use tables::{Deriver, OpenRecords, DerivedRows, plain};
+pub use tables::{Deriver, OpenRecords, DerivedRows, plain};
 
 /// The directory of the derived tables, next to that of the records.
-pub(crate) const DIRECTORY: &str = "derived";
+pub const DIRECTORY: &str = "derived";
 /// The manifest file.
-pub(crate) const LIST: &str = "tables.json";
+pub const LIST: &str = "tables.json";
 /// The domain-separation prefix of the signed manifest.
 const CONTEXT: &[u8] = b"writ derived tables v1\n";
 /// The size of the records that one step derives and holds in memory, in bytes.
-const STEP_BYTES: u64 = 16 * 1024 * 1024;
+pub const STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// The smallest step size. A failed step is retried at half the size, down to this.
 const STEP_BYTES_MIN: u64 = 1024 * 1024;
 /// The size above which the records of open statements and sessions are set aside, instead of being
 /// reread in every step.
-pub(crate) const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
+pub const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The interval between checks for a due step.
 const STEP_EVERY: Duration = Duration::from_secs(1);
 /// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
@@ -63,7 +63,7 @@ const UNPACKED_TIMES: u64 = 5;
 /// A derived table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum DerivedTable {
+pub enum DerivedTable {
     /// Statements that have ended.
     Statements,
     /// The columns that statements accessed.
@@ -95,21 +95,21 @@ impl DerivedTable {
 
 /// A file of a derived table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DerivedFile {
-    pub(crate) path: String,
-    pub(crate) size_bytes: u64,
-    pub(crate) sha256: String,
-    pub(crate) rows: u64,
-    #[serde(default, skip_serializing_if = "Long::is_none")]
-    pub(crate) long: LongValueSizes,
+pub struct DerivedFile {
+    pub path: String,
+    pub size_bytes: u64,
+    pub sha256: String,
+    pub rows: u64,
+    #[serde(default, skip_serializing_if = "LongValueSizes::is_none")]
+    pub long: LongValueSizes,
 }
 
 /// The derived files for a contiguous range of records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DerivedPart {
+pub struct DerivedPart {
     /// The end index (exclusive) of each step that built this part. The first step starts where the
     /// previous part ends.
-    pub(crate) steps: Vec<u64>,
+    pub steps: Vec<u64>,
     /// The receive time of its newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
     /// The records that were open at its start, or `None` if nothing precedes it.
@@ -117,7 +117,7 @@ pub(crate) struct DerivedPart {
     /// The number of files that had been set aside at its start.
     pub(crate) aside: u64,
     /// A file for each table of [`DerivedTable::OF_PARTS`].
-    pub(crate) files: BTreeMap<DerivedTable, DerivedFile>,
+    pub files: BTreeMap<DerivedTable, DerivedFile>,
 }
 
 impl DerivedPart {
@@ -133,18 +133,18 @@ impl DerivedPart {
 
 /// The manifest of all derived tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DerivedManifest {
+pub struct DerivedManifest {
     /// A hash of the SQL that derived the tables. Tables with a different hash are ignored and
     /// rebuilt.
-    projection: String,
+    pub projection: String,
     /// The lake index of the first covered record. Retention has deleted earlier ones.
-    pub(crate) begin: u64,
+    pub begin: u64,
     /// The number of files ever set aside, including deleted ones.
-    aside: u64,
-    pub(crate) parts: Vec<DerivedPart>,
+    pub aside: u64,
+    pub parts: Vec<DerivedPart>,
     /// The files of open records. Each step reads and replaces the last one; the earlier ones are
     /// set aside.
-    pub(crate) open: Vec<DerivedFile>,
+    pub open: Vec<DerivedFile>,
 }
 
 impl Default for DerivedManifest {
@@ -161,13 +161,13 @@ impl Default for DerivedManifest {
 
 impl DerivedManifest {
     /// The lake index after the last record that is in the tables.
-    pub(crate) fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.parts.last().map_or(self.begin, DerivedPart::end)
     }
 
     /// Returns a table's files, newest first, because most queries are about recent rows. Skips
     /// files whose rows all come from records before lake index `least`.
-    pub(crate) fn files(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
+    pub fn files(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
         let parts = self.parts.iter().rev().take_while(|part| part.end() > least);
         match table {
             DerivedTable::Open => self.open.iter().rev().collect(),
@@ -217,7 +217,7 @@ impl DerivedManifest {
 
 /// The manifest as it is stored.
 #[derive(Serialize, Deserialize)]
-struct SignedDerivedManifest {
+pub struct SignedDerivedManifest {
     derived: DerivedManifest,
     /// The signature by the lake's checkpoint key, in hexadecimal.
     signature: String,
@@ -229,7 +229,7 @@ impl SignedDerivedManifest {
         Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
 
-    fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
+    pub fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
         let signature = hex::encode(key.sign(&Self::bytes(&derived)?));
         Ok(Self { derived, signature })
     }
@@ -243,7 +243,7 @@ impl SignedDerivedManifest {
 
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
-pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
+pub fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
     let path = lake.join(DIRECTORY).join(LIST);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
@@ -266,7 +266,7 @@ pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, S
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
-pub(crate) fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
+pub fn read(lake: &Path, key: PublicKey) -> DerivedManifest {
     said(lake, &[key]).unwrap_or_else(|reason| {
         tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
         DerivedManifest::default()
@@ -292,7 +292,7 @@ fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
 /// The current time, and the time since which records have waited if nothing was derived yet. Both
 /// are in microseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct DeriveTimes {
+pub struct DeriveTimes {
     pub(crate) begun: i64,
     pub(crate) now: i64,
 }
@@ -301,7 +301,7 @@ pub(crate) struct DeriveTimes {
 /// too long. Returns true if it derived any.
 ///
 /// Only the lake's own process may call this, and never concurrently.
-pub(crate) fn extend(
+pub fn extend(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     bytes: u64,
@@ -369,7 +369,7 @@ fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>,
     reader.map(|batch| again(batch?)).collect()
 }
 
-fn put(directory: &Path, table: DerivedTable, rows: RecordBatch) -> Result<DerivedFile, StoreError> {
+pub fn put(directory: &Path, table: DerivedTable, rows: RecordBatch) -> Result<DerivedFile, StoreError> {
     let (count, schema) = (rows.num_rows() as u64, rows.schema());
     write(directory, table, count, schema, [Ok(rows)])
 }
@@ -398,7 +398,7 @@ fn write(
 
 /// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
 /// exist.
-fn write_list(directory: &Path, derived: &DerivedManifest, key: &SigningKey) -> Result<(), StoreError> {
+pub fn write_list(directory: &Path, derived: &DerivedManifest, key: &SigningKey) -> Result<(), StoreError> {
     let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
     let signed =
         SignedDerivedManifest::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
@@ -447,7 +447,7 @@ fn unnamed(directory: &Path, derived: &DerivedManifest) -> Result<Vec<PathBuf>, 
 }
 
 /// Returns the records that were open where the derived tables begin.
-pub(crate) fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
+pub fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
     let derived = read(lake, key);
     let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
     before.map_or(Ok(Vec::new()), |before| read_open(&lake.join(DIRECTORY), before))
@@ -455,11 +455,11 @@ pub(crate) fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBat
 
 /// Deletes everything derived from the records at lake index `from` and later, including the files.
 /// There must be no concurrent readers.
-pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
+pub fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
     let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
     let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
-        (None, _) => derived = DerivedManifest { begin: derived.begin, ..Derived::default() },
+        (None, _) => derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() },
         (Some(first), Some(next)) => {
             // Restore the open files as they were when the next part was built.
             derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
@@ -487,7 +487,7 @@ fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
 
 /// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
 /// records.
-pub(crate) async fn keep_up(
+pub async fn keep_up(
     lake: Arc<LakeState>,
     key: Arc<SigningKey>,
     clock: Clock,

@@ -20,11 +20,11 @@ use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 /// files, and the records that were open before the range.
 ///
 /// Storage takes this function as an argument so that it does not depend on the query engine.
-pub(crate) type Deriver =
+pub type Deriver =
     fn(&Path, &Arc<Vec<DataFile>>, Range<u64>, OpenRecords) -> Result<DerivedRows, StoreError>;
 
 /// Selects statements or sessions that have ended, or never will because their process is gone.
-pub(crate) const ENDED: &str = r#"
+pub const ENDED: &str = r#"
 SELECT s.* FROM ({all}) s
 LEFT JOIN (
   SELECT source, max(lake_index) AS last FROM records WHERE kind = 'source_started' GROUP BY source
@@ -51,10 +51,10 @@ const PAIRS: [[&str; 3]; 2] =
     [["intent", "outcome", "statement_id"], ["session_opened", "session_closed", "session_id"]];
 
 /// Selects the latest receive time. Files of earlier versions have none, so it falls back to `at`.
-pub(crate) const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
+pub const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
 
 /// A sort order that clusters the accesses to each column.
-pub(crate) const ACCESS_ORDER: &str = r#"
+pub const ACCESS_ORDER: &str = r#"
 ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation, tag, masked"#;
 
 /// Returns a hash of the column version and of all SQL that derives the tables.
@@ -65,28 +65,28 @@ pub(super) fn projection() -> String {
 
 /// The records of statements and sessions that were open at some lake index.
 #[derive(Debug, Default)]
-pub(crate) struct OpenRecords {
-    pub(crate) records: Vec<RecordBatch>,
+pub struct OpenRecords {
+    pub records: Vec<RecordBatch>,
     /// True if other open records were set aside. Their end records may still arrive.
-    pub(crate) are_aside: bool,
+    pub are_aside: bool,
 }
 
 /// The rows that a range of records adds to each table.
 #[derive(Debug)]
-pub(crate) struct DerivedRows {
+pub struct DerivedRows {
     /// For each table of [`DerivedTable::OF_PARTS`].
-    pub(crate) parts: BTreeMap<DerivedTable, RecordBatch>,
+    pub parts: BTreeMap<DerivedTable, RecordBatch>,
     /// All records that are still open. They replace the previous open records.
-    pub(crate) open: RecordBatch,
+    pub open: RecordBatch,
     /// True if `open` is too large to reread in every step. It is then set aside, and the next step
     /// starts with no open records.
-    pub(crate) is_aside: bool,
+    pub is_aside: bool,
     /// The receive time of the newest record, in microseconds of Unix time.
-    pub(crate) newest: i64,
+    pub newest: i64,
 }
 
 /// Returns the schema as files store it: names and types only, all nullable.
-pub(crate) fn plain(schema: &Schema) -> SchemaRef {
+pub fn plain(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter();
     let fields = fields.map(|field| Field::new(field.name(), field.data_type().clone(), true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
@@ -94,7 +94,7 @@ pub(crate) fn plain(schema: &Schema) -> SchemaRef {
 
 /// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
 /// start is missing.
-pub(crate) fn open_records_sql(are_aside: bool) -> String {
+pub fn open_records_sql(are_aside: bool) -> String {
     let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });
     let of = |sql: &str, [begin, end, id]: [&str; 3]| {
         sql.replace("{begin}", begin).replace("{end}", end).replace("{id}", id)

@@ -4,9 +4,9 @@
 //! Order: receive → check → Parquet → commit → acknowledge.
 
 pub(crate) mod record_validation;
-pub(crate) mod source_cache;
+pub mod source_cache;
 pub(crate) mod rewrite_task;
-pub(crate) mod peer;
+pub mod peer;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +24,6 @@ use writ_model::ids::EnvironmentName;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
 
-use crate::ingest::record_validation;
 use crate::error::{IngestError, StoreError};
 use crate::ingest::source_cache::SourceCache;
 use crate::lake_state::LakeState;
@@ -72,7 +71,7 @@ pub trait IngestPort: Send + Sync {
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
 }
 
-pub(crate) struct QueuedAppend {
+pub struct QueuedAppend {
     source: String,
     /// The environment that the source serves, if known.
     serves: Option<EnvironmentName>,
@@ -111,7 +110,7 @@ impl PendingCommit {
 
 impl IngestHandle {
     /// Returns the lake's shared state.
-    pub(crate) fn shared(&self) -> &Arc<LakeState> {
+    pub fn shared(&self) -> &Arc<LakeState> {
         &self.shared
     }
 
@@ -127,7 +126,7 @@ impl IngestHandle {
     }
 
     /// Queues records with a short commit delay, because a client is waiting for them.
-    pub(crate) async fn submit_soon(
+    pub async fn submit_soon(
         &self,
         source: &str,
         framed: Vec<ChainedRecord>,
@@ -218,7 +217,7 @@ impl StagedBytes {
 }
 
 /// The only task that writes to the table.
-pub(crate) struct IngestWriter {
+pub struct IngestWriter {
     table: RecordsTable,
     shared: Arc<LakeState>,
     sealing: CheckpointWriter,
@@ -240,21 +239,21 @@ pub(crate) struct IngestWriter {
 }
 
 /// The state and dependencies from which a writer is built.
-pub(crate) struct WriterParts {
-    pub(crate) table: RecordsTable,
-    pub(crate) position: LakePosition,
-    pub(crate) shared: Arc<LakeState>,
-    pub(crate) known: SourceCache,
-    pub(crate) sealing: CheckpointWriter,
-    pub(crate) clock: Clock,
-    pub(crate) cadence: CommitIntervals,
+pub struct WriterParts {
+    pub table: RecordsTable,
+    pub position: LakePosition,
+    pub shared: Arc<LakeState>,
+    pub known: SourceCache,
+    pub sealing: CheckpointWriter,
+    pub clock: Clock,
+    pub cadence: CommitIntervals,
     /// The receive time of the last committed records.
-    pub(crate) received: Timestamp,
-    pub(crate) retiring: RetentionScheduler,
+    pub received: Timestamp,
+    pub retiring: RetentionScheduler,
 }
 
 /// Creates the ingest handle and the writer. The caller runs [`IngestWriter::run`] in a separate task.
-pub(crate) fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
+pub fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
     let WriterParts { table, position, shared, known, sealing, clock, cadence, .. } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let room = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
@@ -283,7 +282,7 @@ pub(crate) fn writer(parts: WriterParts) -> (IngestHandle, IngestWriter, mpsc::R
 }
 
 /// Runs blocking disk I/O without stalling the other tasks on this thread.
-pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
+pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
@@ -300,7 +299,7 @@ async fn until(at: Option<Instant>) {
 
 impl IngestWriter {
     /// Runs until every [`IngestHandle`] is dropped, then commits and seals the remaining records.
-    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) -> Result<(), StoreError> {
+    pub async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) -> Result<(), StoreError> {
         self.let_go();
         loop {
             tokio::select! {

@@ -9,11 +9,11 @@ use writ_node::peer::{PeerIdentity, PeerRole};
 pub(crate) const CONTROL_PLANE_PREFIX: &str = "control-plane:";
 
 /// The prefix of the source name under which a lake records its own queries.
-pub(crate) const LAKE_PREFIX: &str = "lake:";
+pub const LAKE_PREFIX: &str = "lake:";
 
 /// Returns a peer's source name: an edge's name, or `control-plane:ID`. Returns `None` if the peer
 /// may not ship records.
-pub(crate) fn source_of(peer: &PeerIdentity) -> Option<String> {
+pub fn source_of(peer: &PeerIdentity) -> Option<String> {
     match peer.role {
         PeerRole::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
         PeerRole::ControlPlane => Some(format!("{CONTROL_PLANE_PREFIX}{}", peer.name)),
@@ -29,13 +29,13 @@ fn is_reserved(name: &str) -> bool {
 ///
 /// An edge has several streams while one process takes over from another. The control plane gets a
 /// new stream when its log is replaced by another copy.
-pub(crate) fn may_ship_as(certified: &str, said: &str) -> bool {
+pub fn may_ship_as(certified: &str, said: &str) -> bool {
     is_stream_of(said, certified)
 }
 
 /// The reason why a peer with a valid certificate may not ship records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ShipRefusal {
+pub enum ShipRefusal {
     /// The lake has no configuration yet.
     #[error("the lake has no configuration yet and cannot check enrolments; try again")]
     NoConfiguration,
@@ -49,7 +49,7 @@ pub(crate) enum ShipRefusal {
 
 /// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
 /// enrolled: only the holder of the CA key can issue their certificates.
-pub(crate) fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), ShipRefusal> {
+pub fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), ShipRefusal> {
     if peer.role == PeerRole::ControlPlane {
         return Ok(());
     }

@@ -21,7 +21,7 @@ struct CachedSource {
 
 /// The cached state of each source, by name.
 #[derive(Debug, Default)]
-pub(crate) struct SourceCache {
+pub struct SourceCache {
     sources: HashMap<String, CachedSource>,
     /// The environments that no commit has recorded yet.
     unsaid: SourceEnvironments,
@@ -29,13 +29,13 @@ pub(crate) struct SourceCache {
 
 impl SourceCache {
     /// Creates a cache from the environments that the log records for each source.
-    pub(crate) fn new(served: SourceEnvironments) -> Self {
-        let source = |(name, environments)| (name, CachedSource { environments, ..Source::default() });
+    pub fn new(served: SourceEnvironments) -> Self {
+        let source = |(name, environments)| (name, CachedSource { environments, ..CachedSource::default() });
         Self { sources: served.into_iter().map(source).collect(), unsaid: SourceEnvironments::new() }
     }
 
     /// Creates a cache from environments that no commit has recorded yet.
-    pub(crate) fn unsaid(served: SourceEnvironments) -> Self {
+    pub fn unsaid(served: SourceEnvironments) -> Self {
         Self { unsaid: served.clone(), ..Self::new(served) }
     }
 

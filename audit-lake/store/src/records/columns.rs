@@ -96,7 +96,7 @@ fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAcc
 }
 
 /// Returns the number of columns in files of this version.
-pub(crate) fn count_of(version: u32) -> usize {
+pub fn count_of(version: u32) -> usize {
     // The nested column is in neither list.
     COLUMNS.len() + 1 + later(version).count()
 }

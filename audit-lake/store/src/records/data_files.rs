@@ -65,7 +65,7 @@ impl Write for HashingWriter {
 
 /// Writes the records `first` to `first + count - 1` to a new, uncommitted file in `directory`.
 /// Removes the file on failure.
-pub(crate) fn write(
+pub fn write(
     directory: &Path,
     (first, count): (u64, u64),
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
@@ -234,7 +234,7 @@ impl CopyableRowGroups {
 }
 
 /// Returns the total length of the canonical bytes of a batch's records.
-pub(crate) fn bytes_of_records(batch: &RecordBatch) -> u64 {
+pub fn bytes_of_records(batch: &RecordBatch) -> u64 {
     let records = batch.column_by_name(columns::RECORD_COLUMN);
     let records = records.and_then(|records| records.as_any().downcast_ref::<BinaryArray>());
     let lengths = |records: &BinaryArray| {
@@ -245,7 +245,7 @@ pub(crate) fn bytes_of_records(batch: &RecordBatch) -> u64 {
 }
 
 /// Reads `files` in the table's `directory` in order, in batches.
-pub(crate) fn read<'a>(
+pub fn read<'a>(
     directory: &'a Path,
     files: &'a [DataFile],
 ) -> impl Iterator<Item = Result<RecordBatch, StoreError>> + 'a {
@@ -264,7 +264,7 @@ pub(crate) fn read<'a>(
 }
 
 /// Returns the batch size for reading a file, in records.
-pub(crate) fn part_records(file: &DataFile) -> usize {
+pub fn part_records(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
     usize::try_from(records).unwrap_or(1).min(file.long.rows_at_once())
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_finished_is_gone() {
         let directory = tempfile::tempdir().expect("a directory");
-        let rows = [RecordRow { record: vec![7; 100], ..Row::default() }];
+        let rows = [RecordRow { record: vec![7; 100], ..RecordRow::default() }];
         let part = || Ok(columns::batch(&rows).expect("a batch"));
         let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
         let full = || Err(StoreError::State("the disk is full".to_owned()));
@@ -313,7 +313,7 @@ mod tests {
         for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
             let row = |lake_index| {
                 let record = (0..record_bytes).map(|_| rand::random()).collect();
-                RecordRow { lake_index, kind: "intent", record, ..Row::default() }
+                RecordRow { lake_index, kind: "intent", record, ..RecordRow::default() }
             };
             let rows: Vec<RecordRow> = (0..300).map(row).collect();
             let file = |(number, rows): (u64, &[RecordRow])| {

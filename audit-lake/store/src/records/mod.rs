@@ -2,8 +2,8 @@
 
 pub mod columns;
 pub(crate) mod compaction;
-pub(crate) mod data_files;
-pub(crate) mod empty_strings;
+pub mod data_files;
+pub mod empty_strings;
 pub mod row;
 pub mod value_sizes;
-pub(crate) mod write_throttle;
+pub mod write_throttle;

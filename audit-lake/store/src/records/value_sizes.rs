@@ -36,21 +36,21 @@ impl LongValueSizes {
     }
 
     /// Combines these sizes with those of other rows.
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub fn and(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
     }
 
     /// Returns the total size of the long values, in bytes.
-    pub(crate) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         self.bytes
     }
 
-    pub(crate) fn is_none(&self) -> bool {
+    pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 
     /// Returns the largest batch size that is safe for any subset of the rows.
-    pub(crate) fn rows_at_once(self) -> usize {
+    pub fn rows_at_once(self) -> usize {
         let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
         rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
     }
@@ -78,7 +78,7 @@ mod tests {
     use crate::records::row::RecordRow;
 
     fn of(lengths: &[usize]) -> LongValueSizes {
-        let row = |bytes: &usize| RecordRow { record: vec![7; *bytes], ..Row::default() };
+        let row = |bytes: &usize| RecordRow { record: vec![7; *bytes], ..RecordRow::default() };
         LongValueSizes::of(
             &crate::records::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>()).expect("a batch"),
         )

@@ -1,7 +1,7 @@
 //! Retention: deletes expired records, oldest first. A legal hold overrides it. Each deletion
 //! leaves a signed proof, from which all later records can still be verified.
 
-pub(crate) mod retention_clock;
+pub mod retention_clock;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub struct RetentionConfig {
 
 impl RetentionConfig {
     /// Returns the rule as it is written to the audit record.
-    pub(crate) fn as_recorded(&self) -> RetentionRule {
+    pub fn as_recorded(&self) -> RetentionRule {
         RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
     }
 
@@ -58,7 +58,7 @@ impl RetentionConfig {
 
 /// Schedules the checks for expired records.
 #[derive(Debug)]
-pub(crate) struct RetentionScheduler {
+pub struct RetentionScheduler {
     rule: RetentionConfig,
     calendar: RetentionClock,
     uptime: Uptime,
@@ -67,7 +67,7 @@ pub(crate) struct RetentionScheduler {
 }
 
 impl RetentionScheduler {
-    pub(crate) fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
+    pub fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
         Self { rule, calendar, uptime, looked: None }
     }
 

@@ -49,7 +49,7 @@ impl Uptime {
         Self::new(move || begun.elapsed())
     }
 
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         (self.0)()
     }
 }
@@ -62,7 +62,7 @@ struct RetentionClockFile {
 
 /// The retention clock: the time up to which this lake trusts the system clock.
 #[derive(Debug)]
-pub(crate) struct RetentionClock {
+pub struct RetentionClock {
     path: PathBuf,
     reached: Timestamp,
     /// The process uptime at the last advance.
@@ -74,7 +74,7 @@ pub(crate) struct RetentionClock {
 impl RetentionClock {
     /// Resumes from the state file in the key directory `private`. Without one, starts from `now`
     /// or the time of the last checkpoint, whichever is earlier.
-    pub(crate) fn open(
+    pub fn open(
         private: &Path,
         uptime: Duration,
         now: Timestamp,

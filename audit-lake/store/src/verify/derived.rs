@@ -20,7 +20,7 @@ use crate::delta::table::DataFile;
 /// Derives the tables again and compares them, starting with the first part that has records after
 /// `begun`. `said` is the manifest, which must be read before `log` because the lake may be
 /// running.
-pub(crate) fn check(
+pub fn check(
     lake: &Path,
     (said, keys): (Result<DerivedManifest, String>, &[PublicKey]),
     (log, begun): (&DeltaLog, u64),
@@ -188,7 +188,7 @@ fn found(lake: &Path, stored: &DerivedFile, schema: &Arc<Schema>) -> Result<Reco
     if sha256(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {LIST} says"));
     }
-    let (batches, claims) = records::decode(bytes, schema)?;
+    let (batches, claims) = records::decode(&bytes, schema)?;
     claims?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
     if found.num_rows() as u64 != stored.rows {

@@ -18,8 +18,7 @@ use writ_audit::keys::PublicKey;
 use writ_audit::checkpoint::SignedCheckpoint;
 use writ_model::time::Timestamp;
 
-#[cfg(test)]
-pub(crate) use derived::check as check_derived;
+pub use derived::check as check_derived;
 pub use finding::Finding;
 
 use crate::delta::{delta_checkpoints, log, snapshots, table};
@@ -187,7 +186,7 @@ pub fn verify_lake(
         findings: std::mem::take(&mut log.findings),
         files: log.files.len() as u64,
         checkpoints: seals.count(),
-        ..Report::default()
+        ..VerifyReport::default()
     };
     report.findings.append(&mut seals.findings);
     seals.check_known(log.checkpoint, &report.lake, &mut report.findings);

@@ -155,7 +155,7 @@ fn read(table: &Path, CommittedFile { file, sha256 }: &CommittedFile) -> FileRea
     if found != *sha256 {
         altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
     }
-    let rows = match decode(bytes, &columns::schema_of(file.schema)) {
+    let rows = match decode(&bytes, &columns::schema_of(file.schema)) {
         Ok((rows, Ok(()))) => Some(rows),
         Ok((rows, Err(reason))) => {
             altered(reason);
@@ -411,7 +411,7 @@ fn broken(error: &ChainError) -> String {
 pub(super) type DecodedFile = (Vec<RecordBatch>, Result<(), String>);
 
 /// Reads a file that should have the schema `expected`.
-pub(super) fn decode(bytes: Bytes, expected: &Schema) -> Result<DecodedFile, String> {
+pub(super) fn decode(bytes: &Bytes, expected: &Schema) -> Result<DecodedFile, String> {
     let text = |error: &dyn std::fmt::Display| format!("it cannot be read: {error}");
     let read = || {
         // Read it as queries do, locating pages by the page index.
@@ -421,7 +421,7 @@ pub(super) fn decode(bytes: Bytes, expected: &Schema) -> Result<DecodedFile, Str
         let (metadata, schema) = (Arc::clone(reader.metadata()), Arc::clone(reader.schema()));
         let reader = reader.build().map_err(|error| text(&error))?;
         let batches = reader.collect::<Result<Vec<_>, _>>().map_err(|error| text(&error))?;
-        let claims = parquet_metadata::check(&bytes, &metadata, &schema, &batches, expected);
+        let claims = parquet_metadata::check(bytes, &metadata, &schema, &batches, expected);
         Ok((batches, claims))
     };
     // The Parquet reader panics on some damaged files. Report that as a finding.

@@ -127,7 +127,7 @@ async fn silence_costs_nothing_and_keeps_nobody_out() {
     assert_eq!(service.psql_ok(&["SELECT 1"]).await.trim(), "1");
     let before = resident_bytes();
     let mut silent = Vec::new();
-    for _ in 0..pg::LOGINS_MAX + 20 {
+    for _ in 0..writ_lake_pg_server::LOGINS_MAX + 20 {
         silent.push(TcpStream::connect(service.running.sql_address()).await.expect("connected"));
     }
     let in_time = tokio::time::timeout(Duration::from_secs(10), service.psql_ok(&["SELECT 1"]));

@@ -17,7 +17,7 @@ use crate::support::source::{Source, intent, outcome};
 pub const SECRET: &str = "hunter2";
 
 pub fn of_lee() -> ErasureFilter {
-    ErasureFilter { principal: "user:lee".parse().ok(), ..Selection::default() }
+    ErasureFilter { principal: "user:lee".parse().ok(), ..ErasureFilter::default() }
 }
 
 /// A statement of Lee's with a secret in it, which has not ended, between two of others.
@@ -79,7 +79,7 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     let (before, parts) = (check(&files), files_of(&files.lake().join("derived"), "parquet"));
     assert!(with_secret(&files.lake()) > 3, "the control: in records and in what was derived");
     let tally = erase(&files.config(QUICK), of_lee()).await;
-    assert_eq!(tally, Ok(ErasureCounts { erasable: 3, ..Tally::default() }));
+    assert_eq!(tally, Ok(ErasureCounts { erasable: 3, ..ErasureCounts::default() }));
     assert_eq!(with_secret(&files.lake()), 0);
     assert!(parts.iter().any(|file| file.exists()), "what came before is not derived again");
     let after = check(&files);

@@ -35,7 +35,7 @@ async fn only_what_is_asked_for_is_read_and_it_is_held_against_a_checkpoint() {
     let check = |hours: Option<i64>| -> VerifyReport {
         let progress = |done, all| heard.set((done, all));
         let since = hours.map(|hours| Timestamp(NOW.0 + hours * HOUR_US));
-        let extent = VerifyOptions { since, progress: &progress, ..Extent::default() };
+        let extent = VerifyOptions { since, progress: &progress, ..VerifyOptions::default() };
         verify_with(&files.lake(), &[files.public()], extent).expect("verified")
     };
     for (hours, skipped) in [(None, 0), (Some(-1), 0), (Some(0), 4), (Some(2), 12), (Some(9), 16)] {

@@ -355,7 +355,7 @@ async fn a_kept_checkpoint_shows_a_lake_that_was_rolled_back_with_its_checkpoint
     std::fs::remove_file(&commit_files(&files)[3]).expect("removed");
     assert!(check(&files).is_intact(), "nothing in the lake itself can show this");
     let keys: [PublicKey; 1] = [files.public()];
-    let report = verify_with(&files.lake(), &keys, VerifyOptions { kept: &[kept], ..Extent::default() })
+    let report = verify_with(&files.lake(), &keys, VerifyOptions { kept: &[kept], ..VerifyOptions::default() })
         .expect("verified");
     let expected = [
         Finding::CheckpointMissing { number: 3 },

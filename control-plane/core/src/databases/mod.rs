@@ -21,6 +21,7 @@ pub const DATABASES_MAX: usize = 10_000;
 /// A command that acts on environments or databases.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "values are few and short-lived")]
 pub enum DatabaseCommand {
     SetEnvironment {
         environment: Environment,

@@ -14,7 +14,7 @@ pub(crate) struct LazyPattern {
 
 macro_rules! pattern {
     ($name:ident, $source:expr) => {
-        pub(crate) static $name: $self::LazyPattern = $self::LazyPattern::new(
+        pub(crate) static $name: $crate::detectors::pattern::LazyPattern = $crate::detectors::pattern::LazyPattern::new(
             $source,
             std::sync::LazyLock::new(|| regex::Regex::new($source).ok()),
         );

@@ -105,7 +105,7 @@ pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
             Some(run) if run.last().is_some_and(|last| text.get(last.end..start) == Some(" ")) => {
                 run.push(start..end);
             }
-            _ => runs.push(vec![start..end]),
+            _ => runs.push(std::iter::once(start..end).collect()),
         }
     }
     let word = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();

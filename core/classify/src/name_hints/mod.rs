@@ -7,7 +7,6 @@ use std::sync::LazyLock;
 
 use crate::name_hints::phrases::PhraseMatcher;
 use crate::tags::DataCategory;
-use crate::name_hints::translations;
 
 /// Splits a name into words: `shippingAddress_2` → `shipping`, `address`, `2`.
 pub(crate) fn words(name: &str) -> Vec<String> {

@@ -49,7 +49,7 @@ fn tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
         table(3, "bills", &["visitor"]),
     ];
     let catalog = Catalog::new(150_000, tables.to_vec(), vec![]);
-    let catalog = catalog.with_behind(ImplicitCode { keys, ..Behind::default() });
+    let catalog = catalog.with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
     let columns = tables.iter().flat_map(|t| t.columns.iter().map(move |c| (t, c)));
     let mut findings: Vec<ColumnClassification> = columns
         .map(|(t, c)| {

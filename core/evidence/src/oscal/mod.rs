@@ -104,7 +104,7 @@ fn time(at: Moment) -> String {
     format!("{at}Z")
 }
 
-fn property(name: &str, value: impl ToString) -> Value {
+fn property(name: &str, value: impl std::fmt::Display) -> Value {
     json!({"ns": NAMESPACE, "name": name, "value": value.to_string()})
 }
 

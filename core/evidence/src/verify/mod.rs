@@ -80,7 +80,7 @@ pub struct VerificationReport {
 }
 
 impl VerificationReport {
-    fn add(&mut self, file: &str, what: impl ToString) {
+    fn add(&mut self, file: &str, what: impl std::fmt::Display) {
         self.findings.push(VerificationFailure { file: file.to_owned(), what: what.to_string() });
     }
 }

@@ -157,6 +157,7 @@ impl Lake {
         self.records.push(StoredRecord { index, leaf: leaf(&bytes), bytes: Some(bytes) });
     }
 
+#[expect(clippy::needless_pass_by_value, reason = "callers pass a `json!` literal")]
     pub(crate) fn event(&mut self, kind: &str, actor: &str, payload: Value) {
         self.events += 1;
         let event = ControlEvent {

@@ -87,7 +87,7 @@ impl Analyzer<'_> {
             self.keeping(keeping, |walk| walk.rows_of_command(found.as_ref(), command));
             self.over(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
-                    walk.push(RangeEntry { source: RangeSource::Known(added.clone()), ..Entry::derived("") });
+                    walk.push(RangeEntry { source: RangeSource::Known(added.clone()), ..RangeEntry::derived("") });
                 }
                 if let Some(definition) = command.def.as_deref_mut() {
                     // Existing rows get values of this type.

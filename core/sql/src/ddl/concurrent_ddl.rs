@@ -378,7 +378,7 @@ impl Analyzer<'_> {
             }
             ("plpgsql", Some(text)) => {
                 let own = vec![RangeEntry::derived(name)];
-                self.plpgsql(text, Some(&argument_names(create)), own, &names)?
+                self.plpgsql(text, Some(&argument_names(create)), &own, &names)?
             }
             _ => return None,
         };
@@ -499,10 +499,10 @@ fn argument_names(create: &pb::CreateFunctionStmt) -> Vec<String> {
 /// Returns the scope of a new function's arguments, which the function's name may qualify.
 fn arguments(name: &str, create: &pb::CreateFunctionStmt) -> QueryLevel {
     let named = argument_names(create);
-    let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..Entry::derived(a) });
+    let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..RangeEntry::derived(a) });
     let mut entries: Vec<Rc<RangeEntry>> = rows.map(Rc::new).collect();
-    entries.push(Rc::new(RangeEntry { source: RangeSource::Known(named), ..Entry::derived(name) }));
-    QueryLevel { entries, ..Level::default() }
+    entries.push(Rc::new(RangeEntry { source: RangeSource::Known(named), ..RangeEntry::derived(name) }));
+    QueryLevel { entries, ..QueryLevel::default() }
 }
 
 /// Returns a reason for each replacement that would make other statements read data that is masked

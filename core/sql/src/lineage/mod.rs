@@ -122,7 +122,7 @@ impl<'a> LineagePass<'a> {
             return None;
         }
         let query = parse::parse_query(definition).ok()?;
-        let names = NameContext { search_path: Vec::new(), ..Names::default() };
+        let names = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let mut pass = LineagePass::new(self.catalog, &names, self.into);
         pass.depth = self.depth + 1;
         pass.work = self.work;

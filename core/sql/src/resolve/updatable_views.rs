@@ -92,7 +92,7 @@ impl Analyzer<'_> {
         let [Node { node: Some(NodeEnum::RangeVar(from)) }] = select.from_clause.as_slice() else {
             return None;
         };
-        let of_definition = NameContext { search_path: Vec::new(), ..Names::default() };
+        let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
         let changed = std::mem::replace(&mut self.names_changed, false);
         self.view_depth += 1;

@@ -65,7 +65,7 @@ impl Analyzer<'_> {
         }
         let mut select = parse::parse_query(definition)?;
         // The definition's names do not follow the session's search path: see `resolve`.
-        let of_definition = NameContext { search_path: Vec::new(), ..Names::default() };
+        let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
         if self.bodies.session.is_none() {
             self.bodies.session = Some(NameContext::clone(&names));

@@ -198,7 +198,7 @@ impl Analyzer<'_> {
             "plpgsql" if !body.trigger => {
                 let names = self.names_inside(function, body, false)?;
                 let own = vec![RangeEntry::derived(&function.name)];
-                self.plpgsql(body.body.as_deref()?, Some(&body.arguments), own, &names)
+                self.plpgsql(body.body.as_deref()?, Some(&body.arguments), &own, &names)
             }
             _ => None,
         }?;
@@ -400,11 +400,11 @@ pub(crate) fn reads_alike(text: &str) -> bool {
 /// Returns the scope of a function's arguments, which the function's name may qualify.
 fn arguments(function: &Function, body: &FunctionBody) -> QueryLevel {
     let named: Vec<String> = body.arguments.iter().filter(|a| !a.is_empty()).cloned().collect();
-    let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..Entry::derived(a) });
+    let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..RangeEntry::derived(a) });
     let mut entries: Vec<RangeEntry> = rows.collect();
-    entries.push(RangeEntry { source: RangeSource::Known(named), ..Entry::derived(&function.name) });
+    entries.push(RangeEntry { source: RangeSource::Known(named), ..RangeEntry::derived(&function.name) });
     let entries = entries.into_iter().map(Rc::new).collect();
-    QueryLevel { entries, ..Level::default() }
+    QueryLevel { entries, ..QueryLevel::default() }
 }
 
 fn union(a: &StatementFacts, b: &StatementFacts) -> StatementFacts {

@@ -45,7 +45,7 @@ impl Analyzer<'_> {
             Some(relation) => RangeEntry::relation(catalog, relation, alias, true),
             None => RangeEntry::derived(alias),
         };
-        self.plpgsql(text, None, vec![row("new"), row("old")], names)
+        self.plpgsql(text, None, &[row("new"), row("old")], names)
     }
 
     /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
@@ -56,7 +56,7 @@ impl Analyzer<'_> {
         &mut self,
         text: &str,
         arguments: Option<&[String]>,
-        given: Vec<RangeEntry>,
+        given: &[RangeEntry],
         names: &NameContext,
     ) -> Option<Rc<StatementFacts>> {
         let levels = limits::check(text).ok()?;
@@ -71,9 +71,9 @@ impl Analyzer<'_> {
             entries.extend(given.iter().cloned());
             entries.iter_mut().for_each(|entry| entry.unqualified = false);
             let variables = body.variables.iter().cloned().collect();
-            entries.push(RangeEntry { source: RangeSource::Known(variables), ..Entry::derived("") });
+            entries.push(RangeEntry { source: RangeSource::Known(variables), ..RangeEntry::derived("") });
             let entries = entries.into_iter().map(Rc::new).collect();
-            below.levels.push(QueryLevel { entries, has_variables: true, ..Level::default() });
+            below.levels.push(QueryLevel { entries, has_variables: true, ..QueryLevel::default() });
             below.code_words(text);
             body.pieces.iter().all(|piece| below.piece(piece))
         })

@@ -133,7 +133,7 @@ fn writes_by_words(
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
-    let tokens = derived_columns::tokens(text.get(..derived::BODY_BYTES_MAX).unwrap_or(text));
+    let tokens = derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
     let followed = audit_triggers::FunctionWriteCache::default();
     let code = audit_triggers::TriggerBodyScan { catalog, own, arguments, tokens: &tokens, followed: &followed };
     let columns = code.stored().into_iter().flat_map(|stored| stored.columns);

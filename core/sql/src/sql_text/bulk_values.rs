@@ -208,7 +208,7 @@ mod tests {
         );
         // As do a few of each kind, wherever NULLs are.
         let word = |null: bool| if null { "NULL" } else { "'a''b'" };
-        let mixed = |n: u32| format!("({n}, {}, {})", word(n % 3 == 0), word(n % 7 == 0));
+        let mixed = |n: u32| format!("({n}, {}, {})", word(n.is_multiple_of(3)), word(n.is_multiple_of(7)));
         let short = without_repeats(&insert((0..60_000).map(mixed))).expect("shorter");
         assert!(short.contains("(0, NULL, NULL)") && short.len() < 12_000);
     }

@@ -210,7 +210,7 @@ impl Analyzer<'_> {
         let (alias, renames) = alias_of(alias);
         let sure = if renames.is_empty() { columns } else { renames };
         let name = if alias.is_empty() { name } else { alias };
-        self.push(RangeEntry { source: RangeSource::Derived(sure), ..Entry::derived(name) });
+        self.push(RangeEntry { source: RangeSource::Derived(sure), ..RangeEntry::derived(name) });
     }
 
     fn join(&mut self, join: &mut pb::JoinExpr) {
@@ -257,7 +257,7 @@ impl Analyzer<'_> {
         if let Some(alias) = &join.join_using_alias {
             let columns = parse::strings(&join.using_clause);
             let source = RangeSource::Known(columns);
-            let entry = RangeEntry { source, unqualified: false, ..Entry::derived(&alias.aliasname) };
+            let entry = RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
             self.push(entry);
         }
         if let Some(alias) = &join.alias {
@@ -331,7 +331,7 @@ impl Analyzer<'_> {
                 let target = self.masks.is_some()
                     && self.keeping.is_definition()
                     && found.kind != RelationKind::View;
-                RangeEntry { target, ..Entry::relation(self.catalog, found, &alias, only) }
+                RangeEntry { target, ..RangeEntry::relation(self.catalog, found, &alias, only) }
             }
             ResolvedRelation::System(schema) => {
                 self.masked_system(schema, &relation.relname);

@@ -153,7 +153,7 @@ impl LimitScanner<'_> {
         self.at += 1;
         let NestingGroup { set_operators, tokens, inner, earlier } = self.group;
         self.group =
-            NestingGroup { set_operators, earlier: earlier.max(tokens + inner), ..Group::default() };
+            NestingGroup { set_operators, earlier: earlier.max(tokens + inner), ..NestingGroup::default() };
         if byte == b';' {
             if self.around.is_empty() {
                 self.group = NestingGroup::default();

@@ -39,7 +39,7 @@ fn a_definition_that_changes_what_others_find_is_an_alter() {
         ("CREATE SCHEMA reporting", false),
         ("SELECT nextval('orders_id_seq')", false),
     ] {
-        let names = NameContext { role: "app".into(), ..Names::default() };
+        let names = NameContext { role: "app".into(), ..NameContext::default() };
         let found = analyze(text, &catalog(), &names);
         assert_eq!(found.facts().kinds.contains(&Kind::Alter), alters, "{text}");
     }
@@ -52,7 +52,7 @@ fn nobody_takes_the_place_of_anothers_relation() {
     let names = NameContext {
         search_path: path.clone(),
         default_path: Arc::new(DefaultSearchPath { schemas: path, missing: Vec::new() }),
-        ..Names::default()
+        ..NameContext::default()
     };
     for (text, takes) in [
         ("CREATE TABLE reporting.orders (id int)", "reporting.orders"),
@@ -83,7 +83,7 @@ fn nobody_takes_the_place_of_anothers_relation() {
 
 #[test]
 fn what_comes_with_a_schema_stands_in_it() {
-    let names = NameContext { role: "app".into(), ..Names::default() };
+    let names = NameContext { role: "app".into(), ..NameContext::default() };
     for (text, takes) in [
         ("CREATE SCHEMA AUTHORIZATION CURRENT_USER CREATE VIEW orders AS SELECT 1 AS id", "app"),
         ("CREATE SCHEMA AUTHORIZATION app CREATE TABLE orders (id int)", "app"),
@@ -100,7 +100,7 @@ fn what_comes_with_a_schema_stands_in_it() {
 fn an_extension_that_is_there_is_asked_for_in_vain() {
     let body =
         FunctionBody { oid: 30_000, extension: Some("citext".into()), ..FunctionBody::default() };
-    let behind = ImplicitCode { functions: vec![body], ..Behind::default() };
+    let behind = ImplicitCode { functions: vec![body], ..ImplicitCode::default() };
     let catalog = catalog().with_behind(behind);
     let kinds = |text: &str| analyze(text, &catalog, &NameContext::default()).facts().kinds.clone();
     for text in ["CREATE EXTENSION IF NOT EXISTS citext", "CREATE EXTENSION IF NOT EXISTS plpgsql"]

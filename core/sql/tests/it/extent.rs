@@ -29,12 +29,12 @@ fn behind() -> ImplicitCode {
             key(20_000, RelationConstraintKind::Unique, &[1]),
             key(20_010, RelationConstraintKind::Primary, &[1]),
         ],
-        ..Behind::default()
+        ..ImplicitCode::default()
     }
 }
 
 fn facts_in(catalog: &Catalog, text: &str) -> StatementFacts {
-    let names = NameContext { temp_relations: vec!["mine".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["mine".to_owned()], ..NameContext::default() };
     analyze(text, catalog, &names).facts().clone()
 }
 
@@ -189,7 +189,7 @@ fn rows_that_foreign_keys_change_along_count_too() {
     };
     let below = |along| RelationConstraint { referenced: 20_004, ..to_orders(20_010, 1, along) };
     let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
-        let behind = ImplicitCode { keys: [behind().keys, keys].concat(), ..Behind::default() };
+        let behind = ImplicitCode { keys: [behind().keys, keys].concat(), ..ImplicitCode::default() };
         facts_in(&shop::catalog().with_behind(behind), text)
     };
     let delete = "DELETE FROM orders WHERE id = 1";

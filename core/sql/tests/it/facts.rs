@@ -364,7 +364,7 @@ fn big_honest_texts_are_understood() {
 
 #[test]
 fn a_lexer_setting_that_the_parser_does_not_share_is_opaque() {
-    let names = NameContext { standard_conforming_strings: false, ..Names::default() };
+    let names = NameContext { standard_conforming_strings: false, ..NameContext::default() };
     let text = r"SELECT '\'' || ssn FROM customers --'";
     let analysis = analyze(text, &catalog(), &names);
     assert!(!analysis.facts().opaque.is_empty());

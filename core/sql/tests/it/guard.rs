@@ -148,7 +148,7 @@ fn cursors_are_known_by_name() {
 fn a_table_may_be_temporary_without_saying_so() {
     let path = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
-        ..Names::default()
+        ..NameContext::default()
     };
     for (path, schema, names) in [
         (path(&["pg_temp", "pg_temp_3", "pg_catalog", "public"]), "pg_temp", true),

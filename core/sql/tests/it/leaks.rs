@@ -297,7 +297,7 @@ fn names_mean_what_the_session_makes_them_mean() {
     let names = |path: &[&str], temporary: &[&str]| NameContext {
         search_path: path.iter().map(|s| (*s).to_owned()).collect(),
         temp_relations: temporary.iter().map(|s| (*s).to_owned()).collect(),
-        ..Names::default()
+        ..NameContext::default()
     };
     let text = "SELECT ssn FROM customers";
     assert_eq!(outcome(text, &names(&["app", "public"], &[])), "unchanged");
@@ -322,7 +322,7 @@ fn names_mean_what_the_session_makes_them_mean() {
 
 #[test]
 fn dropping_what_is_temporary_is_no_destruction() {
-    let names = NameContext { temp_relations: vec!["t".to_owned(), "u".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["t".to_owned(), "u".to_owned()], ..NameContext::default() };
     for (text, kind) in [
         ("DROP TABLE t", StatementKind::Discard),
         ("DROP TABLE IF EXISTS t, pg_temp.u", StatementKind::Discard),
@@ -354,7 +354,7 @@ fn dropping_what_is_temporary_is_no_destruction() {
 
 #[test]
 fn emptying_what_is_ones_own_destroys_nothing() {
-    let names = NameContext { temp_relations: vec!["t".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["t".to_owned()], ..NameContext::default() };
     for (text, destroys) in [
         ("TRUNCATE t", false),
         ("CREATE TEMP TABLE x (a int); INSERT INTO x VALUES (1); TRUNCATE x, t", false),

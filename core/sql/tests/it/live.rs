@@ -234,7 +234,7 @@ fn system_masks() -> ColumnMasks {
 fn all_understood(server: &PostgresServer, texts: &[String]) {
     let (catalog, masks) = (server.catalog(), system_masks());
     // pg_dump sets an empty search path first.
-    let names = NameContext { search_path: vec!["public".to_owned()], ..Names::default() };
+    let names = NameContext { search_path: vec!["public".to_owned()], ..NameContext::default() };
     let mut script = String::new();
     for text in texts {
         let analysis = analyze(text, &catalog, &names);

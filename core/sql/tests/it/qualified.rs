@@ -21,13 +21,13 @@ fn sent(text: &str, names: &NameContext) -> String {
 
 fn path(path: &[&str], missing: &[&str]) -> NameContext {
     let all = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    NameContext { search_path: all(path), missing: all(missing), ..Names::default() }
+    NameContext { search_path: all(path), missing: all(missing), ..NameContext::default() }
 }
 
 #[test]
 fn temporary_relations_are_asked_for_as_such() {
     let names =
-        NameContext { temp_relations: vec!["mine".into(), "customers".into()], ..Names::default() };
+        NameContext { temp_relations: vec!["mine".into(), "customers".into()], ..NameContext::default() };
     for (text, expected) in [
         ("SELECT * FROM mine", r#"SELECT * FROM "pg_temp".mine"#),
         ("SELECT ssn FROM customers", r#"SELECT ssn FROM "pg_temp".customers"#),
@@ -97,7 +97,7 @@ fn texts_stay_as_they_are_where_nobody_takes_a_name_unnoticed() {
 
 #[test]
 fn long_inserts_are_qualified_where_they_are_longest() {
-    let names = NameContext { temp_relations: vec!["mine".into()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let rows: Vec<String> = (0..60_000).map(|n| format!("({n}, 'a')")).collect();
     let text = format!(
         "INSERT INTO mine VALUES {} ON CONFLICT (id) DO UPDATE SET n = (SELECT 1 FROM mine)",

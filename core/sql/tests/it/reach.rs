@@ -99,7 +99,7 @@ fn catalog() -> Catalog {
         operators: vec![operator],
         hooks: vec![trigger],
         keys: vec![cascade],
-        ..Behind::default()
+        ..ImplicitCode::default()
     })
 }
 

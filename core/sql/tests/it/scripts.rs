@@ -184,7 +184,7 @@ fn what_is_masked_stays_masked_after_a_change_of_its_table() {
 
 #[test]
 fn a_dropped_temporary_table_uncovers_what_is_masked() {
-    let names = NameContext { temp_relations: vec!["customers".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["customers".to_owned()], ..NameContext::default() };
     assert_eq!(outcome("SELECT ssn FROM customers", &names), "unchanged", "the control");
     let outcome = outcome("DROP TABLE customers; SELECT ssn FROM customers", &names);
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
@@ -196,7 +196,7 @@ fn with_temporary() -> NameContext {
     NameContext {
         search_path: path.map(str::to_owned).to_vec(),
         temp_relations: vec!["earlier".to_owned()],
-        ..Names::default()
+        ..NameContext::default()
     }
 }
 
@@ -268,7 +268,7 @@ fn many_changes_are_bounded() {
 #[test]
 fn a_temporary_name_may_go_with_another() {
     let mut names =
-        NameContext { temp_relations: vec!["b".into(), "customers".into()], ..Names::default() };
+        NameContext { temp_relations: vec!["b".into(), "customers".into()], ..NameContext::default() };
     let known =
         |text: &str, names: &NameContext| analyze(text, &catalog(), names).facts().opaque.is_empty();
     for first in ["DROP TABLE b", "ALTER TABLE b DROP COLUMN id", "DROP SEQUENCE s"] {

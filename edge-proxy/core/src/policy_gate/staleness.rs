@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn who_is_refused_waits_for_no_reading() {
-        let now = |catalog| StaleInputs { catalog, ..Stale::default() }.with(CatalogFreshness::Changed);
+        let now = |catalog| StaleInputs { catalog, ..StaleInputs::default() }.with(CatalogFreshness::Changed);
         assert!(now(false).is_unread() && !now(true).is_unread());
     }
 }

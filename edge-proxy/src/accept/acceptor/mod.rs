@@ -40,6 +40,9 @@ mod backend;
 
 pub(crate) use backend::{connect, no_connection};
 
+/// Fills a buffer with random bytes.
+pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+
 /// Timeout for the startup handshake, and separately for authentication.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -84,7 +87,7 @@ pub struct ClientAcceptor {
     /// Generates session ids.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
-    pub random: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
+    pub random: RandomSource,
 }
 
 /// The error that a refused client receives: SQLSTATE, message and hint.

@@ -59,16 +59,16 @@ fn only_a_good_certificate_proves_its_own_name() {
     let good = issued(&params("writ://principal/service:batch"), &ours);
     let said = |chain: &[CertificateDer<'_>], user| outcome(chain, &ours, user, now);
     for user in ["batch", "service:batch"] {
-        assert_eq!(said(&[good.clone()], user), Ok("service:batch".into()), "control");
+        assert_eq!(said(std::slice::from_ref(&good), user), Ok("service:batch".into()), "control");
     }
     let refusal = |chain: &[_], user| said(chain, user).expect_err("refused");
     assert_eq!(
-        refusal(&[good.clone()], "dana"),
+        refusal(std::slice::from_ref(&good), "dana"),
         "the client certificate belongs to service:batch, not to \"dana\""
     );
     let foreign = issued(&params("writ://principal/service:batch"), &theirs);
     let unknown = "the client certificate is not from a CA that this environment trusts";
-    assert_eq!(refusal(&[foreign.clone()], "batch"), unknown);
+    assert_eq!(refusal(std::slice::from_ref(&foreign), "batch"), unknown);
     // To bring its own CA along does not help.
     assert_eq!(refusal(&[foreign, theirs.der().clone()], "batch"), unknown);
     let mut server = params("writ://principal/service:batch");
@@ -81,8 +81,8 @@ fn only_a_good_certificate_proves_its_own_name() {
     short.not_before = rcgen::date_time_ymd(2023, 11, 1);
     short.not_after = rcgen::date_time_ymd(2023, 12, 1);
     let short = issued(&short, &ours);
-    assert_eq!(said(&[short.clone()], "batch"), Ok("service:batch".into()), "control");
-    let at = |days: i64| outcome(&[short.clone()], &ours, "batch", now + days * DAY);
+    assert_eq!(said(std::slice::from_ref(&short), "batch"), Ok("service:batch".into()), "control");
+    let at = |days: i64| outcome(std::slice::from_ref(&short), &ours, "batch", now + days * DAY);
     assert_eq!(at(60), Err("the client certificate has expired".into()));
     assert_eq!(at(-60), Err("the client certificate is not valid yet".into()));
     assert_eq!(refusal(&[], "batch"), "the client certificate is missing");

@@ -68,7 +68,7 @@ impl Edge {
         }
     }
 
-    async fn is_nothing(self) -> bool {
+    async fn yields_nothing(self) -> bool {
         !matches!(self.opened().await, Ok(HandshakeOutcome::Session(..) | HandshakeOutcome::Cancel(..)))
     }
 }
@@ -141,14 +141,14 @@ async fn gssenc_is_declined_once_and_tls_may_follow() {
     let mut client = edge.tls(tcp, &[]).await.expect("TLS");
     let answer = last_words(&mut client, &SSL_REQUEST).await.expect("an answer");
     assert_eq!(code(&answer), "0A000", "TLS inside TLS");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
 
     let edge = Edge::start().await;
     let mut tcp = edge.tcp().await;
     tcp.write_all(&GSSENC_REQUEST).await.expect("sent");
     assert_eq!(tcp.read_u8().await.expect("an answer"), b'N');
     assert_eq!(code(&last_words(&mut tcp, &GSSENC_REQUEST).await.expect("an answer")), "0A000");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
 }
 
 #[tokio::test]
@@ -160,13 +160,13 @@ async fn bytes_before_tls_are_not_taken_for_what_came_over_it() {
     let injected = [&SSL_REQUEST[..], &startup].concat();
     let answer = last_words(&mut tcp, &injected).await.unwrap_or_default();
     assert!(answer.is_empty() || answer[0] == b'S' && answer.get(1) != Some(&b'R'), "{answer:?}");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
     // Behind a request that holds more than its code.
     let edge = Edge::start().await;
     let mut tcp = edge.tcp().await;
     let longer = [&[0, 0, 0, 9], &SSL_REQUEST[4..], b"x"].concat();
     assert_eq!(last_words(&mut tcp, &longer).await.expect("closed"), b"");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
 }
 
 #[tokio::test]
@@ -176,13 +176,13 @@ async fn direct_tls_needs_its_alpn() {
     let mut client = edge.tls(tcp, &[]).await.expect("a handshake");
     let answer = last_words(&mut client, &packet(3, 0, DANA)).await.unwrap_or_default();
     assert!(answer.is_empty(), "closed without a word: {answer:?}");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
     for alpn in [&["h2"][..], &["http/1.1", "h2"]] {
         let edge = Edge::start().await;
         let tcp = edge.tcp().await;
         let refused = edge.tls(tcp, alpn).await.expect_err("no protocol in common");
         assert!(refused.to_string().contains("NoApplicationProtocol"), "{refused}");
-        assert!(edge.is_nothing().await);
+        assert!(edge.yields_nothing().await);
     }
 }
 
@@ -198,7 +198,7 @@ async fn tls_that_was_asked_for_may_come_without_alpn_but_not_with_another() {
     let edge = Edge::start().await;
     let refused = edge.asked_tls(&["h2"]).await.expect_err("no protocol in common");
     assert!(refused.to_string().contains("NoApplicationProtocol"), "{refused}");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
 }
 
 #[tokio::test]
@@ -246,13 +246,13 @@ async fn a_reason_arrives_whatever_the_client_still_sends() {
     let answer = last_words(&mut tcp, &oversize[1_000..]).await.expect("not reset");
     assert_eq!(code(&answer), "08P01");
     assert!(error_field(body(&answer), b'H').is_some(), "a hint");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
     // What is no PostgreSQL client gets no answer.
     let edge = Edge::start().await;
     let mut tcp = edge.tcp().await;
     let answer = last_words(&mut tcp, b"GET / HTTP/1.1\r\n\r\n").await.unwrap_or_default();
     assert!(answer.is_empty(), "{answer:?}");
-    assert!(edge.is_nothing().await);
+    assert!(edge.yields_nothing().await);
 }
 
 #[tokio::test]
@@ -272,7 +272,7 @@ async fn answers_are_the_servers_own() {
         let edge = Edge::start().await;
         let ours = last_words(&mut edge.tcp().await, &bytes).await.expect("an answer");
         assert_eq!(code(&ours), code(&theirs), "{bytes:?}");
-        assert!(edge.is_nothing().await);
+        assert!(edge.yields_nothing().await);
     }
     // The server has 3.0 alone and knows no options either: then both say the same, byte for byte.
     let options = packet(3, 0, b"user\0dana\0_pq_.a\0on\0_pq_.b\0\0\0");

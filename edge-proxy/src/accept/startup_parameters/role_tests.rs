@@ -110,7 +110,7 @@ async fn rights_and_names_are_those_of_the_role() {
     // A role that is not there, or not granted, is no session.
     admin.query("CREATE ROLE other").await.expect("a role");
     for role in ["other", "nobody", "analyst,admin", "ANALYST"] {
-        let error = begin(&server, Some(role)).await.err().expect("no such session");
+        let error = begin(&server, Some(role)).await.expect_err("no such session");
         assert!(error.contains("role"), "{role}: {error}");
     }
 }

@@ -223,6 +223,7 @@ impl PoolPermit<'_> {
     /// Transfers the permit to the connection.
     fn lend(self, mut pooled: Box<PooledConnection>) -> LeasedConnection {
         pooled.slot.lent = true;
+        #[expect(clippy::mem_forget, reason = "the connection releases the permit from now on")]
         std::mem::forget(self);
         LeasedConnection { pooled }
     }

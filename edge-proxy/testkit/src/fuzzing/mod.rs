@@ -21,7 +21,7 @@ pub use startup::startup;
 pub use statements::statements;
 
 /// The targets by name.
-pub const TARGETS: [(&str, fn(&[u8])); 7] = [
+pub const TARGETS: [(&str, FuzzTarget); 7] = [
     ("decisions", decisions),
     ("frames", frames),
     ("pooling", pooling),
@@ -30,3 +30,6 @@ pub const TARGETS: [(&str, fn(&[u8])); 7] = [
     ("startup", startup),
     ("statements", statements),
 ];
+
+/// Runs one input, and panics if it breaks an invariant.
+pub type FuzzTarget = fn(&[u8]);

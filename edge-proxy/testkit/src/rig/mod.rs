@@ -284,7 +284,7 @@ impl WordGate {
             redact_binds: false,
             screen: shown
                 .contains("screened")
-                .then(|| Arc::new(ScreeningRules { hidden: [0].into(), ..Screen::default() })),
+                .then(|| Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })),
             estimated: false,
             guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
             frees_keys: matches!(word.as_str(), "free" | "offer"),
@@ -375,7 +375,7 @@ impl Gate for WordGate {
         self.names = Arc::new(names);
     }
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
-        types.filter(|oid| *oid == TYPE_WITH_CODE).next().map(|_| "known_email".to_owned())
+        types.collect::<Vec<_>>().contains(&TYPE_WITH_CODE).then(|| "known_email".to_owned())
     }
     fn own_catalog_is_outdated(&self) -> bool {
         false
@@ -460,6 +460,12 @@ pub struct Rig {
     pub now: Timestamp,
     inbox: BytesMut,
     from_server: Vec<u8>,
+}
+
+impl Default for Rig {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Rig {

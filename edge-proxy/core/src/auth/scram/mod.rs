@@ -327,5 +327,5 @@ fn malformed(detail: &'static str) -> DiagnosticMessage {
 }
 
 fn refusal(code: SqlState, message: impl Into<String>, detail: &str) -> DiagnosticMessage {
-    DiagnosticMessage { detail: detail.to_owned(), ..Message::fatal(code, message, "") }
+    DiagnosticMessage { detail: detail.to_owned(), ..DiagnosticMessage::fatal(code, message, "") }
 }

@@ -36,7 +36,7 @@ fn end_point() -> ChannelBindingData {
 
 /// Runs a full exchange between a real client and the edge.
 fn log_in(
-    verifier: ScramVerifier,
+    verifier: &ScramVerifier,
     link: ChannelBindingData,
     mechanism: &str,
     binding: ChannelBinding,

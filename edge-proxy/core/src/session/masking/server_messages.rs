@@ -73,7 +73,7 @@ impl<G: Gate> Session<G> {
         let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
         let of_code = is_of_code(body);
         // PostgreSQL's own data errors can quote a value that screening would hide in a result.
-        if !of_code && !(of_value && self.is_screened()) {
+        if !(of_code || of_value && self.is_screened()) {
             return None;
         }
         let hidden = self.gate.hidden_in_messages()?;

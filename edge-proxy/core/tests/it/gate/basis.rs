@@ -42,9 +42,9 @@ fn ruled(
         versions: DefinitionVersions {
             functions: [(20_100, "700".into())].into(),
             relations: [(20_001, "701".into())].into(),
-            ..Versions::default()
+            ..DefinitionVersions::default()
         },
-        ..Behind::default()
+        ..ImplicitCode::default()
     };
     change(&mut relations, &mut behind, &mut config);
     let function = Function {

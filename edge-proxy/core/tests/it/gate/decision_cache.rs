@@ -166,7 +166,7 @@ fn what_changes_back_is_decided_by_what_holds_now() {
 fn who_is_disabled_is_refused_whatever_was_decided() {
     let shop = Shop::new();
     let (mut dana, mut agent) = (shop.connect("user:dana"), shop.connect("agent:copilot"));
-    (ruled(&mut dana), ruled(&mut agent));
+    ruled(&mut dana); ruled(&mut agent);
     shop.change(|next| {
         let dana = next.config.principals.get_mut(&"user:dana".parse().expect("id"));
         dana.expect("there").disabled = true;

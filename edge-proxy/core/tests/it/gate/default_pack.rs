@@ -383,7 +383,7 @@ fn what_is_executed_counts_as_it_would_alone() {
         key(20_001, RelationConstraintKind::Primary, 1),
         orders_of,
     ];
-    let catalog = Catalog::clone(&known.catalog).with_behind(ImplicitCode { keys, ..Behind::default() });
+    let catalog = Catalog::clone(&known.catalog).with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
     let found = [classified("customers", "ssn", Some("pii.national_id"))];
     let state = DatabaseState::new(
         Arc::clone(&known.config),

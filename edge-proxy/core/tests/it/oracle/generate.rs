@@ -124,7 +124,7 @@ impl Generator {
             .pick(&[("customers", RELATIONS[0].1, "tier"), ("products", RELATIONS[2].1, "name")]);
         let alias = self.name();
         let mut scope = Scope { depth: 1, ..Scope::default() };
-        let (other, entries) = self.from_item(&scope);
+        let (other, entries) = self.range_item(&scope);
         let columns = columns.iter().map(|c| (*c).to_owned()).collect();
         scope.entries = [vec![Entry { name: alias.clone(), columns }], entries].concat();
         let (value, condition) = (self.value(&scope), self.condition(&scope));
@@ -160,7 +160,7 @@ impl Generator {
         }
         let mut from = Vec::new();
         for _ in 0..=self.below(5) / 3 {
-            let (item, entries) = self.from_item(&scope);
+            let (item, entries) = self.range_item(&scope);
             from.push(item);
             scope.entries.extend(entries);
         }
@@ -182,7 +182,7 @@ impl Generator {
         (sql, names)
     }
 
-    fn from_item(&mut self, scope: &Scope) -> (String, Vec<Entry>) {
+    fn range_item(&mut self, scope: &Scope) -> (String, Vec<Entry>) {
         let alias = self.name();
         let deeper = Scope { depth: scope.depth + 1, ..scope.clone() };
         let (sql, mut columns) = match self.below(if scope.depth < DEPTH_MAX { 12 } else { 7 }) {
@@ -207,7 +207,7 @@ impl Generator {
             }
             10 | 11 => {
                 let ((left, mut entries), (right, more)) =
-                    (self.from_item(&deeper), self.from_item(&deeper));
+                    (self.range_item(&deeper), self.range_item(&deeper));
                 entries.extend(more);
                 let inside =
                     Scope { entries: [scope.entries.clone(), entries.clone()].concat(), ..deeper };

@@ -208,7 +208,7 @@ impl Developer {
                 body(20_100, "SELECT note FROM notes LIMIT 1"),
                 body(20_101, "SELECT 1 + 1"),
             ],
-            ..Behind::default()
+            ..ImplicitCode::default()
         });
         let mut found =
             [classified("notes", "id", None), classified("notes", "note", None)].to_vec();

@@ -304,7 +304,7 @@ fn masks() -> ColumnMasks {
 }
 
 fn outcome(catalog: &Catalog, role: &str, text: &str) -> String {
-    outcome_with(catalog, &NameContext { role: role.to_owned(), ..Names::default() }, text)
+    outcome_with(catalog, &NameContext { role: role.to_owned(), ..NameContext::default() }, text)
 }
 
 fn outcome_with(catalog: &Catalog, names: &NameContext, text: &str) -> String {
@@ -482,7 +482,7 @@ fn code_behind_relations_runs_where_it_finds_its_names() {
     let in_front = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
         role: "dev".into(),
-        ..Names::default()
+        ..NameContext::default()
     };
     let hidden = NameContext { temp_relations: vec!["orders".into()], ..in_front(&["public"]) };
     let quoting = NameContext { standard_conforming_strings: false, ..in_front(&["public"]) };

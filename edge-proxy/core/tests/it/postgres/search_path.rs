@@ -34,7 +34,7 @@ fn code_runs_with_the_names_that_it_was_judged_by() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
-    let names = NameContext { search_path: vec!["z".into()], ..Names::default() };
+    let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
     let moves = "set_config('search_path', 'public', true)";
     for (text, runs) in [
         ("SELECT z.whole(), z.looked(), z.fixed()".to_owned(), true),
@@ -56,7 +56,7 @@ fn what_was_stored_under_another_path_is_closed() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
-    let names = NameContext { search_path: vec!["z".into()], ..Names::default() };
+    let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
     for (text, open) in [("SELECT n FROM counted", true), ("SELECT n FROM filled", false)] {
         let found = analyze(text, &catalog, &names);
         let rewrite = found.rewrite(&catalog, &names, &masks());
@@ -69,7 +69,7 @@ fn new_code_is_judged_by_all_that_its_names_can_mean() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
-    let names = NameContext { search_path: vec!["z".into()], ..Names::default() };
+    let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
     for (body, told) in [
         ("SELECT max(people::text) FROM people", true),
         ("SELECT max(p::text) FROM people AS p", true),

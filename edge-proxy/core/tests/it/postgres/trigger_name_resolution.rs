@@ -28,14 +28,14 @@ fn judged(server: &PostgresServer, table: &str, path: &[&str]) -> Vec<String> {
 /// The same where sessions begin with `public`.
 fn judged_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
     let public = DefaultSearchPath { schemas: vec!["public".into()], missing: vec![] };
-    let names = NameContext { default_path: Arc::new(public), ..Names::default() };
+    let names = NameContext { default_path: Arc::new(public), ..NameContext::default() };
     judged_with(server, "public.items", path, names)
 }
 
 /// The same beside temporary tables.
 fn judged_beside(server: &PostgresServer, table: &str, path: &[&str], temporary: &[&str]) -> Vec<String> {
     let temp_relations = temporary.iter().map(|name| (*name).to_owned()).collect();
-    judged_with(server, table, path, NameContext { temp_relations, ..Names::default() })
+    judged_with(server, table, path, NameContext { temp_relations, ..NameContext::default() })
 }
 
 fn judged_with(server: &PostgresServer, table: &str, path: &[&str], names: NameContext) -> Vec<String> {

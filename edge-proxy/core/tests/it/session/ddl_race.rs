@@ -291,7 +291,7 @@ fn ones_own_definitions_keep_nobody_elses_away() {
         rig.with(|session, _| {
             if changed {
                 let things = [([1; 16], [2; 16])].into();
-                session.gate_mut().watched.footing = Some(DependencyDigests { things, ..Footing::default() });
+                session.gate_mut().watched.footing = Some(DependencyDigests { things, ..DependencyDigests::default() });
             }
             session.on_database_fresh();
         });
@@ -397,7 +397,7 @@ fn a_definition_that_is_done_is_not_overtaken_by_itself() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             let things = [([1; 16], [2; 16])].into();
-            session.gate_mut().watched.footing = Some(DependencyDigests { things, ..Footing::default() });
+            session.gate_mut().watched.footing = Some(DependencyDigests { things, ..DependencyDigests::default() });
             session.on_database_fresh();
         });
         rig.server_part(b"");

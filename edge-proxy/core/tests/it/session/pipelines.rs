@@ -226,7 +226,7 @@ fn a_query_ends_the_unnamed_portal() {
     rig.server(&[frame(b'1', b""), frame(b'2', b""), ready(b'T')].concat());
     rig.client(&query("select 1"));
     rig.server(&[complete("SELECT 1"), ready(b'T')].concat());
-    (rig.to_server(), rig.effects());
+    rig.to_server(); rig.effects();
     rig.client(&[execute(""), sync()].concat());
     assert!(!asks_for_approval(&mut rig), "nobody decides on what cannot run");
     assert_eq!(tags(&rig.to_server()), "PS");
@@ -318,7 +318,7 @@ fn a_parse_that_fails_drops_the_unnamed_statement() {
         rig.server(&[frame(b'1', b""), ready(b'I')].concat());
         rig.client(&[before, parse("", "syntax"), sync()].concat());
         rig.server(&[error("42601"), ready(b'I')].concat());
-        (rig.to_server(), rig.to_client());
+        rig.to_server(); rig.to_client();
         rig.client(&[bind("", ""), execute(""), sync()].concat());
         assert_eq!(asks_for_approval(&mut rig), is_there, "nobody decides on what cannot run");
         assert_eq!(tags(&rig.to_server()), if is_there { "B" } else { "PPS" });

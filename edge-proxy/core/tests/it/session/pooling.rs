@@ -320,7 +320,7 @@ fn a_second_statement_of_a_name_is_the_servers_to_refuse() {
             rig.session.detach().expect("at rest");
             rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         }
-        (rig.to_server(), rig.to_client());
+        rig.to_server(); rig.to_client();
         rig.client(&[parse("s", "select 2"), sync()].concat());
         assert_eq!(tags(&rig.to_server()), sent);
         let renewed = if elsewhere { [CLOSED, PARSED].concat() } else { vec![] };
@@ -369,7 +369,7 @@ fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
         let ignored = if elsewhere { vec![] } else { close("s") };
         rig.client(&[parse("", "error"), ignored, sync()].concat());
         rig.server(&[error("42601"), ready(b'E')].concat());
-        (rig.to_server(), rig.to_client());
+        rig.to_server(); rig.to_client();
         rig.client(&[parse("s", "rollback"), sync()].concat());
         let taken = [close("s"), parse("s", ""), parse("s", "rollback"), sync()].concat();
         assert_eq!(rig.to_server(), taken, "elsewhere: {elsewhere}");
@@ -389,7 +389,7 @@ fn what_a_failed_parse_dropped_is_not_prepared_again() {
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.client(&[parse("", "syntax"), sync()].concat());
     rig.server(&[error("42601"), ready(b'I')].concat());
-    (rig.to_server(), rig.to_client());
+    rig.to_server(); rig.to_client();
     rig.client(&[bind("", ""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PS", "there is none");
     rig.server(&[error("42601"), ready(b'I')].concat());
@@ -418,7 +418,7 @@ fn prepares_by_sql_what_it_has() -> Rig {
     rig.client(&[parse("p", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
-    (rig.to_server(), rig.to_client());
+    rig.to_server(); rig.to_client();
     rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.client(&query("prepare p select"));
     rig
@@ -483,7 +483,7 @@ fn prepared_elsewhere(backend: BackendStatements) -> Rig {
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
-    (rig.to_server(), rig.to_client());
+    rig.to_server(); rig.to_client();
     rig.session.attach(backend, &SessionNames::default(), "UTF8");
     rig
 }
@@ -528,7 +528,7 @@ fn a_deallocate_that_failed_drops_nothing() {
     let mut rig = prepared_elsewhere(BackendStatements::default());
     rig.client(&query("deallocate s"));
     rig.server(&[CLOSED, PARSED, &error("57014"), &ready(b'I')].concat());
-    (rig.to_server(), rig.to_client());
+    rig.to_server(); rig.to_client();
     rig.client(&[bind("", "s"), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "CPBS", "prepared again, as it was");
 }

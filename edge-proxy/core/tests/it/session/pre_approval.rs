@@ -105,7 +105,7 @@ fn what_was_approved_runs_without_waiting() {
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
     let used = ApprovedChange { used: [0].into(), ..change.clone() };
-    let moved = DependencyDigests { things: [([1; 16], [2; 16])].into(), ..Footing::default() };
+    let moved = DependencyDigests { things: [([1; 16], [2; 16])].into(), ..DependencyDigests::default() };
     for purpose in [
         run(change.clone(), DependencyDigests::default(), "DROP TABLE b"),
         run(used, DependencyDigests::default(), "DROP TABLE a"),

@@ -219,8 +219,7 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
         // C4: what was granted for the old epoch is void.
         rig.with(|s, cx| s.on_approval(epoch - 1, ApprovalUpdate::Granted, cx));
     };
-    let mut asked = 1;
-    for _ in 0..16 {
+    for asked in 1..=16 {
         next(&mut rig);
         let effects = rig.effects();
         assert!(
@@ -234,7 +233,6 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
         // Late news of the old request are not news of the new one: they neither let it pass nor end it.
         // Each epoch made one more request.
         let (old, new) = (asked, asked + 1);
-        asked += 1;
         let pending = |id: &str| ApprovalUpdate::Pending {
             id: id.parse().expect("id"),
             expires: DurationMs(9_000),

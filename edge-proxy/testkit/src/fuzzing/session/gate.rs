@@ -211,6 +211,3 @@ impl Gate for FuzzGate {
         self.words.left(budgets, now)
     }
 }
-
-/// The SQLSTATE of a refusal by policy.
-pub const REFUSED: SqlState = sqlstate::REFUSED;

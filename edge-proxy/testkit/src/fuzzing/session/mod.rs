@@ -135,11 +135,11 @@ fn step(mode: Mode, world: &mut World, client: &mut Client, choices: &mut Choice
         0..=2 if mode == Mode::Reference => world.client_sends(&client.message(choices)),
         0..=2 => world.client_sends(&client.unit(choices)),
         3 => world.client_sends(&client.usual(choices)),
-        4 => world.from_client(1 + usize::from(choices.byte())),
-        5 => world.from_client(usize::MAX),
+        4 => world.deliver_from_client(1 + usize::from(choices.byte())),
+        5 => world.deliver_from_client(usize::MAX),
         6..=7 => world.server_steps(1 + choices.below(8)),
-        8 => world.from_server(1 + usize::from(choices.byte())),
-        9 => world.from_server(usize::MAX),
+        8 => world.deliver_from_server(1 + usize::from(choices.byte())),
+        9 => world.deliver_from_server(usize::MAX),
         10..=11 => world.answer(usize::from(choices.byte())),
         12 => {
             let frames = [
@@ -192,8 +192,8 @@ fn rogue(world: &mut World, choices: &mut Choices<'_>) {
     match choices.below(4) {
         0 => world.client_sends(&frame(tag, body)),
         1 => world.client_sends(body),
-        2 => world.from_nowhere(body),
-        _ => world.from_nowhere(&frame(tag, body)),
+        2 => world.deliver_from_nowhere(body),
+        _ => world.deliver_from_nowhere(&frame(tag, body)),
     }
 }
 

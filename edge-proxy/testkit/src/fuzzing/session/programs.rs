@@ -22,7 +22,7 @@ pub enum Act {
     /// The command tag; empty: what follows has its own.
     Done(Vec<u8>, Change),
     Suspend(Vec<u8>, VecDeque<Act>),
-    EndPortal(Vec<u8>),
+    EndPortal,
     EndImplicit,
     Ready,
 }

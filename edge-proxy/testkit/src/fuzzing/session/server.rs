@@ -15,7 +15,6 @@ use writ_sql::Charset;
 #[derive(Debug, Clone)]
 pub struct Portal {
     pub text: Vec<u8>,
-    pub bind: Vec<u8>,
     /// The prepared statement that it was bound from.
     name: Vec<u8>,
     /// What is left to do; `None`: it has run to its end.
@@ -119,7 +118,7 @@ impl Server {
 
     /// A cancel request has come. Behind a statement's last answer there is nothing to cancel any more.
     pub fn cancel(&mut self) {
-        let over = |act: &Act| matches!(act, Act::EndPortal(_) | Act::EndImplicit | Act::Ready);
+        let over = |act: &Act| matches!(act, Act::EndPortal | Act::EndImplicit | Act::Ready);
         if self.copying || !self.work.iter().all(over) {
             self.fail("57014");
         }
@@ -326,7 +325,7 @@ impl Server {
 
     fn bind(&mut self, body: &[u8]) {
         let (portal, rest) = wire::text(body);
-        let (name, bind) = wire::text(rest);
+        let (name, _) = wire::text(rest);
         let Some(text) = self.statements.get(name).cloned() else { return self.fail("26000") };
         if self.failed && !programs::ends_transaction(&text) {
             return self.fail("25P02");
@@ -337,7 +336,7 @@ impl Server {
         let left = Some(programs::extended(&text));
         self.portals.insert(
             portal.to_vec(),
-            Portal { text, bind: bind.to_vec(), name: name.to_vec(), left },
+            Portal { text, name: name.to_vec(), left },
         );
         self.out.extend(frame(b'2', b""));
     }
@@ -390,7 +389,7 @@ impl Server {
             None => return self.fail("55000"),
         };
         self.running = Some(text);
-        self.work.push_back(Act::EndPortal(name.to_vec()));
+        self.work.push_back(Act::EndPortal);
         if self.limit.is_some() {
             self.suspend_at_limit(name);
         }
@@ -464,7 +463,7 @@ impl Server {
                     portal.left = Some(left);
                 }
             }
-            Act::EndPortal(_) => self.running = None,
+            Act::EndPortal => self.running = None,
             Act::EndImplicit => self.end_implicit(),
             Act::Ready => self.ready(),
         }
@@ -494,7 +493,7 @@ impl Server {
             Change::Prepare(name, text) => drop(self.prepared.insert(name, text)),
             Change::Declare(name) => {
                 let left = Some(programs::extended(b"select 2"));
-                let portal = Portal { text: b"cursor".to_vec(), bind: vec![], name: vec![], left };
+                let portal = Portal { text: b"cursor".to_vec(), name: vec![], left };
                 self.portals.insert(name, portal);
             }
             Change::ClosePortal(name) => drop(self.portals.remove(&name)),

@@ -240,7 +240,7 @@ impl World {
     }
 
     /// So many bytes of the client reach the gateway.
-    pub fn from_client(&mut self, count: usize) {
+    pub fn deliver_from_client(&mut self, count: usize) {
         let bytes: Vec<u8> = self.client_wire.drain(..count.min(self.client_wire.len())).collect();
         let mut pieces = bytes.chunks(self.piece).peekable();
         while let Some(piece) = pieces.next() {
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// So many bytes of the server do.
-    pub fn from_server(&mut self, count: usize) {
+    pub fn deliver_from_server(&mut self, count: usize) {
         let bytes = self.server.read(count.min(self.server.flushed().len()));
         for piece in bytes.chunks(self.piece) {
             self.upstream_inbox.extend_from_slice(piece);
@@ -260,7 +260,7 @@ impl World {
     }
 
     /// Bytes that no real server would send.
-    pub fn from_nowhere(&mut self, bytes: &[u8]) {
+    pub fn deliver_from_nowhere(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(self.piece) {
             self.upstream_inbox.extend_from_slice(piece);
             self.work();
@@ -358,9 +358,9 @@ impl World {
         let mut quiet = 0;
         for _ in 0..ROUNDS_MAX {
             let before = (self.seen.len(), self.sent.len(), self.journal.seq);
-            self.from_client(usize::MAX);
+            self.deliver_from_client(usize::MAX);
             while self.server.step() {}
-            self.from_server(usize::MAX);
+            self.deliver_from_server(usize::MAX);
             (0..6).for_each(|which| self.answer(which));
             self.connect(0);
             self.work();
