@@ -1,8 +1,11 @@
-//! Asks a lake all ready questions and says how long each takes, how many rows it has, and how much memory the process had meanwhile.
-//! What is in no derived table yet is derived first.
+//! Benchmarks the lake's built-in questions, and prints the time, row count and peak memory of
+//! each. Records that are not yet in the derived tables are derived first.
 //!
-//! `ask DIR [--times N] [--sql FILE]`: with a file, its statements in place of the questions. It is run by `loadtest/lake` after `generate`. For a peer it leaves in `DIR` what was asked and how the tables are defined
-//! (`asked.json`), and the small tables as they are.
+//! Usage: `ask DIR [--times N] [--sql FILE]`. With `--sql`, the file's statements replace the
+//! questions. `loadtest/lake` runs this after `generate`.
+//!
+//! For comparison with another engine, it writes the queries and table definitions (`asked.json`)
+//! and a copy of the small tables to `DIR`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,19 +19,19 @@ use writ_model::Timestamp;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// What is said where a question needs to know more.
+/// Arguments for the questions that take parameters.
 const SAID: [(&str, &str); 2] = [("table", "t7"), ("person", "user:u7")];
-/// The records' own time begins here, and all of them are asked for.
+/// The date of the first generated record, so that queries cover all records.
 const SINCE: &str = "2026-01-01";
 
-/// A step is made of many records at once, so fewer than these stay underived.
+/// Records are derived in large steps, so fewer than this many may remain underived.
 const STEP_RECORDS_MAX: u64 = 250_000;
 
 /// Tables that have no files of their own.
 const SMALL: [&str; 6] =
     ["approvals", "connections_refused", "control_events", "facts", "gaps", "questions"];
 
-/// The allocator of `writ`.
+/// The same allocator as `writ`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -37,7 +40,7 @@ fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// The most memory that this process had since [`forget_peak`], as Linux says it.
+/// Returns this process's peak memory use since [`forget_peak`], as reported by Linux.
 fn peak() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
@@ -49,7 +52,7 @@ fn forget_peak() {
     let _refused = std::fs::write("/proc/self/clear_refs", "5");
 }
 
-/// The best of so many times, and the answer.
+/// Runs `sql` `times` times, and returns the shortest time and the result.
 async fn timed(lake: &Lake, sql: &str, times: u32) -> Result<(Duration, Vec<RecordBatch>), Error> {
     let (mut best, mut rows) = (Duration::MAX, Vec::new());
     forget_peak();

@@ -1,7 +1,8 @@
-//! Fills a lake with made-up records, through the same way in as real ones, and says what that took: how fast they come in, how
-//! many files there are, how long the lake takes to open again. The records are the same each time.
+//! Fills a lake with deterministic synthetic records through the normal ingest path. Prints the
+//! ingest rate, the number of files and the time to reopen the lake.
 //!
-//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--faster N] [--waiting N] [--derive 0]`, run by `loadtest/lake`.
+//! Usage: `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--faster N]
+//! [--waiting N] [--derive 0]`. Run by `loadtest/lake`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,16 +19,17 @@ use writ_model::{Epoch, StatementKind, Timestamp};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The allocator of `writ`.
+/// The same allocator as `writ`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From one statement to the next, in microseconds of the records' own time: five a second.
+/// The interval between the timestamps of two statements, in microseconds: five per second.
 const STEP_US: u64 = 200_000;
-/// When the first one was, in microseconds: 2026-01-01.
+/// The timestamp of the first statement, in microseconds: 2026-01-01.
 const BEGIN_US: u64 = 1_767_225_600_000_000;
-/// How many statements have an error, are refused, read personal data, change rows, change a table, are an agent's, or have many rows: one of so
-/// many.
+/// One in this many statements fails. The next constants give the same ratio for statements that
+/// are refused, read personal data, change rows, alter a table, come from an agent, or have many
+/// rows.
 const FAILS: u64 = 50;
 const REFUSED: u64 = 97;
 const PERSONAL: u64 = 7;
@@ -35,28 +37,30 @@ const CHANGES: u64 = 11;
 const ALTERS: u64 = 2_003;
 const OF_AGENTS: u64 = 13;
 const MANY_ROWS: u64 = 301;
-/// So many statements are in a session; after so many there is a failed login, and an approval.
+/// The number of statements per session. The next constants give the number per failed login and
+/// per approval.
 const SESSION: u64 = 200;
 const FAILED_LOGIN: u64 = 1_000;
 const APPROVAL: u64 = 5_000;
-/// How many people work there, and how many could and do not.
+/// The number of active users. `IDLE` more users have an account but never use it.
 const PEOPLE: u64 = 200;
 const IDLE: u64 = 20;
 
-/// What is wanted.
+/// The command-line options.
 struct Wanted {
     directory: PathBuf,
     statements: u64,
     sources: u64,
-    /// Statements in each batch of a source.
+    /// The number of statements per batch.
     batch: u64,
-    /// How long the texts are, in bytes.
+    /// The length of each SQL text, in bytes.
     text: usize,
-    /// So many times as often as a lake does it seals, and so much sooner it removes what was merged.
+    /// The factor by which checkpoints and the removal of merged files are sped up.
     faster: u32,
-    /// How many batches wait for their commit while the next is made; 0: each is a commit of its own.
+    /// The number of batches that may await their commit while the next is generated. With 0, each
+    /// batch is committed separately.
     waiting: usize,
-    /// Whether tables are derived meanwhile.
+    /// True if the derived tables are built during ingest.
     derives: bool,
 }
 
@@ -90,7 +94,7 @@ impl Wanted {
     }
 }
 
-/// An edge and its chain.
+/// An edge and its hash chain.
 struct Source {
     name: String,
     chain: ChainState,
@@ -105,7 +109,8 @@ impl Source {
         Ok(ChainedRecord { seq, bytes, chain })
     }
 
-    /// Statement `n` of all, its outcome, and what else there is at that time.
+    /// Returns the records of statement `n`: its intent, its outcome and any other records due at
+    /// that time.
     fn statement(&mut self, n: u64, text: usize) -> Result<Vec<ChainedRecord>, Error> {
         let at = BEGIN_US + n * STEP_US;
         let id = format!("st-{n:016}");
@@ -145,7 +150,8 @@ impl Source {
     }
 }
 
-/// The control plane's events up to statement `end`: people at the begin, and approvals now and then.
+/// Returns the control plane's events up to statement `end`: the users first, then periodic
+/// approvals.
 fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     let mut events = Vec::new();
     for n in 0..PEOPLE + IDLE {
@@ -174,7 +180,7 @@ fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     framed.collect()
 }
 
-/// The session that statement `n` is in.
+/// Returns the session of statement `n`.
 fn session(n: u64) -> Result<SessionProfile, Error> {
     let first = n - n % SESSION;
     let any = mixed(first);
@@ -193,7 +199,7 @@ fn session(n: u64) -> Result<SessionProfile, Error> {
     })
 }
 
-/// A number that looks random and is the same each time.
+/// Returns a deterministic pseudo-random number for `n`.
 fn mixed(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -304,7 +310,7 @@ async fn fill(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> {
     Ok(())
 }
 
-/// How many files there are below a directory, and their bytes.
+/// Returns the number and total size of the files below `directory`.
 fn size(directory: &Path) -> std::io::Result<(u64, u64)> {
     let (mut files, mut bytes) = (0, 0);
     for entry in std::fs::read_dir(directory)? {
@@ -317,14 +323,14 @@ fn size(directory: &Path) -> std::io::Result<(u64, u64)> {
     Ok((files, bytes))
 }
 
-/// The most memory that this process had, as Linux says it.
+/// Returns this process's peak memory use, as reported by Linux.
 fn peak() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));
     line.map_or_else(|| "?".to_owned(), |line| line.replace("VmHWM:", "").trim().to_owned())
 }
 
-/// The processor time of the process or thread that `of` names below `/proc`, in seconds.
+/// Returns the CPU time, in seconds, of the process or thread at `/proc/{of}`.
 fn busy(of: &str) -> Result<f64, Error> {
     let stat = std::fs::read_to_string(format!("/proc/{of}/stat"))?;
     // After the name: its own time and the kernel's are the twelfth and thirteenth, in hundredths.
@@ -332,7 +338,7 @@ fn busy(of: &str) -> Result<f64, Error> {
     Ok(fields.map(str::parse::<f64>).sum::<Result<f64, _>>()? / 100.0)
 }
 
-/// How many bytes this process has written, as Linux says it.
+/// Returns the number of bytes that this process has written, as reported by Linux.
 fn written() -> Result<f64, Error> {
     let said = std::fs::read_to_string("/proc/self/io")?;
     Ok(said.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no count")?.parse()?)

@@ -1,6 +1,9 @@
-//! How many transactions sessions on one thread do, and on two: `scaling ROUNDS SECONDS`. What sessions share inside of the
-//! edge takes part (the facts and decisions of texts, the spool with its chain and its files), sockets do not: client and
-//! server are in the process. Prints a line of Markdown for each mode: transactions in a second, and the ratio of each round.
+//! Compares transaction throughput on one thread and on two. Usage: `scaling ROUNDS SECONDS`.
+//!
+//! The benchmark includes the state that sessions share: the analysis and decision caches, and the
+//! spool with its hash chain and files. It excludes sockets, because the client and server run in
+//! the process. It prints one Markdown line per mode, with transactions per second and the ratio of
+//! each round.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,9 +17,9 @@ use writ_edge_proxy::telemetry::metrics::EdgeMetrics;
 use writ_edge_proxy::spool::{Spool, SpoolConfig};
 
 const USAGE: &str = "usage: scaling ROUNDS SECONDS";
-/// Sessions of one thread.
+/// The number of sessions per thread.
 const SESSIONS: usize = 16;
-/// Room in the spool: nobody ships its records, so they are acknowledged unseen.
+/// The spool's capacity. Records are acknowledged without being shipped.
 const SPOOL_BYTES: u64 = 1 << 30;
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// How often records are acknowledged.
@@ -29,7 +32,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Transactions in a second of sessions on so many threads.
+    /// Returns the transactions per second on `threads` threads.
     fn rate(&self, mode: Mode, threads: usize) -> f64 {
         let stop = AtomicBool::new(false);
         let (done, took) = thread::scope(|scope| {

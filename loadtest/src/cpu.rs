@@ -1,8 +1,8 @@
-//! CPU time of a process, from `/proc/PID/stat`.
+//! Reads the CPU time of a process from `/proc/PID/stat`.
 
 use anyhow::{Context, Result};
 
-/// User and system time so far, in microseconds.
+/// Returns the process's user and system CPU time, in microseconds.
 pub(crate) fn micros(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
     let stat = std::fs::read_to_string(&path)

@@ -18,14 +18,15 @@ use target::BenchmarkTarget;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
-    /// An endpoint: NAME=URL or NAME=URL,PID where PID is the proxy whose CPU time counts. The first is the baseline
-    /// of throughput ratios.
+    /// An endpoint, as NAME=URL or NAME=URL,PID. PID is the proxy process whose CPU time is
+    /// measured. The first endpoint is the baseline for throughput ratios.
     #[arg(long = "target", required_unless_present = "forward", value_parser = target::parse)]
     targets: Vec<BenchmarkTarget>,
-    /// Which target the others are compared with besides the first, in throughput and in CPU per transaction.
+    /// A second baseline target, for throughput and CPU time per transaction.
     #[arg(long)]
     peer: Option<String>,
-    /// Measures nothing, and forwards bytes instead: FROM=TO, two addresses. What a proxy costs that does nothing.
+    /// Runs a pass-through proxy between two addresses, FROM=TO, instead of measuring. This shows
+    /// the minimum cost of any proxy.
     #[arg(long, value_parser = forward::parse)]
     forward: Option<forward::ForwardRoute>,
     /// How many times each target is measured.
@@ -46,10 +47,10 @@ struct Args {
         default_value = "simple,simple-quoted,extended,prepared,masked-simple,masked-extended"
     )]
     modes: Vec<String>,
-    /// Rows of the streamed result; 0 leaves streaming out.
+    /// The number of rows in the streamed result. 0 skips the streaming benchmarks.
     #[arg(long, default_value_t = 1_000_000)]
     stream_rows: u64,
-    /// Where psql and pgbench are.
+    /// The directory that contains psql and pgbench.
     #[arg(long, default_value = "/usr/lib/postgresql/15/bin")]
     bin_dir: std::path::PathBuf,
     /// Print JSON instead of Markdown.

@@ -89,7 +89,8 @@ impl BenchmarkReport {
         spread(rounds(target).into_iter().zip(bases).map(|(figure, base)| figure / base).collect())
     }
 
-    /// One row per case and target; ratios are to the first target and to `peer`, round by round.
+    /// Returns a table with one row per case and target. Ratios to the first target and to `peer`
+    /// are computed per round.
     pub(crate) fn to_markdown(&self, targets: &[BenchmarkTarget], peer: Option<&str>) -> String {
         let mut text = String::from(
             "| case | target | per second | to direct | to peer | CPU µs each | CPU to peer | p50 µs | p99 µs |\n|---|---|---|---|---|---|---|---|---|\n",

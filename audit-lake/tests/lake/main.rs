@@ -1,4 +1,4 @@
-//! The lake as a whole, on real files and real sockets.
+//! Integration tests of the lake, with real files and sockets.
 #![allow(unreachable_pub)] // one test binary: its modules share their helpers
 
 mod storage;

@@ -1,4 +1,5 @@
-//! The whole lake behind its two ports: mTLS ingest with gRPC, SQL with psql and a driver.
+//! Tests of the running lake through its two ports: gRPC ingest over mutual TLS, and SQL with psql
+//! and a driver.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -92,7 +93,7 @@ impl Service {
         Self { authority, dir, running }
     }
 
-    /// Stops in order, lets something happen, and starts again.
+    /// Shuts the lake down cleanly, calls `between`, and starts the lake again.
     pub async fn restarted(self, between: impl FnOnce()) -> Self {
         let Self { authority, dir, running } = self;
         running.shutdown().await.expect("stopped");
@@ -141,7 +142,8 @@ impl Service {
         String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
-    /// The rows that somebody gets, columns separated by `|`; or the SQLSTATE and the text of the error.
+    /// Runs `sql` as `principal`. Returns the rows with columns separated by `|`, or the error's
+    /// SQLSTATE and message.
     pub async fn answer(&self, principal: &str, sql: &str) -> Result<Vec<String>, String> {
         let client = self.driver(principal, &self.authority.token(principal, 60)).await;
         let said = client.expect("connected").simple_query(sql).await.map_err(|error| {
@@ -155,7 +157,7 @@ impl Service {
         Ok(said.iter().filter_map(row).collect())
     }
 
-    /// A connection with TLS, and nothing said yet.
+    /// Opens a TLS connection to the SQL port without sending a startup message.
     pub async fn tls(&self) -> TlsStream<TcpStream> {
         let mut socket = TcpStream::connect(self.running.sql_address()).await.expect("connected");
         socket.write_all(&[0, 0, 0, 8, 4, 210, 22, 47]).await.expect("SSLRequest");
@@ -170,7 +172,7 @@ impl Service {
         connector.connect(name, socket).await.expect("TLS")
     }
 
-    /// A driver's connection.
+    /// Connects with tokio-postgres.
     pub async fn driver(&self, user: &str, token: &str) -> Result<Client, tokio_postgres::Error> {
         let mut config = tokio_postgres::Config::new();
         config.user(user).password(token).dbname("writ").ssl_mode(SslMode::Disable);
@@ -189,7 +191,8 @@ pub fn batch(source: &str, framed: &[ChainedRecord]) -> v1::ShipBatch {
     v1::ShipBatch { source: source.into(), records: records.collect() }
 }
 
-/// Ships batches in one stream; the acknowledgements, up to the error that ends it.
+/// Ships `batches` in one stream. Returns the acknowledgements and the error that ended the stream,
+/// if any.
 pub async fn ship(
     client: &mut IngestServiceClient<Channel>,
     batches: Vec<v1::ShipBatch>,

@@ -1,4 +1,4 @@
-//! C4 over the wire.
+//! Tests of approvals over gRPC (C4).
 
 use tonic::{Code, Streaming};
 use writ_proto::v1;
@@ -141,7 +141,7 @@ async fn a_request_ends_by_denial_by_time_and_by_the_client() {
     assert_eq!(ended, [ApprovalStatus::Denied, ApprovalStatus::Expired, ApprovalStatus::Cancelled]);
 }
 
-/// What session `n` of a pool asks.
+/// Returns the request of session `n` of a connection pool.
 fn pooled(n: u8) -> v1::ApprovalRequest {
     v1::ApprovalRequest {
         session: format!("s-{n}"),
@@ -218,7 +218,8 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
     assert_eq!((shown.follow_up, shown.sessions.len()), (moved.id, 2));
 }
 
-/// Whoever may ask, may ask often: a list of whole texts took the memory of the control plane.
+/// Any requester can create many requests. Listing their full SQL once exhausted the control
+/// plane's memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_has_the_beginning_of_a_statement_and_show_all_of_it() {
     let world = World::new().await;

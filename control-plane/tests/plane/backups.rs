@@ -1,4 +1,5 @@
-//! A control plane that lost its machine goes on from a backup, and whoever follows it does not notice more than a pause.
+//! Tests of backup and restore. After a restore on a new machine, connected nodes notice only a
+//! pause.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,13 +21,14 @@ fn data(world: &World) -> PathBuf {
     world.dir.path().join("control")
 }
 
-/// What `writ cluster backup` does. Returns the last event in it.
+/// Makes a backup as `writ cluster backup` does. Returns the number of its last event and the new
+/// recovery key, if any.
 async fn back_up(world: &World, file: &Path) -> (u64, Option<RecoveryKey>) {
     let client = |proof: &str| world.with_token(proof);
     back_up_at(&data(world), client, file).await
 }
 
-/// The same for the control plane in `data_dir`.
+/// Like `back_up`, for the control plane in `data_dir`.
 pub(crate) async fn back_up_at(
     data_dir: &Path,
     client: impl Fn(&str) -> Admin,
@@ -52,7 +54,7 @@ fn names(dir: &Path) -> Vec<String> {
     entries.map(|e| e.expect("an entry").file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// A directory for backups may be everybody's.
+/// A backup directory may be world-writable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_follows_no_link() {
     let world = World::new().await;
@@ -204,7 +206,8 @@ async fn only_who_can_read_the_keys_gets_the_log() {
     world.with_token(&proof).invite(invite).await.expect_err("and this one for nothing else");
 }
 
-/// What somebody adds to the lake's copy of the log, as if it had happened after the last event there: a new administrator.
+/// Returns a forged event that follows `last` in the lake's copy of the log and adds an
+/// administrator.
 fn forged(last: &Record, epoch: u64) -> Record {
     let RecordBody::ControlEvent(event) = &last.body else { panic!("{last:?}") };
     let payload = r#"{"type":"principal_added","principal":{"id":"user:eve","display_name":"Eve","groups":["admins"],"on_behalf_of":null,"disabled":false}}"#;
@@ -288,7 +291,8 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
     assert_eq!((status.diverged.as_str(), next), ("", last + 1));
 }
 
-/// The log that was abandoned at an earlier restore is in the lake too. Whoever makes the lake lose a file does not bring it back.
+/// The lake also holds the log that an earlier restore abandoned. Deleting a file from the lake
+/// must not bring that log back.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_log_does_not_come_back_for_one_that_lost_its_proof() {
     const SECOND: &str = "control-plane:1#2";

@@ -1,4 +1,5 @@
-//! Three nodes of one control plane: any of them answers, and what was acknowledged outlives each.
+//! Tests of a three-node cluster. Any node can answer, and acknowledged writes survive the loss of
+//! any one node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::world::*;
 type Intercept = Box<dyn FnMut(Request<()>) -> Result<Request<()>, Status> + Send>;
 type Cluster = ClusterServiceClient<InterceptedService<Channel, Intercept>>;
 
-/// A port that nobody listens on.
+/// Returns an unused port.
 pub(crate) fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
     listener.local_addr().expect("bound").port()
@@ -38,7 +39,7 @@ fn bearer(token: &str) -> Intercept {
     })
 }
 
-/// A request that may come again, by its token.
+/// Returns a retryable request whose idempotency key is the join token.
 fn named(request: &v1::JoinClusterRequest) -> Request<v1::JoinClusterRequest> {
     let mut named = Request::new(request.clone());
     let name = request.join_token.parse().expect("ascii");
@@ -46,7 +47,7 @@ fn named(request: &v1::JoinClusterRequest) -> Request<v1::JoinClusterRequest> {
     named
 }
 
-/// An administrator, who may ask any node.
+/// An administrator's credentials, valid at any node.
 #[derive(Clone)]
 pub(crate) struct Clients {
     pub(crate) ca: PathBuf,
@@ -69,14 +70,14 @@ impl Clients {
         ClusterServiceClient::with_interceptor(self.channel(url), bearer(&self.token))
     }
 
-    /// Makes an empty directory that of another node, which will listen on `port`. As `writ cluster invite` does in the directory of the
-    /// `first` node, and then `writ cluster join`.
+    /// Initializes the empty directory `dir` for a new node that will listen on `port`. Equivalent
+    /// to `writ cluster invite` on the node `first`, followed by `writ cluster join`.
     pub(crate) async fn join(&self, first: &str, its: &Path, (dir, port): (&Path, u16)) -> u64 {
         let (joining, _, reply) = self.ask(first, its, (dir, port)).await.expect("let in");
         joining.finish(&reply).expect("settled")
     }
 
-    /// Asks for that.
+    /// Sends the join request without completing the join.
     async fn ask(
         &self,
         first: &str,
@@ -101,13 +102,13 @@ impl Clients {
         Ok((joining, request, reply))
     }
 
-    /// Waits until a node votes: it has to have the log.
+    /// Waits until node `id` has caught up and is promoted to a voter.
     pub(crate) async fn promoted(&self, url: &str, id: u64) {
         eventually(|| async { self.cluster(url).promote_node(v1::NodeRequest { id }).await.ok() })
             .await;
     }
 
-    /// Who leads, as the first of them says that answers.
+    /// Returns the leader according to the first of `urls` that answers.
     pub(crate) async fn leader(&self, urls: &[String]) -> Option<u64> {
         for url in urls {
             if let Ok(status) = self.admin(url).cluster_status(v1::Empty {}).await {
@@ -122,7 +123,7 @@ impl Clients {
         status.expect("it answers").into_inner()
     }
 
-    /// What each node says of the policy.
+    /// Returns the policy texts that each node reports.
     async fn policies(&self, urls: &[String]) -> Vec<String> {
         let mut texts = Vec::new();
         for url in urls {
@@ -133,13 +134,13 @@ impl Clients {
     }
 }
 
-/// One node, and its place.
+/// A node with its directory and port.
 struct Node {
     dir: TempDir,
     running: Option<RunningControlPlane>,
     port: u16,
     id: u64,
-    /// How far its clock is ahead, in microseconds.
+    /// The offset of the node's clock, in microseconds.
     ahead: Arc<AtomicI64>,
 }
 
@@ -162,7 +163,7 @@ impl Node {
 }
 
 struct Three {
-    /// The first.
+    /// The first node.
     world: World,
     clients: Clients,
     others: Vec<Node>,
@@ -264,7 +265,8 @@ async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
     submit(&mut clients.admin(&urls[2]), policies("// two of them")).await.expect("a majority");
 }
 
-/// A majority that is lost does not come back: who is left has the log, and another control plane goes on with it.
+/// After the permanent loss of a majority, a backup of the surviving node's log can start a new
+/// control plane.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_left_of_a_lost_majority_has_a_backup_that_goes_on() {
     let mut three = Three::new().await;
@@ -351,7 +353,7 @@ fn copied(from: &Path, to: &Path) {
     }
 }
 
-/// Two of three are needed: what one alone says may be old, so it says nothing.
+/// A quorum is two of three. A node on its own may be stale, so it must not answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_three_acknowledges_nothing() {
     let mut three = Three::new().await;
@@ -420,7 +422,7 @@ async fn a_node_whose_clock_is_an_hour_off_is_named_and_does_not_lead() {
     submit(&mut clients.admin(&urls[1]), policies("// after it")).await.expect("another leads");
 }
 
-/// Their streams go over one connection from the node that they follow to the leader.
+/// The edges' streams share one connection from their node to the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn edges_that_read_nothing_hold_up_no_other() {
     let three = Three::new().await;

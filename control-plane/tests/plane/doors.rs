@@ -1,4 +1,4 @@
-//! Who is let in at all, and what stays secret.
+//! Tests of connection admission and of the protection of secrets.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ async fn who_says_nothing_keeps_nobody_waiting() {
     drop(silent);
 }
 
-/// A connection without a certificate.
+/// Opens a TLS connection without a client certificate.
 async fn stranger(world: &World) -> TlsStream<TcpStream> {
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
     let verifier = peer::verifier(&ca, PeerRole::ControlPlane).expect("a CA");
@@ -152,8 +152,8 @@ async fn stranger(world: &World) -> TlsStream<TcpStream> {
     TlsConnector::from(Arc::new(tls)).connect(host, socket).await.expect("a handshake")
 }
 
-/// Speaks HTTP/2 without ever asking for anything: settings, and an answer to each ping. Returns when the connection ends, with
-/// how many pings came.
+/// Keeps an HTTP/2 connection alive without making a request: sends settings and answers pings.
+/// Returns the number of pings when the connection ends.
 async fn looks_alive(mut stream: TlsStream<TcpStream>) -> std::io::Result<usize> {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;

@@ -1,4 +1,5 @@
-//! Three nodes as processes that are killed while people work: what was acknowledged stays, and epochs never go back.
+//! Kills the processes of a three-node cluster under load. Acknowledged writes must survive, and
+//! epochs must never decrease.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,14 +16,15 @@ use writ_proto::v1::command::Command;
 use crate::cluster::{Clients, free_port};
 use crate::world::*;
 
-/// What a node's process finds its directory and port in.
+/// The environment variable that gives a node process its port and directory.
 const PLACE: &str = "WRIT_TEST_NODE";
-/// People who change something at the same time.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
 /// How often the leader is killed.
 const KILLS: usize = 3;
 
-/// Not a test by itself: the process of one node, until it is killed.
+/// The entry point of a node process, which runs until it is killed. Does nothing in a normal test
+/// run.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_process() {
     let Ok(place) = std::env::var(PLACE) else { return };
@@ -31,7 +33,7 @@ async fn node_process() {
     start(config, ports()).await.expect("started").wait().await;
 }
 
-/// A node, killed when it is dropped.
+/// A node process, which is killed on drop.
 struct Node {
     dir: PathBuf,
     port: u16,
@@ -55,7 +57,7 @@ impl Node {
         format!("https://localhost:{}", self.port)
     }
 
-    /// As `kill -9` does.
+    /// Kills the process with SIGKILL.
     fn kill(&mut self) {
         self.process.kill().expect("killed");
         self.process.wait().expect("gone");
@@ -69,10 +71,10 @@ impl Drop for Node {
     }
 }
 
-/// What was acknowledged: whom, with the epoch that was told.
+/// The acknowledged writes: each added user, with the epoch from the reply.
 type History = Arc<Mutex<Vec<(String, u64)>>>;
 
-/// Adds people one after the other, at one node after the other.
+/// Adds users sequentially, rotating through the nodes.
 async fn write(
     clients: Clients,
     urls: Vec<String>,
@@ -95,13 +97,13 @@ async fn write(
     }
 }
 
-/// What of the history is not in the log, or not where it was said to be.
+/// Returns the acknowledged users that are not in the log exactly once.
 fn lost(history: &[(String, u64)], log: &BTreeMap<String, usize>) -> Vec<String> {
     let is_lost = |(id, _): &&(String, u64)| log.get(id) != Some(&1);
     history.iter().filter(is_lost).map(|(id, _)| id.clone()).collect()
 }
 
-/// How often each person was added, by the log.
+/// Returns how many times the log adds each user.
 async fn added(clients: &Clients, url: &str) -> BTreeMap<String, usize> {
     let request = v1::ListEventsRequest { from: 1, follow: false };
     let mut events = clients.admin(url).list_events(request).await.expect("listed").into_inner();
@@ -117,7 +119,7 @@ async fn added(clients: &Clients, url: &str) -> BTreeMap<String, usize> {
     added
 }
 
-/// Three processes with a leader each of them knows.
+/// Starts three node processes that all know the leader.
 async fn three(root: &TempDir) -> (Clients, Vec<Node>) {
     let dir = |number: usize| root.path().join(number.to_string());
     let mut nodes = vec![Node::start(dir(1), free_port())];

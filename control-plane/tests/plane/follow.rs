@@ -1,4 +1,4 @@
-//! Edges enrol, follow, and say what they think of it.
+//! Tests of how edges enrol, follow the configuration, and acknowledge or reject it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,7 +56,8 @@ async fn an_edge_follows_each_change_as_one_epoch() {
     assert!(status.connected && status.certificate_expires_at_micros > status.last_seen_micros);
 }
 
-/// Nobody counts the columns of an environment: a set that nodes could not take would leave yesterday's rights in force.
+/// An environment may have any number of columns. A configuration too large to deliver would leave
+/// outdated permissions in force.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_configuration_of_any_size_arrives() {
     let world = World::new().await;
@@ -240,7 +241,7 @@ async fn a_removed_edge_is_shut_out_and_a_renewed_one_stays() {
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
 }
 
-/// An edge that counts the configurations that it was sent.
+/// An edge that counts the configurations that it receives.
 struct Counted {
     followed: FollowerHandle,
     applied: Arc<AtomicUsize>,
@@ -259,7 +260,8 @@ impl Counted {
         Self { followed: follow(config, identity, ports).expect("following"), applied }
     }
 
-    /// How many it was sent until it had been told so often that there is no other.
+    /// Waits until the edge has heard from the control plane `times` times, and returns the number
+    /// of configurations applied.
     async fn sent_until_alive(&mut self, times: usize) -> usize {
         let heard = &mut self.followed.last_heard;
         let told = async {
@@ -279,7 +281,8 @@ fn later(by: DurationMs) -> Clock {
 
 const MONTH: DurationMs = DurationMs::from_seconds(29 * 24 * 3_600);
 
-/// Each of these came back at once after each failure, and got the whole configuration each time.
+/// These edges used to reconnect immediately after each failed write, and download the full
+/// configuration each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edge_that_cannot_write_stays_connected() {
     let world = World::new().await;
@@ -332,7 +335,7 @@ async fn an_edge_that_restarts_is_as_fresh_as_it_was() {
     );
 }
 
-/// The first configuration that a node is sent which says that it holds `held`.
+/// Subscribes as a node that holds `held`, and returns the first configuration message.
 async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     let (send, outgoing) = tokio::sync::mpsc::channel(1);
     let hello = v1::EdgeHello { held, ..v1::EdgeHello::default() };
@@ -346,7 +349,8 @@ async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     }
 }
 
-/// When a control plane comes back, all its nodes do, and most hold what there is.
+/// After a control plane restart, all nodes reconnect at once, and most already hold the current
+/// configuration.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_comes_back_is_sent_what_it_lacks() {
     let world = World::new().await;
@@ -393,7 +397,7 @@ async fn an_edge_that_comes_back_goes_on_with_what_is_in_force() {
     assert_eq!(status.epoch_acknowledged, edge.followed.config.borrow().epoch.0);
 }
 
-/// C6: a lake's certificate is good for weeks, and the lake may be out today.
+/// C6: a lake's certificate stays valid for weeks after the lake is removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn edges_hear_which_lakes_are_out() {
     let world = World::new().await;

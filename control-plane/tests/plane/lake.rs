@@ -1,4 +1,4 @@
-//! A lake in memory.
+//! An in-memory fake of the lake.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ impl Held {
         self.chains.get(source).copied().unwrap_or_default()
     }
 
-    /// Adds what nobody shipped.
+    /// Appends a record that no node shipped.
     pub(crate) fn add(&mut self, record: Record) {
         self.chains.entry(record.source.clone()).or_default().append(&record.to_bytes());
         self.records.push(record);
     }
 
-    /// Takes that away again.
+    /// Removes the last record.
     pub(crate) fn remove_last(&mut self) {
         let Some(last) = self.records.pop() else { return };
         let mut chain = ChainState::default();
@@ -50,7 +50,7 @@ impl Held {
         self.chains.insert(last.source, chain);
     }
 
-    /// The kinds of events in a stream.
+    /// Returns the kinds of the events in a stream.
     pub(crate) fn kinds(&self, source: &str) -> Vec<String> {
         let kind = |record: &Record| match &record.body {
             RecordBody::ControlEvent(event) => event.kind.clone(),
@@ -60,7 +60,8 @@ impl Held {
     }
 }
 
-/// A lake in memory that checks numbers and chain, and cuts each stream after a few batches.
+/// An in-memory lake that checks sequence numbers and the hash chain, and disconnects each stream
+/// after a few batches.
 #[derive(Clone, Default)]
 pub(crate) struct Lake(pub(crate) Arc<Mutex<Held>>);
 
@@ -146,7 +147,8 @@ impl ControlLogService for Lake {
     }
 }
 
-/// A place for a lake with its certificate; nothing answers there before [`serve`].
+/// Returns a listener and an enrolled identity for a lake. The listener does not answer until
+/// [`serve`] is called.
 pub(crate) async fn place(world: &World) -> (TcpListener, NodeIdentity) {
     let node = world.node("lake-1", v1::NodeKind::Lake).await;
     let identity = enroll_or_load(&node).await.expect("enrolled");

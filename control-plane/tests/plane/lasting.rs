@@ -1,4 +1,4 @@
-//! What was acknowledged is there after a restart, and the chain says so.
+//! Tests of durability: acknowledged writes survive a restart with an intact hash chain.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ async fn a_clock_that_goes_back_revives_nothing() {
     assert!(refused.to_string().contains("has expired"), "{refused}");
 }
 
-/// A policy set takes seconds to compile. The rest of the company does not wait for it.
+/// A policy set can take seconds to compile. Other commands must not wait for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_waits_behind_policies_that_compile_slowly() {
     let (go, gate) = std::sync::mpsc::channel::<()>();

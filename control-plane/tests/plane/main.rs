@@ -1,4 +1,5 @@
-//! A control plane in a temporary directory, spoken to as edges, lakes and people do.
+//! Integration tests that run a control plane in a temporary directory and call it as edges, lakes
+//! and users do.
 
 mod approvals;
 mod backups;

@@ -1,4 +1,5 @@
-//! A node's name is its key's, and a node that was away comes back.
+//! Tests that a node's name is bound to its key, and that a node can reconnect after a long
+//! absence.
 
 use rcgen::{CertificateParams, KeyPair};
 use rustls_pki_types::pem::PemObject;
@@ -26,7 +27,8 @@ fn renew(key: &KeyPair, name: &str) -> v1::RenewRequest {
     v1::RenewRequest { csr_pem: request(key), name: name.to_owned() }
 }
 
-/// Gives the node the certificate that it would have, had it been away from the control plane for so long.
+/// Replaces the node's certificate with the one that it would hold after being disconnected for
+/// `away`.
 fn age(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs) {
     let keys = world.dir.path().join("control/keys");
     let read = |file: &str| std::fs::read_to_string(keys.join(file)).expect(file);
@@ -44,7 +46,7 @@ fn expire(world: &World, name: &str, identity: &mut NodeIdentity) {
     age(world, name, identity, DurationMs(EDGE_CERTIFICATE_VALID.0 + DAY.0));
 }
 
-/// The lake asks for it, and so do clients that check whom they connect to.
+/// The lake requires a valid certificate, as do clients that verify the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_is_good_for_weeks_without_a_control_plane() {
     let world = World::new().await;
@@ -131,7 +133,8 @@ async fn another_machine_gets_a_living_nodes_name_only_by_a_token_for_that() {
     replacement.until(|c| c.databases.len() == 1).await;
 }
 
-/// Whoever copied a node's files for a moment keeps nothing: the name stays with the key, and the key goes by a join token.
+/// A copy of a node's files gives no lasting access. The name stays bound to the key, and a join
+/// token can replace that key.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_does_not_bring_the_name_to_another_key() {
     let world = World::new().await;
@@ -161,7 +164,7 @@ fn guesses(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
     v1::UsageReport { counts: counts.iter().map(count).collect() }
 }
 
-/// The next report of what others counted.
+/// Returns the counts in the next usage report that the edge receives.
 async fn told_guesses(edge: &mut Edge) -> Vec<(String, u64)> {
     let next = async {
         loop {
@@ -213,7 +216,7 @@ async fn a_node_reports_what_is_its_own_to_report() {
     assert_eq!(told_guesses(&mut edge).await, [("edge-1/s-1".to_owned(), 5)]);
 }
 
-/// What the node hears of its end.
+/// Waits for the node's removal notice.
 async fn told(edge: &mut Edge) -> NodeRemoval {
     let removed = edge.followed.removed.wait_for(Option::is_some);
     let removed = tokio::time::timeout(PATIENCE, removed).await.expect("in time").expect("told");
@@ -350,7 +353,7 @@ async fn what_a_node_finds_under_its_name_in_the_lake_is_an_event() {
     assert_eq!(found, [("node:edge-1".to_owned(), true)]);
 }
 
-/// Whether the certificate that a node shows its clients is good at this time, for the name that they connect to.
+/// Returns true if the node's server certificate is valid for `localhost` at time `at`.
 fn is_good(identity: &NodeIdentity, at: Timestamp) -> bool {
     let certificate = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes());
     let verifier = verifier(identity.ca_pem.as_bytes(), PeerRole::Edge).expect("a CA");
@@ -360,7 +363,8 @@ fn is_good(identity: &NodeIdentity, at: Timestamp) -> bool {
     verifier.verify_server_cert(&certificate.expect("pem"), &[], &host, &[], at).is_ok()
 }
 
-/// What an environment's rule makes of a configuration that is two days old is decided where statements are.
+/// The environment's staleness rule for a two-day-old configuration is enforced per statement at
+/// the edge, and is not tested here.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_days_without_a_control_plane_need_no_hand() {
     let world = World::new().await;

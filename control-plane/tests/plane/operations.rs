@@ -1,4 +1,4 @@
-//! Operators look at sessions and end them, over the stream that an edge holds open.
+//! Tests that operators can list and end sessions over an edge's subscription stream.
 
 use writ_node::NodeCommand;
 use writ_proto::v1;
@@ -15,7 +15,7 @@ fn live(session: &str) -> v1::LiveSession {
     }
 }
 
-/// Answers as an edge with the session `s-1` does, and returns the orders that it got.
+/// Answers as an edge with the session `s-1`, and forwards the commands that it receives to `told`.
 async fn serve(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
     while let Some(command) = edge.followed.commands.recv().await {
         match command.clone() {
@@ -82,7 +82,7 @@ async fn sessions_are_asked_for_at_their_edges_and_ended_there() {
     assert_eq!((order.reason.as_str(), order.event), ("runs for hours", killed.event));
 }
 
-/// A stolen edge says that it has every session it is asked about, and that it has ended it.
+/// A compromised edge claims to have, and to have ended, every session that it is asked about.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_ended_whoever_else_claims_it() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! What passwords are checked against reaches the edges, and nobody else.
+//! Tests that password verifiers are sent only to the edges.
 
 use tokio_stream::StreamExt;
 use tonic::Code;

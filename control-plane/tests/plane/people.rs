@@ -1,4 +1,4 @@
-//! Who may do what over the interface for people.
+//! Tests of authorization in the admin API.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tonic::Code;

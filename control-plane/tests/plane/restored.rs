@@ -1,4 +1,5 @@
-//! A control plane that was restored from an older copy of its data, and edges that know more than it does (E5).
+//! Tests of a control plane restored from an older copy, whose edges hold a newer configuration
+//! (E5).
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ async fn a_restored_control_plane_goes_past_what_its_edges_hold() {
     assert_eq!((status.epoch_rejected, status.reject_reason.as_str()), (0, ""));
 }
 
-/// Commands that were given before an edge was back can pass the epoch that it holds.
+/// Commands submitted before an edge reconnects can advance the epoch past the one that the edge
+/// holds.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edge_that_comes_late_still_says_what_the_copy_lacks() {
     let world = World::new().await;

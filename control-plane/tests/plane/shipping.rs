@@ -1,4 +1,4 @@
-//! Events reach the lake once each, whatever the lake does.
+//! Tests that each event reaches the lake exactly once, despite lake failures.
 
 use std::path::Path;
 
@@ -38,7 +38,8 @@ async fn the_lake_gets_every_event_once() {
     assert_eq!(event.actor, "user:admin");
 }
 
-/// How far it was is kept, so that a start does not read everything again. What the lake says counts all the same.
+/// The shipping position is saved so that a restart need not reread the log. The position that the
+/// lake reports still takes precedence.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lake_that_lost_everything_gets_it_again() {
     let world = World::new().await;
@@ -70,7 +71,7 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     drop(running);
 }
 
-/// Every node serves with a certificate of one CA, and on one machine they share their names.
+/// All node certificates come from one CA, and nodes on one machine share their host names.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edge_passes_for_no_other_plane() {
     let world = World::new().await;
@@ -103,8 +104,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What happens after the control plane's log was replaced by an older copy is recorded, and that it was replaced too; also when the newer
-/// one comes back.
+/// When an older copy replaces the log, the lake records the replacement and all later events. The
+/// same holds when the newer log is put back.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_log_is_recorded_and_says_so() {
     const SECOND: &str = "control-plane:1#2";
@@ -148,7 +149,7 @@ async fn a_replaced_log_is_recorded_and_says_so() {
     assert_eq!(lake.0.lock().chain(OWN).seq, last + 1, "that, and nothing else");
 }
 
-/// Whether the lake was told once that the log was replaced.
+/// Returns true if the stream has exactly one `records_diverged` event.
 fn is_said(lake: &Lake, source: &str) -> bool {
     lake.0.lock().kinds(source).iter().filter(|kind| *kind == "records_diverged").count() == 1
 }

@@ -1,4 +1,4 @@
-//! Who acts is who proved it (C6): what tokens open, who gets them, and when they end.
+//! Tests of tokens: what they grant, who can get them, and when they end (C6).
 
 use tonic::Code;
 use writ_node::idempotent_retry::REQUEST_HEADER;
@@ -75,7 +75,8 @@ async fn tokens_are_for_oneself_and_ones_agents() {
     assert_eq!(issue(&mut dana, "", "moon", 0).await.err(), Some(Code::InvalidArgument));
 }
 
-/// Who does not hear an answer asks again by the same name: that must not be an answer to something else.
+/// A client that misses a reply retries with the same idempotency key. The key must not return the
+/// reply to a different request.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_stands_for_its_own_request_alone() {
     let world = World::new().await;
@@ -96,7 +97,8 @@ async fn an_answer_stands_for_its_own_request_alone() {
     assert_eq!(listed.len(), 1, "the same one twice");
 }
 
-/// An answer that comes again is as old as the first one: nothing that ended since comes back with it.
+/// A replayed reply is as old as the original, so it must not revive anything that has since been
+/// revoked.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_that_comes_again_brings_nothing_back() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! One control plane with its people and nodes.
+//! The test fixture: one control plane with its users and nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
-/// Longer than anything here takes; a test that waits this long has failed.
+/// The timeout for every wait. A test that reaches it has failed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) type Admin = AdminServiceClient<
@@ -55,7 +55,7 @@ impl World {
         start(config, ports()).await
     }
 
-    /// Stops and starts again on the same port, with the same data.
+    /// Restarts the control plane with the same port and data.
     pub(crate) async fn restart(self, lake_ingest: Option<String>) -> Self {
         let Self { dir, running } = self;
         let port = running.address.port();
@@ -96,7 +96,7 @@ impl World {
         submit(&mut self.admin(), command).await.expect("accepted")
     }
 
-    /// Adds a principal and returns a client that speaks as it.
+    /// Adds a principal and returns a client authenticated as that principal.
     pub(crate) async fn person(&self, id: &str, groups: &[&str], behind: &str) -> Admin {
         self.add(id, groups, behind).await;
         self.with_token(&self.token_of(id).await)
@@ -114,8 +114,8 @@ impl World {
         self.run(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })).await;
     }
 
-    /// A token for the control plane, as its principal comes by one: people are invited, agents get theirs from whom
-    /// they act for, and services from an administrator.
+    /// Obtains a control plane token in the normal way. Users are invited, agents get theirs from
+    /// the principal that they act for, and services from an administrator.
     pub(crate) async fn token_of(&self, id: &str) -> String {
         let known = self.admin().list_identities(v1::Empty {}).await.expect("listed").into_inner();
         let known = known.principals.into_iter().find(|p| p.id == id).expect("known");
@@ -129,7 +129,7 @@ impl World {
         issued.expect("a token").into_inner().token
     }
 
-    /// Invites a person and uses the invitation.
+    /// Invites a user and redeems the invitation.
     pub(crate) async fn let_in(&self, id: &str) -> v1::LogInReply {
         let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
         let invited = self.admin().invite(request).await.expect("invited").into_inner();
@@ -147,12 +147,12 @@ impl World {
         reply.map(tonic::Response::into_inner)
     }
 
-    /// A client without any token.
+    /// Returns a client without a token.
     pub(crate) fn nobody(&self) -> AdminServiceClient<Channel> {
         AdminServiceClient::new(self.channel())
     }
 
-    /// The environment `prod` with the database `shop`.
+    /// Creates the environment `prod` with the database `shop`.
     pub(crate) async fn shop(&self) {
         let environment = v1::Environment {
             name: "prod".into(),
@@ -169,7 +169,7 @@ impl World {
         self.join_token_for(kind, environment, "").await
     }
 
-    /// A token that lets `replaces` come with another key.
+    /// Issues a join token that lets the node `replaces` enrol with a new key.
     pub(crate) async fn join_token_for(
         &self,
         kind: v1::NodeKind,
@@ -206,7 +206,7 @@ impl World {
     }
 }
 
-/// What a person logs in with.
+/// A user's login key.
 pub(crate) struct Machine(Ed25519KeyPair);
 
 impl Machine {
@@ -246,9 +246,9 @@ pub(crate) struct Edge {
     pub(crate) config: NodeConfig,
     pub(crate) identity: NodeIdentity,
     pub(crate) followed: FollowerHandle,
-    /// Set to reject configurations, with this reason.
+    /// If set, the edge rejects configurations with this reason.
     pub(crate) reject: Arc<Mutex<Option<String>>>,
-    /// Why the lake cannot take its records any more.
+    /// The reason why the lake no longer accepts the edge's records.
     pub(crate) diverged: Arc<Mutex<String>>,
 }
 
@@ -257,7 +257,7 @@ impl Edge {
         Self::start_at(config, identity, ports().clock)
     }
 
-    /// With a clock of its own.
+    /// Starts an edge with its own clock.
     pub(crate) fn start_at(config: NodeConfig, identity: NodeIdentity, clock: Clock) -> Self {
         let reject = Arc::new(Mutex::new(None::<String>));
         let rejected = Arc::clone(&reject);
@@ -279,14 +279,14 @@ impl Edge {
         Self { config, identity, followed, reject, diverged }
     }
 
-    /// The same edge in a new process.
+    /// Simulates a restart of the edge.
     pub(crate) async fn again(self) -> Self {
         let Self { config, identity, followed, .. } = self;
         drop(followed);
         Self::start(config, identity)
     }
 
-    /// Waits until what is in force satisfies `is_so`.
+    /// Waits until the active configuration satisfies `is_so`.
     pub(crate) async fn until(&mut self, is_so: impl Fn(&EdgeConfig) -> bool) -> Arc<EdgeConfig> {
         let config = &mut self.followed.config;
         let found = tokio::time::timeout(PATIENCE, config.wait_for(|c| is_so(c))).await;
@@ -299,7 +299,7 @@ impl Edge {
     }
 }
 
-/// Asks again until `ask` finds what it looks for.
+/// Polls `ask` until it returns `Some`.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(mut ask: impl FnMut() -> F) -> T {
     let found = async {
         loop {

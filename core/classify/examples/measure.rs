@@ -1,6 +1,7 @@
-//! Measures the classifier on labelled columns, as `loadtest/classify` writes them.
+//! Measures the classifier on the labelled columns that `loadtest/classify` writes.
 //!
-//! Usage: `measure DIRECTORY [--misses]`: DIRECTORY has `columns.jsonl` and `texts.jsonl`. The result is Markdown on standard output.
+//! Usage: `measure DIRECTORY [--misses]`. DIRECTORY contains `columns.jsonl` and `texts.jsonl`. The
+//! result is printed as Markdown.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,17 +10,17 @@ use serde_json::Value;
 use writ_classify::{ColumnSample, Scanner, classify_table};
 use writ_model::ColumnRef;
 
-/// Right and wrong judgements of one group of columns.
+/// The counts of correct and incorrect classifications in one group of columns.
 #[derive(Default)]
 struct Score {
     columns: usize,
     right: usize,
-    /// A tag was given that is not the expected one.
+    /// Columns that got a tag other than the expected one.
     false_tags: usize,
-    /// A tag was expected, and another or none was given.
+    /// Columns that did not get their expected tag.
     missed: usize,
     cells: usize,
-    /// Cells of harmless columns that were tagged.
+    /// Cells of non-sensitive columns that were tagged.
     false_cells: usize,
 }
 
@@ -72,7 +73,7 @@ fn samples(table: &Value) -> Option<Vec<(ColumnSample, &Value)>> {
     columns.collect()
 }
 
-/// `pg_type.typcategory` of the types that are used here.
+/// Returns the `pg_type.typcategory` of the types used here.
 fn category(type_name: &str) -> char {
     match type_name {
         "int4" | "int8" | "numeric" | "float8" => 'N',
@@ -129,7 +130,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     look_alike_cells(&text, misses)
 }
 
-/// How often the scanner is right about texts, and how fast it is.
+/// Prints the scanner's accuracy and speed on free text.
 fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
     let mut scores: BTreeMap<String, Score> = BTreeMap::new();
@@ -172,14 +173,14 @@ fn texts(lines: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// How long this thread ran so far, in seconds: other work on the machine does not count.
+/// Returns this thread's CPU time, in seconds. Other load on the machine does not affect it.
 fn ran_seconds() -> f64 {
     let schedule = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanoseconds = schedule.split(' ').next().and_then(|n| n.parse::<f64>().ok());
     nanoseconds.unwrap_or(0.0) / 1e9
 }
 
-/// Megabytes a second of processor time, the median of some rounds.
+/// Returns the scanner's median throughput, in megabytes per second of CPU time.
 fn speed(scanner: &Scanner, texts: &[String]) -> f64 {
     const ROUNDS: usize = 7;
     const BYTES_MIN: usize = 32_000_000;
@@ -201,7 +202,7 @@ fn speed(scanner: &Scanner, texts: &[String]) -> f64 {
     rates.get(ROUNDS / 2).copied().unwrap_or(0.0)
 }
 
-/// How many cells of harmless columns the scanner would mask.
+/// Prints how many cells of non-sensitive columns the scanner would mask.
 fn look_alike_cells(tables: &str, misses: bool) -> Result<(), Box<dyn std::error::Error>> {
     let scanner = Scanner::new();
     let (mut cells, mut found) = (0_usize, 0_usize);

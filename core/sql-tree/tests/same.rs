@@ -1,9 +1,9 @@
-//! The tree is the very one that the parser crate gives over its encoded output.
+//! Checks that this crate's parse tree equals the one that `pg_query` decodes from protobuf.
 
 use prost_of_pg_query::Message;
 use writ_sql_tree::{ParseError, encode, parse, print, protobuf as pb};
 
-/// Texts that together use most nodes of the grammar.
+/// Statements that together cover most node types of the grammar.
 const TEXTS: &str = include_str!("statements.sql");
 
 fn encoded(text: &str) -> Result<pb::ParseResult, String> {

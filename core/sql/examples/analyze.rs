@@ -1,7 +1,10 @@
-//! How long the analysis of a statement takes: `cargo run --release -p writ-sql --example analyze`.
-//! Prints the median of each text in microseconds: of the parser's tree alone, of tree and facts, and of the
-//! masked rewrite. An argument is the name of the one text to measure, or a directory: of its files `*.sql` each is a
-//! text, and `columns.tsv` says which tables there are, a table and a column on each line (`loadtest/analysis` makes one).
+//! Benchmarks statement analysis: `cargo run --release -p writ-sql --example analyze`. Prints each
+//! statement's median time, in microseconds, for parsing, for parsing and analysis, and for the
+//! masking rewrite.
+//!
+//! The optional argument is the name of one statement to measure, or a directory such as
+//! `loadtest/analysis` creates. In a directory, each `*.sql` file is one input, and `columns.tsv`
+//! lists the catalog with one table and column per line.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -12,13 +15,13 @@ use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::{Catalog, Column, ColumnMasks, Relation, RelationKind};
 use writ_sql::{NameContext, analyze};
 
-/// The allocator of the `writ` program.
+/// The same allocator as `writ`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How often each text is measured.
+/// The number of measurements per statement.
 const ROUNDS: usize = 5_000;
-/// The same where there are many.
+/// The number of measurements per statement when there are many statements.
 const ROUNDS_OF_MANY: usize = 500;
 
 const OLTP: &[(&str, &str)] = &[
@@ -89,7 +92,7 @@ fn catalog() -> Catalog {
     Catalog::new(150_000, relations, Vec::new())
 }
 
-/// Masks that the longer texts read.
+/// Returns masks on columns that the longer statements read.
 fn masks() -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     for (relation, column) in [("pgbench_accounts", "abalance"), ("pgbench_branches", "bbalance")] {
@@ -115,7 +118,7 @@ fn micros(time: Duration) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
-/// How long the tree, and tree and facts, of a text take, in microseconds.
+/// Returns the median time to parse `text`, and to parse and analyze it, in microseconds.
 fn measure(rounds: usize, text: &str, catalog: &Catalog, names: &NameContext) -> (f64, f64) {
     let tree = median(rounds, || drop(black_box(writ_sql_tree::parse(black_box(text)))));
     let facts = median(rounds, || drop(black_box(analyze(black_box(text), catalog, names))));

@@ -1,5 +1,5 @@
-//! Prints what replaces `COPY customers TO STDOUT` where some columns are masked: for measurements.
-//! `cargo run -p writ-sql --example masked -- 'ssn=partial(0,4)' 'email=partial(domain)'`
+//! Prints the masking rewrite of `COPY customers TO STDOUT`, for use in benchmarks: `cargo run -p
+//! writ-sql --example masked -- 'ssn=partial(0,4)' 'email=partial(domain)'`
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, Relation, RelationKind};

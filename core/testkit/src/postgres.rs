@@ -37,7 +37,8 @@ fn as_postgres(program: &Path) -> Command {
 }
 
 impl PostgresServer {
-    /// Starts a server; `None` where none is installed. `WRIT_TEST_PG_BIN` names its programs.
+    /// Starts a server, or returns `None` if PostgreSQL is not installed. `WRIT_TEST_PG_BIN`
+    /// overrides the directory of its binaries.
     pub fn start() -> Option<Self> {
         let bin = std::env::var_os("WRIT_TEST_PG_BIN").unwrap_or_else(|| DEFAULT_BIN.into());
         let bin = PathBuf::from(bin);
@@ -73,13 +74,14 @@ impl PostgresServer {
         Some(server)
     }
 
-    /// Builds of the server alone come without psql: any will do.
+    /// Returns the path of a program. Falls back to the default installation, because server-only
+    /// builds have no psql.
     fn path(&self, name: &str) -> PathBuf {
         let own = self.bin.join(name);
         if own.exists() { own } else { Path::new(DEFAULT_BIN).join(name) }
     }
 
-    /// One of the server's programs, pointed at the server.
+    /// Returns a command for the PostgreSQL program `name`, configured to connect to this server.
     pub fn program(&self, name: &str) -> Command {
         let mut command = as_postgres(&self.path(name));
         command.env("PGHOST", &self.dir).env("PGUSER", "owner").env("PGDATABASE", "postgres");
@@ -87,7 +89,7 @@ impl PostgresServer {
         command
     }
 
-    /// What psql prints for a script, errors included in their place.
+    /// Runs `script` in psql and returns its output, with errors interleaved.
     pub fn script(&self, script: &str) -> String {
         let shell = format!("exec \"{}\" -X -q -At -f - 2>&1", self.path("psql").display());
         let mut command = as_postgres(Path::new("sh"));
@@ -107,7 +109,7 @@ impl PostgresServer {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The statements that the server has logged since `from` bytes of its log.
+    /// Returns the statements logged after byte offset `from` of the server's log.
     pub fn logged(&self, from: usize) -> Vec<String> {
         let log = self.log();
         let entries = log.get(from..).unwrap_or_default().split("~~");
@@ -117,13 +119,13 @@ impl PostgresServer {
             .collect()
     }
 
-    /// The server's log.
+    /// Returns the server's log.
     pub fn log(&self) -> String {
         let output = run(as_postgres(Path::new("cat")).arg(self.dir.join("log")));
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
-    /// The catalog as it is now.
+    /// Reads the current catalog.
     pub fn catalog(&self) -> Catalog {
         let json = self.script(CATALOG);
         let (relations, functions) = json.trim().split_once('\n').expect("two lines");

@@ -1,5 +1,6 @@
-//! How long the gate takes with a text: one that it has never seen (tree, facts, decision, and the text to send where columns are
-//! masked), one that differs from known ones in a number, and one that it knows. Prints Markdown; medians, in microseconds.
+//! Measures the gate's latency for three kinds of statement: a new one (parsing, analysis, decision
+//! and mask rewrite), one that differs from a cached statement only in a number, and a cached one.
+//! Prints the medians in microseconds, as Markdown.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -7,14 +8,14 @@ use std::time::Instant;
 use writ_edge_testkit::gates::{NOW, PolicyGate, gate};
 use writ_edge_core::Gate;
 
-/// Texts of each kind that are measured one by one.
+/// The number of statements of each kind that are timed individually.
 const NEW_TEXTS: u32 = 4_000;
-/// A text that is known takes less than a clock shows: so many are measured together.
+/// The batch size for cached statements, which are too fast to time individually.
 const TOGETHER: u32 = 1_000;
-/// How many such groups.
+/// The number of batches.
 const GROUPS: u32 = 200;
 
-/// What an application sends; `{}` is another value each time.
+/// Typical application statements. `{}` is replaced by a different value each time.
 const TEXTS: [(&str, &str); 5] = [
     ("point read", "SELECT status FROM orders WHERE id = {}"),
     ("point read, a masked column", "SELECT id, ssn FROM customers WHERE id = {}"),
@@ -31,7 +32,7 @@ fn median(mut nanos: Vec<f64>) -> f64 {
     nanos.get(nanos.len() / 2).copied().unwrap_or(f64::NAN) / 1_000.0
 }
 
-/// The median of `count` texts, each asked for once, in microseconds.
+/// Decides each statement once. Returns the median latency in microseconds.
 fn each(gate: &mut PolicyGate, texts: impl Iterator<Item = String>) -> f64 {
     let timed = texts.map(|text| {
         let began = Instant::now();
@@ -41,7 +42,8 @@ fn each(gate: &mut PolicyGate, texts: impl Iterator<Item = String>) -> f64 {
     median(timed.collect())
 }
 
-/// The median of groups of asking for one text, in microseconds for one.
+/// Decides one statement repeatedly, in batches. Returns the median latency per decision in
+/// microseconds.
 fn known(gate: &mut PolicyGate, text: &str) -> f64 {
     let group = |_| {
         let began = Instant::now();

@@ -1,12 +1,15 @@
-//! Runs transactions of one mode through a session, for a profiler or a counter of instructions:
-//! `hot_path MODE own|pooled COUNT`; modes are simple, extended, prepared and varied. The caches are warm when `counted` begins.
+//! Runs transactions through a session, for a profiler or an instruction counter.
+//!
+//! Usage: `hot_path MODE own|pooled COUNT`, where `MODE` is `simple`, `extended`, `prepared` or
+//! `varied`. The caches are warm when `counted` starts.
 
 use writ_edge_testkit::workload::{Hot, MODES};
 
 const USAGE: &str = "usage: hot_path simple|extended|prepared|varied own|pooled COUNT";
 const WARMING_TRANSACTIONS: u64 = 200;
 
-/// A function of its own, so that a counter can leave out the start: what that takes differs from run to run, with the order in hash tables.
+/// Runs the measured transactions. This is a separate function so that an instruction counter can
+/// exclude startup, whose cost varies with hash table order.
 #[inline(never)]
 fn counted(hot: &mut Hot, transactions: u64) {
     for _ in 0..transactions {

@@ -1,11 +1,12 @@
-//! What a statement that was decided before costs in allocations: counted, so that one more is seen when it comes.
+//! Counts the allocations of a statement whose decision is cached, so that any new allocation fails
+//! the test.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use writ_edge_testkit::workload::{Hot, MODES, Mode};
 
-/// Counts allocations of the thread that makes them.
+/// An allocator that counts allocations per thread.
 struct Counting;
 
 thread_local! {
@@ -39,9 +40,9 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Transactions before it is counted: caches are warm then, and buffers as large as they become.
+/// The number of warm-up transactions, which fill the caches and grow the buffers.
 const WARM: usize = 200;
-/// Transactions that are counted.
+/// The number of measured transactions.
 const COUNTED: usize = 1_000;
 
 fn allocations(mode: Mode, pooled: bool) -> f64 {
@@ -56,8 +57,8 @@ fn allocations(mode: Mode, pooled: bool) -> f64 {
     (COUNT.get() - before) as f64 / COUNTED as f64
 }
 
-/// Allocations of one transaction: the server's command tag, a portal and its values, a text that was not seen before; and
-/// one more where the session shares its connection.
+/// Returns the allocations allowed per transaction. They cover the server's command tag, a portal
+/// and its bind values, and new SQL text. A pooled session is allowed one more.
 fn stated(mode: Mode) -> f64 {
     match mode {
         Mode::Simple => 1.0,

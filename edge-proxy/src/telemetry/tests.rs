@@ -23,7 +23,7 @@ use writ_proto::otlp::{
 
 use super::*;
 
-/// How long anything here may take.
+/// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 const SECRET: &str = "078-05-1120";
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";

@@ -1,4 +1,4 @@
-//! Gates to test with: a small shop, its people, and the default pack.
+//! Fixtures for `PolicyGate`: a small `shop` database, its principals and the default policy pack.
 
 pub use std::collections::{BTreeMap, BTreeSet};
 pub use std::sync::Arc;

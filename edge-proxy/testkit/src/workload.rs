@@ -1,5 +1,6 @@
-//! The hot path alone: a session with the default pack that is given the messages of one transaction after another, and the
-//! server's answers to them. What is left out is what the shell does: sockets, the clock, the spool's file.
+//! A workload for the hot path: a session with the default policy pack receives the client and
+//! server messages of one transaction after another. Sockets, the clock and the spool's file are
+//! excluded.
 
 use writ_audit::{
     RecordHeader, IntentRef, OutcomeRef, SaltedDigest, SessionProfile, encode_intent_apart, encode_outcome,
@@ -12,12 +13,13 @@ use writ_model::Timestamp;
 
 use crate::gates::{Arc, DatabaseState, NOW, gate_on, state};
 
-/// Encodes each record as the spool's journal does, but for hashes, and keeps the last one.
+/// A journal that encodes records as the spool's journal does, but without hashing. It keeps only
+/// the last record.
 #[derive(Default)]
 pub struct Encoding {
     seq: u64,
     bytes: Vec<u8>,
-    /// Of the first intent.
+    /// The salted digest of the first intent.
     seal: Option<SaltedDigest>,
 }
 
@@ -48,13 +50,13 @@ impl Journal for Encoding {
 /// How a client sends its statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The same text in a Query.
+    /// The same SQL each time, in a simple Query.
     Simple,
-    /// The same text parsed, bound and executed without a name.
+    /// The same SQL each time, parsed, bound and executed as an unnamed statement.
     Extended,
-    /// A statement with a name, bound and executed.
+    /// A named prepared statement, bound and executed.
     Prepared,
-    /// Texts that differ in a number.
+    /// Simple queries that differ in a number.
     Varied,
 }
 
@@ -65,7 +67,7 @@ pub struct Hot<J = Encoding> {
     session: Session<PolicyGate>,
     journal: J,
     out: Outbox,
-    /// The connection, where it is given back after each transaction.
+    /// The pooled connection, which is released after each transaction.
     backend: Option<BackendStatements>,
     names: SessionNames,
     mode: Mode,
@@ -88,7 +90,7 @@ const ROW: &[u8] = b"D\0\0\0\x0f\0\x01\0\0\0\x05open!C\0\0\0\x0dSELECT 1\0Z\0\0\
 const DESCRIBED: &[u8] =
     b"T\0\0\0\x1f\0\x01status\0\0\0N\x21\0\x02\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0";
 
-/// Whose session it is.
+/// Returns the profile of the workload's session.
 pub fn profile() -> SessionProfile {
     SessionProfile {
         session: "01k9x8y7z6w5v4t3s2r1q0p9n8".parse().expect("an id"),
@@ -103,14 +105,14 @@ pub fn profile() -> SessionProfile {
 }
 
 impl Hot {
-    /// A session, with its names prepared.
+    /// Creates a session and prepares its named statements.
     pub fn new(mode: Mode, pooled: bool) -> Self {
         Self::recording(Encoding::default(), state(), mode, pooled)
     }
 }
 
 impl<J: Journal> Hot<J> {
-    /// The same, whose records go to `journal`, and which shares what is known of the database with others.
+    /// Like `new`, but writes records to `journal` and shares `state` with other sessions.
     pub fn recording(journal: J, state: Arc<DatabaseState>, mode: Mode, pooled: bool) -> Self {
         let profile = profile();
         let gate = gate_on(state, "user:dana", NOW).expect("may connect");
@@ -139,7 +141,7 @@ impl<J: Journal> Hot<J> {
         hot
     }
 
-    /// One transaction: what the client sends, and what the server answers.
+    /// Runs one transaction: the client's messages and the server's replies.
     pub fn transaction(&mut self) {
         let mut client = std::mem::take(&mut self.client);
         client.clear();

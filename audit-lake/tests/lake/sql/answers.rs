@@ -1,4 +1,4 @@
-//! Answers as PostgreSQL gives them: errors that tools understand, times in a session's zone, COPY, and who asks.
+//! Tests of PostgreSQL compatibility: error codes, session time zones, COPY and the current user.
 
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -12,7 +12,7 @@ async fn erin(service: &Service) -> Client {
     service.driver("erin", &token).await.expect("connected")
 }
 
-/// The first value of the first row, as text.
+/// Returns the first value of the first row, as text.
 async fn value(client: &Client, sql: &str) -> String {
     let answer = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let row = answer.into_iter().find_map(|message| match message {
@@ -228,7 +228,7 @@ async fn a_quote_in_a_name_does_not_begin_another_statement() {
     assert_eq!(value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
 }
 
-/// A value as drivers send it that know no types.
+/// A parameter in text format, as untyped drivers send it.
 #[derive(Debug)]
 struct AsText(&'static str);
 

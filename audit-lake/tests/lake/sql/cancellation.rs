@@ -1,4 +1,4 @@
-//! Statements without end: they hold up nobody, and end when they are told to.
+//! Tests that long-running statements block no other session and can be cancelled.
 
 use std::time::Duration;
 
@@ -10,18 +10,19 @@ use crate::service::{Service, batch, ship};
 use crate::support::source::Source;
 use crate::sql::sql_port::{process_of, with_process};
 
-/// Far longer than ending takes, so that a busy machine fails no test; without an end all of them last for hours.
+/// The timeout for a cancellation. It is generous so that a busy machine fails no test.
+/// Uncancelled, these statements would run for hours.
 pub const IN_TIME: Duration = Duration::from_secs(60);
-/// How much of a processor an idle process uses at most, in hundredths of a second a second.
+/// The maximum CPU use of an idle process, in hundredths of a second per second.
 const IDLE_TICKS_MAX: u64 = 20;
 
-/// Looks for one number in a million million, beside each record.
+/// A join that searches a trillion numbers for each record.
 pub const JOIN: &str =
     "SELECT count(*) FROM records a JOIN generate_series(1, 1000000000000) b ON a.seq + b.b = -7";
-/// Wants all triples of records in memory, whichever side the engine keeps there.
+/// A join that holds all triples of records in memory, whichever side the engine buffers.
 const LARGE: &str = "WITH triples AS (SELECT a.seq AS x, b.seq AS y, c.seq AS z FROM records a, records b, records c) \
      SELECT max(one.x + one.y + one.z + other.x + other.y + other.z) FROM triples one CROSS JOIN triples other";
-/// Finds each record's own kind in half of the others, and then nothing.
+/// A skewed join in which each record matches half of the others, and which has no result rows.
 const SKEWED: &str = "SELECT count(*) FROM records a JOIN records b ON a.kind = b.kind JOIN records c \
      ON b.kind = c.kind AND a.seq + b.seq + c.seq = -7";
 
@@ -43,7 +44,7 @@ pub fn code(error: &tokio_postgres::Error) -> Option<&str> {
     error.as_db_error().map(|error| error.code().code())
 }
 
-/// The processes that one has started.
+/// Returns the child processes of `pid`.
 pub fn children(pid: i32) -> Vec<i32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs").flatten();
     let lists = threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok());
@@ -51,7 +52,8 @@ pub fn children(pid: i32) -> Vec<i32> {
     ids.split_whitespace().map(|id| id.parse().expect("an id")).collect()
 }
 
-/// What the process and its runners have used of the processors, with those that have ended, in hundredths of a second.
+/// Returns the CPU time of the process and its runners, including those that have exited, in
+/// hundredths of a second.
 fn ticks(pid: i32) -> u64 {
     let of = |pid: i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -68,7 +70,7 @@ fn ticks(pid: i32) -> u64 {
     }
 }
 
-/// Returns when the process has worked for a second.
+/// Waits until the process has used another second of CPU time.
 pub async fn at_work(pid: i32) {
     let before = ticks(pid);
     while ticks(pid) < before + 100 {
@@ -76,7 +78,7 @@ pub async fn at_work(pid: i32) {
     }
 }
 
-/// Returns when the process does nothing any more.
+/// Waits until the process is idle.
 pub async fn idle(pid: i32) {
     loop {
         let before = ticks(pid);
@@ -140,7 +142,7 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
     leave_during(&service, pid, JOIN).await;
 }
 
-/// Goes away while this runs, and returns when the process has given it up.
+/// Disconnects while `sql` runs, and waits until the process has abandoned the statement.
 pub async fn leave_during(service: &Service, pid: i32, sql: &str) {
     let token = service.authority.token("user:erin", 60);
     let mut config = tokio_postgres::Config::new();
@@ -216,7 +218,7 @@ async fn a_long_answer_comes_whole_however_it_is_asked_for() {
     assert_eq!(client.query("FETCH ALL FROM c", &[]).await.expect("the end").len(), 0);
 }
 
-/// One call of a function, which looks at all of a long text for each of its letters.
+/// A single function call that scans a long string once for each of its characters.
 const CALL: &str =
     "SELECT regexp_count(repeat('a', 3000000 * n), 'a|a.*b') FROM generate_series(1, 1) n";
 

@@ -1,4 +1,4 @@
-//! A disk that fills: records get its room before questions do.
+//! Tests that records take priority over queries when the disk fills up.
 
 use std::process::Command;
 
@@ -7,11 +7,11 @@ use crate::storage::retention::until;
 use crate::service::{batch, ship};
 use crate::support::source::Source;
 
-/// Set where temporary files have a file system of their own.
+/// The environment variable that is set when temporary files are on their own file system.
 const OWN_DISK_VARIABLE: &str = "WRIT_TEST_OWN_DISK";
 const MIB: u64 = 1024 * 1024;
 
-/// Runs a test of this program in a namespace where they have.
+/// Reruns `test` in a mount namespace in which temporary files are on their own tmpfs.
 fn on_its_own_disk(test: &str) {
     let disk = tempfile::tempdir().expect("a directory");
     let ran = Command::new("unshare")

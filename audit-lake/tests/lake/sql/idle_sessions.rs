@@ -1,4 +1,4 @@
-//! Sessions in which nothing passes end like any other: with their token (C6), and with the lake.
+//! Tests that idle sessions end when their token expires (C6) and when the lake stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,7 +18,7 @@ use crate::storage::retention::until;
 use crate::service::{Service, config};
 use crate::sql::sql_port::{own_process, process_of};
 
-/// A session that asks nothing, and how it ends.
+/// Opens an idle session. Returns its client and a task that reports how the connection ends.
 async fn silent(service: &Service) -> (Client, JoinHandle<Result<(), Error>>) {
     let mut config = tokio_postgres::Config::new();
     config

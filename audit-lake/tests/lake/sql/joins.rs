@@ -1,4 +1,4 @@
-//! Ordinary joins over many rows: they are answered in whatever order their tables are named, and for whoever asks.
+//! Tests that ordinary large joins complete for any table order and any reader.
 
 use crate::sql::cancellation::IN_TIME;
 use crate::support::node::Authority;

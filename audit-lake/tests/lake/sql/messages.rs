@@ -1,4 +1,5 @@
-//! Messages that are long, cut short or refused: the session stays in step with its client.
+//! Tests that a session stays synchronized with its client after long, truncated or refused
+//! messages.
 
 use futures::TryStreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,7 +11,7 @@ use crate::sql::query_audit::{Client, message, parse, run};
 use crate::sql::cancellation::{IN_TIME, code, erin, filled};
 use crate::service::Service;
 
-/// So many long messages of one person have room.
+/// The number of long messages that fit in one user's memory allowance.
 const LONG_AT_ONCE: usize = 4;
 
 fn long(sql: &str) -> String {
@@ -21,7 +22,7 @@ fn query(sql: &str) -> Vec<u8> {
     message(b'Q', format!("{sql}\0").as_bytes())
 }
 
-/// Sessions of Erin's whose answers are not read.
+/// Uses up Erin's allowance for long messages with sessions whose results are never read.
 async fn take_all_room(service: &Service) -> Vec<(tokio_postgres::Client, impl Sized)> {
     let mut holders = Vec::new();
     for _ in 0..LONG_AT_ONCE {

@@ -1,4 +1,5 @@
-//! Auditors are audited: each question is a record, and whoever reads one environment sees that one.
+//! Tests that every query of the lake is recorded, and that a reader limited to one environment
+//! sees no other.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -78,7 +79,7 @@ async fn a_long_name_takes_no_room_in_the_record() {
     assert_eq!(service.psql_ok(&[first]).await.trim(), "é".repeat(31));
 }
 
-/// A client that says what it likes.
+/// A client that sends raw protocol messages.
 pub struct Client(pub TlsStream<TcpStream>);
 
 pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -90,7 +91,7 @@ pub fn parse(name: &str, text: &str) -> Vec<u8> {
     message(b'P', format!("{name}\0{text}\0\0\0").as_bytes())
 }
 
-/// Runs what is known by this name.
+/// Returns the Bind and Execute messages for the prepared statement `name`.
 pub fn run(name: &str) -> Vec<u8> {
     let bind = message(b'B', format!("\0{name}\0\0\0\0\0\0\0").as_bytes());
     [bind, message(b'E', b"\0\0\0\0\0")].concat()
@@ -113,7 +114,8 @@ impl Client {
         client
     }
 
-    /// The types of all messages up to the next ReadyForQuery, but for ParameterStatus, which may come at any time.
+    /// Returns the types of all messages up to the next ReadyForQuery. Skips ParameterStatus, which
+    /// may arrive at any time.
     pub async fn answers(&mut self) -> String {
         let mut kinds = String::new();
         while !kinds.ends_with('Z') {
@@ -124,7 +126,7 @@ impl Client {
         kinds.replace('S', "")
     }
 
-    /// Says all of this at once, and Sync.
+    /// Sends the messages and a Sync in one write, and returns the types of the replies.
     pub async fn say(&mut self, said: &[Vec<u8>]) -> String {
         self.0.write_all(&[said.concat(), message(b'S', b"")].concat()).await.expect("said");
         self.answers().await
@@ -194,7 +196,7 @@ async fn a_message_that_is_cut_short_is_explained() {
     assert!(String::from_utf8_lossy(&heard).contains("C08P01"), "{heard:?}");
 }
 
-/// A statement in another environment than the others.
+/// Moves an intent record to the environment `name`.
 fn in_environment(body: RecordBody, name: &str) -> RecordBody {
     match body {
         RecordBody::Intent(mut intent) => {
@@ -322,7 +324,8 @@ async fn ready_questions_are_answered_as_postgresql_would() {
     }
 }
 
-/// Edges know what the lake has of theirs. Of what it has recorded itself nobody else does.
+/// Edges can detect that the lake has lost their records. No other node knows of the records that
+/// the lake writes itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_takes_the_last_questions_away_leaves_a_gap() {
     let service = Service::start().await;

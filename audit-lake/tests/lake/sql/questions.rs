@@ -1,4 +1,4 @@
-//! The ready questions, each over records of which the answer is known.
+//! Tests each built-in question against records with known answers.
 
 use writ_audit::questions::{self, QUESTIONS};
 use writ_audit::*;
@@ -8,21 +8,21 @@ use writ_model::{Epoch, StatementKind};
 use crate::support::files::{Files, append, query};
 use crate::support::source::{Source, event};
 
-/// A Tuesday, 2026-03-03 00:00 in UTC, and an hour; in microseconds.
+/// Tuesday, 2026-03-03 00:00 UTC, in microseconds.
 const TUESDAY: i64 = 1_772_496_000_000_000;
 const HOUR: i64 = 3_600_000_000;
 
-/// What of a statement differs from one to the other.
+/// The fields that vary between test statements.
 #[derive(Clone, Copy)]
 struct Ran {
     at: i64,
     who: &'static str,
     on_behalf_of: &'static str,
     kind: StatementKind,
-    /// What else is in the same text.
+    /// The kinds of the other statements in the same query string.
     also: &'static [StatementKind],
     text: &'static str,
-    /// The table and the column that it uses, and whether that is masked; `ssn` is personal data.
+    /// The table and column used, and true if the column is masked. `ssn` is personal data.
     uses: (&'static str, &'static str, bool),
     rows: u64,
     bytes: u64,
@@ -112,7 +112,8 @@ fn session(ran: &Ran) -> SessionProfile {
     }
 }
 
-/// A statement and its outcome. Writ refused those that the database would have let through without the right.
+/// Returns the intent and outcome of a statement. SQLSTATE 42501 marks a statement that Writ
+/// refused.
 fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
     let id = format!("st-{n}");
     let (relation, column, masked) = ran.uses;
@@ -163,7 +164,7 @@ fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
     [(ran.at, RecordBody::Intent(intent)), (ran.at + 1_000, RecordBody::Outcome(outcome))]
 }
 
-/// What the control plane's log says, and when.
+/// Returns the control plane's events with their timestamps.
 fn events() -> Vec<(i64, &'static str, String)> {
     let added = |id: &str, groups: &str| {
         format!(r#"{{"type":"principal_added","principal":{{"id":"{id}","groups":[{groups}]}}}}"#)
@@ -205,7 +206,7 @@ async fn lake() -> (Files, Lake) {
     (files, lake)
 }
 
-/// Gives a lake the records that the answers are known of.
+/// Fills `lake` with the records that the expected answers are based on.
 pub async fn fill(lake: &Lake) {
     let mut edge = Source::new("edge-1");
     let started = SourceStarted { version: "1.0".into(), environment: "prod".into(), clean: false };
@@ -244,7 +245,7 @@ pub async fn fill(lake: &Lake) {
     append(lake, "control-plane:1", framed.collect()).await.expect("appended");
 }
 
-/// Each ready question: its name, its SQL, and its whole answer.
+/// Returns the name, SQL and complete expected result of each built-in question.
 pub fn known() -> [(&'static str, String, &'static [&'static str]); 25] {
     ANSWERS.map(|(name, values, expected)| {
         let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
@@ -254,7 +255,7 @@ pub fn known() -> [(&'static str, String, &'static [&'static str]); 25] {
     })
 }
 
-/// For each question what narrows it, and its whole answer.
+/// The name, arguments and complete expected result of each question.
 const ANSWERS: [(&str, &[&str], &[&str]); 25] = [
     (
         "readers",
@@ -389,7 +390,8 @@ async fn every_question_has_its_answer() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Changes that were committed before an error, and reads that were cut short or went through a cursor; and some that are none.
+/// Returns changes committed before an error, and reads that were interrupted or used a cursor,
+/// along with negative controls.
 fn hidden() -> Vec<Ran> {
     use StatementKind::{Cursor, Delete, Transaction, Update};
     let ssn = ("customers", "ssn", false);
@@ -453,7 +455,8 @@ fn hidden() -> Vec<Ran> {
     ]
 }
 
-/// Reads through a driver's cursor, behind a harmless statement of the same text, and behind one of the same session.
+/// Returns reads disguised by a driver's cursor, or by a harmless statement earlier in the same
+/// query string or session.
 fn disguised() -> Vec<Ran> {
     let ssn = Ran { uses: ("customers", "ssn", false), ..RAN };
     let part = Ran { who: "user:kim", text: "SELECT ssn", rows: 600, tag: "", ..ssn };

@@ -1,4 +1,4 @@
-//! People read their own records, and owners those of their databases; nothing tells them of any other.
+//! Tests that users see only their own records, and owners only those of their databases.
 
 use writ_audit::{RecordBody, DecisionInputs, DecisionKind, FactsDigest};
 
@@ -6,7 +6,7 @@ use crate::service::{Service, batch, ship};
 use crate::support::source::{Source, event, intent};
 use crate::sql::sql_port::{process_of, with_process};
 
-/// A statement of the first of `who`, for the others.
+/// Returns a statement that the first principal in `who` ran on behalf of the others.
 fn ran(id: &str, who: &[&str], database: &str) -> RecordBody {
     let mut body = intent(id, "SELECT 1", DecisionKind::Allow);
     let RecordBody::Intent(intent) = &mut body else { unreachable!() };

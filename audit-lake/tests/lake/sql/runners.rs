@@ -1,4 +1,5 @@
-//! The processes that run statements: what cannot be interrupted ends with its runner, and nothing else does.
+//! Tests of the runner processes that execute statements. An uninterruptible statement is ended by
+//! killing its runner, without failing other statements.
 
 use std::path::Path;
 
@@ -14,14 +15,14 @@ use crate::service::{Service, batch, ship};
 use crate::support::source::Source;
 use crate::sql::sql_port::{process_of, with_process};
 
-/// One search, which looks at four thousand states for each of eight million letters.
+/// A single regular expression search that visits 4,000 states for each of 8 million characters.
 const SEARCH: &str = "SELECT regexp_count(repeat('ab', 4000000 * n), '(?:.{200}){20}c') FROM generate_series(1, 1) n";
 
 fn sessions(service: &Service) -> i32 {
     process_of(service.dir.path(), "sql-spill").expect("it runs")
 }
 
-/// Returns when none of these processes is there.
+/// Waits until all of `processes` have exited.
 async fn gone(processes: &[i32]) {
     while processes.iter().any(|pid| Path::new(&format!("/proc/{pid}/exe")).exists()) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
@@ -173,7 +174,7 @@ async fn a_client_is_seen_to_go_behind_what_it_has_sent() {
     timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
 }
 
-/// What a process has beside its program, in MiB.
+/// Returns a process's anonymous resident memory, in MiB.
 fn resident(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kibibytes = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next());
@@ -226,7 +227,8 @@ async fn nobody_fills_the_process_of_sessions() {
     assert!(resident(sessions(&service)) < 200);
 }
 
-/// Leaves cursors open that keep memory which the engine does not count, until there are so many MiB in the runners of a process.
+/// Opens cursors that hold memory which the engine does not track, until the runners of the process
+/// `sessions` use more than `most` MiB.
 async fn park(client: &Client, sessions: i32, most: u64) -> Result<(), tokio_postgres::Error> {
     let rows = "SELECT n, repeat('x', 1000) || n AS t FROM generate_series(1, 10000000) n";
     let rows = format!("SELECT n::bigint, length(lag(t, 20000) OVER ()) FROM ({rows}) s");

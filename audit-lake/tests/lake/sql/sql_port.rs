@@ -1,4 +1,5 @@
-//! The auditors' port under people who want it gone: silent connections, statements without end, a process that dies.
+//! Tests of the SQL port under denial of service: silent connections, endless statements and a
+//! crashing process.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -12,12 +13,12 @@ use crate::sql::cancellation::code;
 use crate::service::{Service, batch, ship};
 use crate::support::source::Source;
 
-/// A lake whose auditors' SQL runs in a process of its own.
+/// Starts a lake that serves SQL in a separate process.
 pub async fn with_process() -> Service {
     Service::start_with(own_process()).await
 }
 
-/// This program again, with one test to run.
+/// Returns a `SqlHost` that runs this test binary again as the SQL process.
 pub fn own_process() -> SqlHost {
     let program = std::env::current_exe().expect("this program");
     let test = "sql_port::the_process_for_sql".to_owned();
@@ -25,7 +26,8 @@ pub fn own_process() -> SqlHost {
     SqlHost::Process(SqlProgram { program, arguments })
 }
 
-/// Serves SQL where [`with_process`] started this program, and does nothing in a run of all tests.
+/// The entry point of the SQL process that [`with_process`] starts. Does nothing in a normal test
+/// run.
 #[test]
 fn the_process_for_sql() {
     let last = std::env::args().next_back().unwrap_or_default();
@@ -42,7 +44,7 @@ fn the_process_for_sql() {
     runtime.block_on(sql_process::serve(tables)).expect("served");
 }
 
-/// The process that serves the lake in `dir`, by the directory that it spills into.
+/// Finds the SQL process of the lake in `dir` by its spill directory.
 pub fn process_of(dir: &Path, spill: &str) -> Option<i32> {
     let spill = format!("TMPDIR={}\0", dir.join(spill).display());
     let ours = |pid: &i32| {

@@ -1,4 +1,4 @@
-//! What auditors ask, and what they get.
+//! Tests of the tables and views that auditors query.
 
 use writ_audit::{RecordBody, DecisionInputs, DecisionKind, RecordedFacts, Intent};
 use writ_model::facts::WriteExtent;

@@ -1,4 +1,5 @@
-//! Workers give the answers of a lake without them, are missed by nobody, and work for enrolled lakes alone (C6).
+//! Tests that workers do not change query results, that losing a worker fails no query, and that
+//! workers serve only enrolled lakes (C6).
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +25,7 @@ use crate::service::{Service, channel_to, config};
 use crate::support::source::{Source, intent, outcome};
 use crate::sql::sql_port::own_process;
 
-/// A worker, behind a way that is cut when this is dropped: as if its machine were gone.
+/// A worker behind a relay. Dropping it cuts the relay, which simulates the loss of the machine.
 struct Worker {
     running: worker::RunningWorker,
     address: String,
@@ -69,12 +70,12 @@ impl Worker {
     }
 }
 
-/// A lake with three workers, and one with the same records and none.
+/// A lake with three workers, and a reference lake with the same records and no workers.
 struct Cluster {
     spread: Service,
     alone: Service,
     workers: Vec<Worker>,
-    /// What the workers read.
+    /// The copy of the lake's files that the workers read.
     mounted: Files,
 }
 
@@ -83,7 +84,8 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.expect("cp").success());
 }
 
-/// Records of the ready questions and some thousand more, derived, and a few newer ones.
+/// Returns a lake with the records of the question tests and a few thousand more, all derived,
+/// followed by a few underived records.
 pub async fn records() -> Files {
     let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
     let lake = open(&files, &clocks, None).await;
@@ -99,7 +101,7 @@ pub async fn records() -> Files {
 }
 
 impl Cluster {
-    /// So many of the workers are `enrolled`.
+    /// Starts the cluster with `enrolled` of its workers enrolled.
     async fn start(enrolled: usize, sql: SqlHost) -> Self {
         Self::over(records().await, enrolled, sql).await
     }
@@ -131,14 +133,15 @@ impl Cluster {
         Self { spread: Service { authority, dir, running }, alone, workers, mounted }
     }
 
-    /// From now on the lake cannot read its derived tables: whatever it answers of them comes from workers.
+    /// Deletes the lake's own derived files, so that any result from those tables must come from
+    /// the workers.
     fn blind(&self) {
         for file in files_of(&self.spread.dir.path().join("tables/derived"), "parquet") {
             std::fs::remove_file(file).expect("removed");
         }
     }
 
-    /// Workers see what the lake has recorded meanwhile, as they do where its directory is mounted.
+    /// Updates the workers' copy with the lake's new records, as a shared mount would.
     fn mount(&self) {
         let records = self.mounted.lake().join("records");
         assert!(!parquet_files(&self.mounted.lake()).is_empty());

@@ -1,4 +1,5 @@
-//! A lake in a bucket: what was acknowledged is there, once, whatever becomes of requests, machines and other lakes (L1, L3).
+//! Tests of a lake in object storage. Acknowledged records are stored exactly once, despite failed
+//! requests, lost machines and competing lakes (L1, L3).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::support::files::{Files, QUICK, append, clock, count, filled, parquet_
 use crate::support::source::Source;
 use crate::support::faulty_bucket::{Fault, Unreliable};
 
-/// Seals when it is closed, and not before.
+/// Intervals with which the lake writes a checkpoint only when it is closed.
 const SEALS_LAST: CommitIntervals = CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
 
 #[derive(Default)]
@@ -40,7 +41,7 @@ impl Place {
         self.try_open(files, QUICK).await.expect_err("refused").to_string()
     }
 
-    /// What the verifier says of the bucket alone.
+    /// Verifies a fresh copy of the bucket's contents.
     fn verified(&self, files: &Files) -> VerifyReport {
         let copy = Files::new();
         let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
@@ -68,7 +69,7 @@ async fn sealed(lake: &Lake) {
     }
 }
 
-/// An empty machine that has the key of `files`.
+/// Returns an empty data directory with the same signing key as `files`.
 fn another_machine(files: &Files) -> Files {
     let other = Files::new();
     std::fs::create_dir(other.dir.path().join("keys")).expect("made");

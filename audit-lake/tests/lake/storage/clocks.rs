@@ -1,4 +1,4 @@
-//! A clock that is wrong for a while takes no record, and makes no proof fail.
+//! Tests that a temporarily wrong clock deletes no record and invalidates no proof.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use crate::support::files::{Files, append, count};
 use crate::storage::retention::{Clocks, DAY_US, check, open, open_with, until};
 use crate::support::source::Source;
 
-/// Seals at the end alone.
+/// Intervals with which the lake writes a checkpoint only when it is closed.
 const UNSEALED: CommitIntervals =
     CommitIntervals { commit: Duration::from_millis(1), checkpoint: Duration::from_secs(3_600) };
-/// Longer than any record stays, in days.
+/// A period longer than the retention period, in days.
 const YEARS: i64 = 3 * 365;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! The tables that are made of records while more come in.
+//! Tests of the derived tables, which are built while records are ingested.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use writ_audit_lake::verify;
 use crate::support::files::{Files, append, files_of, query};
 use crate::support::source::{Source, intent, outcome};
 
-/// Far longer than it takes to derive them.
+/// A generous timeout for deriving the tables.
 const IN_TIME: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]

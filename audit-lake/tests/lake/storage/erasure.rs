@@ -1,4 +1,5 @@
-//! Texts go by a signed order and are nowhere afterwards; every proof holds, and texts that go without one are found.
+//! Tests of erasure. A signed order removes every copy of the SQL text and keeps all proofs valid.
+//! Text removed without an order is detected.
 
 use std::path::Path;
 
@@ -20,7 +21,8 @@ pub fn of_lee() -> ErasureFilter {
     ErasureFilter { principal: "user:lee".parse().ok(), ..ErasureFilter::default() }
 }
 
-/// A statement of Lee's with a secret in it, which has not ended, between two of others.
+/// Returns an unfinished statement for Lee that contains the secret, between two statements of
+/// other users.
 pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
     let mut lees = intent(id, &format!("SELECT '{SECRET}'"), DecisionKind::Allow);
     let RecordBody::Intent(intent) = &mut lees else { unreachable!() };
@@ -35,7 +37,7 @@ pub async fn erase(config: &StorageConfig, of: ErasureFilter) -> Result<ErasureC
     erased.map(|()| tally).map_err(|error| error.to_string())
 }
 
-/// How many files of the lake have the secret, whether anything names them or not.
+/// Returns the number of the lake's files that contain the secret, including unreferenced files.
 pub fn with_secret(lake: &Path) -> usize {
     let has = |path: &&std::path::PathBuf| {
         let reader =
@@ -51,7 +53,8 @@ pub fn with_secret(lake: &Path) -> usize {
         .count()
 }
 
-/// A stopped lake of three derived parts and some newer records; Lee's statements are in all but the first part.
+/// Returns a stopped lake with three derived parts and some newer records. Lee's statements are in
+/// all but the first part.
 async fn used(clocks: &Clocks) -> (Files, Source) {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     edge.is_apart = true;

@@ -1,4 +1,5 @@
-//! Readers skip files and rows by what the log and the files say of them: a lie there is found like an edited record (L2).
+//! Tests that forged statistics are detected like an edited record (L2). Readers rely on the
+//! statistics in the log and the files to skip data.
 
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -10,7 +11,7 @@ use crate::support::files::{Files, filled, parquet_files, query};
 use crate::support::source::{Source, outcome};
 use crate::storage::tamper::{check, lake, read, relog, replace_column, write};
 
-/// Replaces a text by another of the same length in everything of a file but its rows.
+/// Replaces `from` with the equally long `to` in a file's metadata, and leaves its rows unchanged.
 fn edit_statistics(path: &std::path::Path, from: &str, to: &str) -> usize {
     assert_eq!(from.len(), to.len());
     let mut bytes = std::fs::read(path).expect("file");
@@ -97,7 +98,7 @@ async fn what_the_log_says_of_files_is_what_the_lake_wrote() {
     }
 }
 
-/// Two readers of one text take different fields where one is there twice.
+/// Two parsers may read different values from JSON with a duplicate field.
 #[tokio::test]
 async fn a_field_that_is_there_twice_is_named() {
     let files = lake().await;
@@ -117,7 +118,8 @@ async fn a_field_that_is_there_twice_is_named() {
     );
 }
 
-/// Earlier versions bounded no times: their files are no tampering, and any other value is.
+/// Earlier versions did not clamp timestamps. The value that they wrote is accepted, and any other
+/// counts as tampering.
 #[tokio::test]
 async fn times_as_earlier_versions_wrote_them_are_no_tampering() {
     let records = vec![Source::new("edge-1").next_at(i64::MAX, outcome("st-1", None))];

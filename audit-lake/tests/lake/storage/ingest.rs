@@ -1,4 +1,4 @@
-//! Taking in: exactly once, in order, whole or not at all (L1, L3).
+//! Tests that ingest is exactly-once, ordered and atomic (L1, L3).
 
 use std::time::Duration;
 

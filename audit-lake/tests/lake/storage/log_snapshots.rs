@@ -1,4 +1,4 @@
-//! Age costs nothing: old commits go, their snapshots stand for them, and everything is found and proven as before.
+//! Tests that log snapshots replace old commits without affecting queries or proofs.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use writ_audit_lake::verify::{Finding, VerifyReport, verify};
 use crate::support::files::{Files, append, count, files_of, query};
 use crate::support::source::Source;
 
-/// More commits than three snapshots are made of.
+/// Enough commits for more than three snapshots.
 const COMMITS: usize = 760;
 
 fn log(files: &Files) -> PathBuf {
@@ -25,7 +25,7 @@ fn total(directory: &Path) -> usize {
     entries.map(|entry| if entry.path().is_dir() { total(&entry.path()) } else { 1 }).sum()
 }
 
-/// What is wrong with the lake while `path` has another content.
+/// Returns the verifier's findings while `path` temporarily holds `content`.
 fn with(files: &Files, path: &Path, content: &[u8]) -> Vec<Finding> {
     let before = std::fs::read(path).expect("a file");
     std::fs::write(path, content).expect("written");
@@ -34,7 +34,8 @@ fn with(files: &Files, path: &Path, content: &[u8]) -> Vec<Finding> {
     findings
 }
 
-/// With a hash that fits: one that would have the lake remove its key, and one that comes before its commit.
+/// Checks that two forged snapshots with valid hashes are detected. One would make the lake delete
+/// its key, and the other is ahead of the last commit.
 fn forged_snapshots_are_found(files: &Files, snapshot: &Path) {
     let newest = std::fs::read_to_string(snapshot).expect("a snapshot");
     let mut said: Value =

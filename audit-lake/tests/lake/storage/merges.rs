@@ -1,4 +1,5 @@
-//! Small files become large ones, commits fail, disks are full: nobody who ships waits for it, and nothing is left behind.
+//! Tests of file merges, failed commits and full disks. None of them may block ingest or leave
+//! files behind.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,10 +14,10 @@ use writ_audit_lake::verify::Finding;
 use crate::support::files::{Files, append, count, parquet_files, query};
 use crate::support::source::{Source, intent, outcome};
 
-/// Far longer than a merge takes.
+/// A generous timeout for a merge.
 const IN_TIME: Duration = Duration::from_secs(60);
 
-/// Waits until there are fewer files than this.
+/// Waits until the lake has fewer than `most` files.
 async fn fewer_files(lake: &Lake, most: u64) {
     let merged = async {
         while lake.status().files >= most {
@@ -80,7 +81,7 @@ async fn a_merge_that_fails_stops_nothing_and_leaves_nothing() {
     assert_eq!(report.leftovers, Vec::<String>::new());
 }
 
-/// Does this while a file is a pipe that nobody writes: whoever opens it waits until then.
+/// Runs `work` while `file` is replaced by a FIFO without a writer, so that opening it blocks.
 async fn while_it_hangs(file: &Path, work: impl Future<Output = ()>) {
     let (aside, pipe) = (file.with_extension("aside"), file.with_extension("pipe"));
     std::fs::rename(file, &aside).expect("set aside");
@@ -127,7 +128,7 @@ async fn a_commit_that_fails_reads_no_history() {
     lake.close().await.expect("closed");
 }
 
-/// The file of the commit that comes next.
+/// Returns the path of the next commit.
 fn next_commit(files: &Files) -> PathBuf {
     let log = files.lake().join("records/_delta_log");
     let version = crate::support::files::files_of(&log, "json").len();
@@ -188,7 +189,7 @@ async fn what_an_interrupted_write_left_is_removed_once_its_records_are_elsewher
     assert_eq!(RecordsTable::open(&files.lake()).await.expect("opened").files.len(), 1);
 }
 
-/// Counts what is held, which does not depend on how busy the machine is as the size of the process does.
+/// Counts allocated bytes. Unlike the process size, this does not depend on the machine's load.
 #[global_allocator]
 static HELD: PeakAlloc = PeakAlloc;
 

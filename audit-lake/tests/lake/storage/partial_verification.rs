@@ -1,4 +1,4 @@
-//! A lake that was verified yesterday need not be read whole today.
+//! Tests of verifying only part of a lake, such as the records added since the last verification.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A control plane gets back what it shipped, and nobody else does.
+//! Tests that only the control plane can read back the events that it shipped.
 
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;

@@ -1,4 +1,5 @@
-//! What auditors see is less than what is stored, or nearer: the proofs hold all the same.
+//! Tests that proofs stay valid where queries show a redacted or normalized form of the stored
+//! records.
 
 use writ_audit::{RecordBody, MerkleHash, Outcome, merkle};
 use writ_audit_lake::verify::verify;

@@ -1,4 +1,5 @@
-//! Records go by rule, with a proof; what goes without one is found.
+//! Tests that retention deletes records with a signed proof, and that deletion without a proof is
+//! detected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -14,11 +15,11 @@ use writ_model::Timestamp;
 use crate::support::files::{Files, NOW, QUICK, append, count, parquet_files, query};
 use crate::support::source::{Source, intent};
 
-/// Far longer than it takes.
+/// A generous timeout.
 const IN_TIME: Duration = Duration::from_secs(60);
 pub const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
-/// The clocks of a machine: the one that shows the time, and the one that nobody sets. Both in microseconds since a test began.
+/// A machine's wall clock and monotonic clock, both in microseconds since the start of the test.
 #[derive(Clone, Default)]
 pub struct Clocks {
     shown: Arc<AtomicI64>,
@@ -26,13 +27,13 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// It is so many days later.
+    /// Advances both clocks to day `days`.
     pub fn on(&self, days: i64) {
         self.lived.store(days * DAY_US, Ordering::SeqCst);
         self.set(days);
     }
 
-    /// The clock is set to so many days later.
+    /// Sets only the wall clock to day `days`.
     pub fn set(&self, days: i64) {
         self.shown.store(days * DAY_US, Ordering::SeqCst);
     }
@@ -74,7 +75,8 @@ pub fn check(files: &Files) -> VerifyReport {
     verify(&files.lake(), &[files.public()]).expect("verified")
 }
 
-/// A lake with 10 records from day 0, of which one statement ran past them, and 5 from day 300; it is day 420.
+/// Returns a lake on day 420, with 10 records from day 0 and 5 from day 300. One statement from day
+/// 0 has its outcome on day 300.
 async fn aged(files: &Files, clock: &Clocks) -> (Lake, Source) {
     let lake = open(files, clock, Some("case 17")).await;
     let mut edge = Source::new("edge-1");
@@ -100,7 +102,8 @@ async fn aged(files: &Files, clock: &Clocks) -> (Lake, Source) {
     (lake, edge)
 }
 
-/// How many records the table `retirement` proves, and by which rule they went.
+/// Verifies the proof in the `retirement` table. Returns the number of deleted records and the rule
+/// that deleted them.
 async fn proven(lake: &Lake, files: &Files) -> Vec<String> {
     let proof = query(lake, "SELECT proof FROM retirement").await.concat();
     let signed = SignedRetirement::decode(&hex::decode(proof).expect("hex")).expect("a proof");

@@ -1,4 +1,5 @@
-//! Every way of tampering is found and named; the untouched lake is not (L2).
+//! Tests that the verifier detects and identifies each kind of tampering, and passes an untouched
+//! lake (L2).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use writ_audit_lake::storage::Lake;
 use crate::support::files::{Files, clock, files_of, filled, parquet_files};
 use crate::support::source::{Source, event, intent, outcome};
 
-/// Two sources, three commits, three checkpoints, ten records.
+/// Returns ten records from two sources in three batches. Each batch becomes a commit and a
+/// checkpoint.
 fn batches() -> Vec<(&'static str, Vec<ChainedRecord>)> {
     let mut one = Source::new("edge-1");
     let mut two = Source::new("edge-2");
@@ -67,8 +69,8 @@ pub fn replace_column(batch: &RecordBatch, name: &str, array: ArrayRef) -> Recor
     RecordBatch::try_new(batch.schema(), columns).expect("batch")
 }
 
-/// Makes the log agree with the files again, as someone who knows Delta would: sizes and hashes of the
-/// files, and the hashes from commit to commit. `edit` may change every action besides.
+/// Rewrites the Delta log to match the files, as a skilled attacker would: file sizes, file hashes
+/// and the hash chain of commits. `edit` may also change each action.
 pub fn relog(files: &Files, edit: impl Fn(u64, &mut Value)) {
     let table = files.lake().join("records");
     let mut previous: Option<String> = None;
@@ -230,7 +232,8 @@ async fn an_edited_record_is_named() {
     assert!(findings.iter().any(named), "{findings:?}");
 }
 
-/// The strongest attacker short of having the key: everything is recomputed, only the checkpoints are real.
+/// Simulates the strongest attacker without the key: rebuilds the whole lake from edited records
+/// and keeps the genuine checkpoints.
 async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>)) -> VerifyReport {
     let files = lake().await;
     let mut batches = batches();
@@ -432,7 +435,7 @@ async fn an_event_without_its_content_is_named_and_no_tampering() {
     );
 }
 
-/// A control plane that is restored takes back what its head proves, and nothing else.
+/// A restored control plane recovers only the events that its signed log head covers.
 #[tokio::test]
 async fn a_head_that_does_not_go_with_the_events_is_found() {
     const OWN: &str = "control-plane:1";

@@ -1,4 +1,5 @@
-//! Lakes of earlier versions and files of other programs: read, verified, and gone on with.
+//! Tests that lakes written by earlier versions, or containing other programs' files, can be read,
+//! verified and appended to.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::storage::retention::{Clocks, DAY_US, check as retired, open, until};
 use crate::support::source::Source;
 use crate::storage::tamper::{lake, read, relog, replace_column, write};
 
-/// A lake as the first version with an audit lake wrote it, with merged files and every kind of record.
+/// A lake written by the first version of the audit lake, with merged files and every kind of
+/// record.
 const FIRST_FORM: &str = "tests/data/first_form";
 
 fn copy(from: &Path, to: &Path) {
@@ -30,7 +32,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A copy of the old lake, and the key of its checkpoints.
+/// Returns a copy of the old lake and the public key of its checkpoints.
 pub fn first_form() -> (Files, PublicKey) {
     let files = Files::new();
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join(FIRST_FORM);

@@ -1,4 +1,4 @@
-//! A fake: a bucket in memory that fails when it is told to. `tests/lake/test_bucket.py` has a real one.
+//! An in-memory bucket with fault injection. `tests/lake/test_bucket.py` tests a real bucket.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,28 +10,28 @@ use object_store::path::Path;
 use object_store::*;
 use parking_lot::Mutex;
 
-/// What becomes of a write.
+/// A fault to inject into a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It does not arrive.
+    /// The write fails and is not applied.
     Refused,
-    /// It arrives, and its answer does not.
+    /// The write is applied, but the reply is lost.
     AnswerLost,
-    /// It arrives twice, and the second answer is the one that is heard.
+    /// The write is delivered twice, and the caller gets the second reply.
     Twice,
-    /// Its sender gives up, and it arrives just before the next one that is taken.
+    /// The write appears to fail, but is applied just before the next write without a fault.
     Late,
-    /// It is taken, whatever is there.
+    /// The write ignores its precondition and overwrites any existing object.
     Unconditional,
 }
 
 #[derive(Debug, Default)]
 pub struct Unreliable {
     pub objects: Arc<InMemory>,
-    /// For the writes whose names have this in them.
+    /// The fault, and a substring that selects the paths it applies to.
     fault: Mutex<Option<(&'static str, Fault)>>,
     late: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
-    /// How many writes had the fault.
+    /// The number of faults injected.
     pub faults: Mutex<usize>,
 }
 

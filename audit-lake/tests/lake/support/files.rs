@@ -1,4 +1,4 @@
-//! A lake on temporary files.
+//! A lake in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub fn clock() -> Clock {
     Arc::new(|| NOW)
 }
 
-/// Commits and seals as soon as there is something: tests wait for results, not for time.
+/// Intervals with which the lake commits and checkpoints at once, so that tests need not sleep.
 pub const QUICK: CommitIntervals =
     CommitIntervals { commit: Duration::from_millis(1), checkpoint: Duration::from_millis(1) };
 
@@ -63,7 +63,7 @@ pub async fn append(lake: &Lake, source: &str, framed: Vec<ChainedRecord>) -> Re
     lake.ingest().append(source, framed).await
 }
 
-/// A lake with these records, each batch a commit and a checkpoint of its own, closed.
+/// Returns a closed lake with these records. Each batch has its own commit and checkpoint.
 pub async fn filled(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
     let files = Files::new();
     for (source, framed) in batches {
@@ -74,7 +74,7 @@ pub async fn filled(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
     files
 }
 
-/// All rows as text, columns separated by `|`.
+/// Formats the rows as text, with columns separated by `|`.
 pub fn rows(batches: &[RecordBatch]) -> Vec<String> {
     let row = |batch: &RecordBatch, row| {
         let cells: Vec<String> = batch

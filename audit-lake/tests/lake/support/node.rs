@@ -1,4 +1,5 @@
-//! What a control plane would have given: a CA, certificates, a signed configuration and tokens.
+//! A stand-in for the control plane that issues a CA, certificates, a signed configuration and
+//! tokens.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,17 +18,17 @@ use crate::support::files::NOW;
 
 const HOUR_US: i64 = 3_600_000_000;
 
-/// Signs everything.
+/// The keys that sign certificates, configurations and tokens.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub ca_pem: String,
     config_key: Ed25519KeyPair,
     token_key: Ed25519KeyPair,
-    /// Who is enrolled; nobody: it is a control plane that tells nothing of nodes.
+    /// The enrolled nodes. An empty list simulates a control plane that sends no node list.
     nodes: Vec<v1::EnrolledNode>,
 }
 
-/// A certificate and its key, PEM.
+/// A certificate and its key, in PEM format.
 #[derive(Clone)]
 pub struct Certified {
     pub certificate: String,
@@ -70,7 +71,7 @@ impl Authority {
         self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
     }
 
-    /// A certificate for localhost with these identities.
+    /// Issues a certificate for localhost with these URI identities.
     pub fn certify(&self, uris: &[&str]) -> Certified {
         let key = KeyPair::generate().expect("key");
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
@@ -82,12 +83,12 @@ impl Authority {
         Certified { certificate, key: key.serialize_pem() }
     }
 
-    /// Makes `data_dir` that of an enrolled lake with a last known good configuration.
+    /// Initializes `data_dir` for an enrolled lake with a last known good configuration.
     pub fn enrol_lake(&self, data_dir: &Path) {
         self.settle(data_dir, self.certify(&["writ://lake/lake-1"]));
     }
 
-    /// The same for the node of this certificate.
+    /// Like `enrol_lake`, for the node with the given certificate.
     pub fn settle(&self, data_dir: &Path, Certified { certificate, key }: Certified) {
         let certificate = v1::Certificate {
             certificate_pem: certificate,
@@ -138,12 +139,12 @@ impl Authority {
         v1::Snapshot { signed: Some(signed), resources: resources.collect() }
     }
 
-    /// A token for the lake that ends `lasts_s` seconds after now.
+    /// Issues a token for the lake that expires in `lasts_s` seconds.
     pub fn token(&self, principal: &str, lasts_s: i64) -> String {
         self.token_for(principal, lasts_s, Audience::Lake)
     }
 
-    /// A token for `audience`, also of somebody who is not there.
+    /// Issues a token for `audience`. The principal need not exist.
     pub fn token_for(&self, principal: &str, lasts_s: i64, audience: Audience) -> String {
         let principal = Principal {
             id: principal.parse().expect("id"),

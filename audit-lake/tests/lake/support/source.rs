@@ -1,15 +1,16 @@
-//! A source of records, and the records that it writes.
+//! A simulated record source, and builders for its records.
 
 use writ_audit::*;
 use writ_model::{Epoch, StatementKind, Timestamp};
 
-/// One edge or control-plane node: numbers and chains its records.
+/// An edge or control plane node that numbers and chains its records.
 #[derive(Debug, Clone)]
 pub struct Source {
     pub name: String,
-    /// How much later it is than when it began, in microseconds.
+    /// The offset added to record timestamps, in microseconds.
     pub later_us: i64,
-    /// Whether texts and values lie beside its records, as edges write them today.
+    /// True if SQL text and values are stored separately from the hashed record, as current edges
+    /// do.
     pub is_apart: bool,
     state: ChainState,
 }
@@ -19,13 +20,13 @@ impl Source {
         Self { name: name.to_owned(), later_us: 0, is_apart: false, state: ChainState::default() }
     }
 
-    /// The next record.
+    /// Returns the next record.
     pub fn next(&mut self, body: RecordBody) -> ChainedRecord {
         let at = 1_700_000_000_000_000 + i64::try_from(self.state.seq + 1).expect("small") * 1_000;
         self.next_at(at + self.later_us, body)
     }
 
-    /// The next record, with a time of its own.
+    /// Returns the next record, with the timestamp `at`.
     pub fn next_at(&mut self, at: i64, body: RecordBody) -> ChainedRecord {
         let (seq, at) = (self.state.seq + 1, Timestamp(at));
         let record = Record { source: self.name.clone(), seq, at, body };
@@ -35,12 +36,12 @@ impl Source {
         ChainedRecord { seq, bytes, chain }
     }
 
-    /// The next records.
+    /// Returns one record for each body.
     pub fn all(&mut self, bodies: impl IntoIterator<Item = RecordBody>) -> Vec<ChainedRecord> {
         bodies.into_iter().map(|body| self.next(body)).collect()
     }
 
-    /// `count` statements, each with its outcome.
+    /// Returns `count` statements, each with its outcome.
     pub fn statements(&mut self, count: usize) -> Vec<ChainedRecord> {
         let first = self.state.seq;
         let bodies = (0..count).flat_map(|n| {
@@ -70,7 +71,7 @@ fn column(name: &str, tag: Option<&str>, masked: bool) -> ColumnUse {
     ColumnUse { name: name.into(), tag, masked }
 }
 
-/// A statement that reads `public.customers`, id in clear and ssn masked.
+/// Returns a statement that reads `public.customers`, with `id` unmasked and `ssn` masked.
 pub fn intent(id: &str, text: &str, decision: DecisionKind) -> RecordBody {
     let withheld = matches!(decision, DecisionKind::Deny | DecisionKind::Hold);
     let profile = StatementProfile {

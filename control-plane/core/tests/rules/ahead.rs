@@ -1,4 +1,4 @@
-//! Changes that are approved before they run (C4).
+//! Tests of changes that are approved in advance (C4).
 
 use writ_control_core::approvals::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE};
 use writ_control_core::{ApprovalRequest, ApprovalStatus, Command, Refusal, approvals, identity};
@@ -12,7 +12,7 @@ fn change() -> ApprovalRequest {
     ApprovalRequest { ahead: Some(Box::new(ahead)), ..request("user:dana", &[]) }
 }
 
-/// A statement that is about to run.
+/// Returns the request of a statement that is about to run.
 fn statement(key: &str) -> ApprovalRequest {
     ApprovalRequest { idempotency_key: key.into(), ..request("user:dana", &[]) }
 }

@@ -1,4 +1,5 @@
-//! C6: what takes two administrators, and each way in which one of two could be alone for a moment.
+//! Tests of actions that need two administrators, and of attempts by one of them to become the only
+//! administrator temporarily (C6).
 
 use writ_control_core::databases::login_methods::LOGINS_WAIT_MAX;
 use writ_control_core::identity::administrators::REMEMBERED;
@@ -11,7 +12,7 @@ use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions, OauthI
 use crate::invitations::{confirm, id, set_groups};
 use crate::world::*;
 
-/// What ada does to the other administrator.
+/// A named action that Ada takes against the other administrator.
 type Way = (&'static str, fn(&mut World));
 
 const WAYS: [Way; 4] = [
@@ -62,7 +63,7 @@ fn logins(world: &World) -> &LoginOptions {
     &world.state.environments[&"prod".parse().expect("id")].logins
 }
 
-/// The name of the change that waits.
+/// Returns the name of the pending change.
 pub(crate) fn change(world: &World) -> String {
     let (environment, waiting) = world.state.logins_waiting.iter().next().expect("one waits");
     waiting.name(environment)
@@ -244,7 +245,8 @@ fn what_is_remembered_comes_from_the_log_alone() {
     assert!(replayed.remembered.administrators.contains_key(&id("user:admin")));
 }
 
-/// Two administrators whose keys are new, and everybody else's as old as `world`.
+/// Advances the clock until the existing login keys expire, and gives the two administrators new
+/// keys just before that.
 fn renewed(world: &mut World) {
     world.later(LOGIN_KEY_VALID.0 - 1);
     for (who, number) in [("user:admin", 201), ("user:ada", 202)] {

@@ -1,4 +1,5 @@
-//! C4 under any order of commands, by a predicate over the log that shares nothing with the rules.
+//! Property test of C4 under any order of commands. The log is checked by a predicate that shares
+//! no code with the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +15,19 @@ const PEOPLE: [&str; 6] =
 const REQUESTERS: [&str; 3] = ["user:dana", "agent:copilot", "user:ben"];
 const SESSIONS: u8 = 4;
 
-/// Who waits: a requester, and one of their sessions.
+/// A requester and one of their sessions.
 type Who = (usize, u8);
 
 #[derive(Debug, Clone)]
 enum Step {
     Request(Who, u32),
-    /// On the approval in this place of the list, for so many sessions.
+    /// A vote on the approval at this list index, covering the given number of sessions.
     Vote(usize, usize, bool, Option<u32>),
     Use(Who, bool),
-    /// One session's grant in another approval, or what another session would run.
+    /// An attempt to use a session's grant with another approval, or for another session's
+    /// statement.
     Misuse(Who, usize, u8),
-    /// What ran at the edge for this session is over, or everything.
+    /// The edge reports the end of this session's statement, or of all statements if `None`.
     Finish(Option<Who>),
     Cancel(Who),
     Revoke(usize, usize),
@@ -62,7 +64,7 @@ fn bound(session: u8) -> BindingDigest {
     BindingDigest([3 + session; 32])
 }
 
-/// What was said to the voters, as they said it: by approval, the sessions that a yes was for.
+/// For each approval, the number of sessions that each approving vote covered.
 type Said = BTreeMap<String, Vec<u32>>;
 
 struct Run {
@@ -164,7 +166,8 @@ struct Seen {
     requested_until: Timestamp,
     usable_until: Option<Timestamp>,
     over: bool,
-    /// Keys of the sessions that wait in it, with what their grant is bound to; and of those that ever did, in order.
+    /// The keys of the waiting sessions, with their binding digests. `joined` lists every session
+    /// that ever joined, in order.
     waiting: BTreeMap<String, BindingDigest>,
     joined: Vec<String>,
     used: u32,
@@ -177,7 +180,8 @@ impl Seen {
     }
 }
 
-/// Those that joined from the place `first` on and still wait go on waiting in `to`. What is wrong with that.
+/// Moves the sessions that joined at index `first` or later and are still waiting to the approval
+/// `to`. Returns the number of violations.
 fn moved(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: usize) -> usize {
     let Some(from) = seen.get_mut(id) else { return 1 };
     let wrong = usize::from(from.usable_until.is_some());
@@ -195,7 +199,7 @@ fn moved(seen: &mut BTreeMap<String, Seen>, id: &str, to: &str, first: usize) ->
     wrong + usize::from(!first)
 }
 
-/// How often a statement ran that should not have, and how often one ran at all.
+/// Returns the number of statements that ran in violation of C4, and the number that ran in total.
 fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
     let mut seen: BTreeMap<String, Seen> = BTreeMap::new();
     let (mut ran, mut runs) = (BTreeSet::new(), BTreeSet::new());

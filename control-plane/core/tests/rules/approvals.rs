@@ -1,4 +1,4 @@
-//! C4.
+//! Tests of approval requests, votes and grants (C4).
 
 use writ_control_core::approvals::decide::{PENDING_OF_EDGE_MAX, PENDING_OF_ONE_MAX};
 use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
@@ -213,7 +213,7 @@ fn revoking_takes_back_what_runs() {
     ));
 }
 
-/// Nobody gets out of being revoked by asking for something else again and again.
+/// A requester must not escape revocation by flooding the list with other requests.
 #[test]
 fn what_runs_can_be_revoked_however_many_requests_ended_since() {
     let mut world = World::new();

@@ -1,4 +1,4 @@
-//! Whose a node's name is (C6).
+//! Tests of how a node's name is bound to its key (C6).
 
 use writ_control_core::{
     Command, Event, EventHash, JoinToken, NodeKind, Refusal, Submission, approvals, databases,
@@ -86,7 +86,7 @@ fn a_name_stays_where_it_is() {
     world.enroll("edge-1", NodeKind::Edge, Some("prod"), EventHash([2; 32])).expect("a new one");
 }
 
-/// Its records stand under the name, and the chain would go on.
+/// The removed node's records are stored under its name, and a new node would continue that chain.
 #[test]
 fn a_removed_machines_name_is_free_only_where_it_was() {
     let mut world = World::new();
@@ -234,7 +234,7 @@ fn a_renewal_brings_no_other_key() {
     assert_eq!(key(&world, "edge-1"), Some(key_of(HASH)));
 }
 
-/// Builds before this one let a renewal bring another key, and their logs say so.
+/// Earlier versions allowed a renewal to change the key, and their logs contain such events.
 #[test]
 fn a_key_that_lost_its_name_by_a_renewal_is_out() {
     let mut world = World::new();

@@ -1,4 +1,4 @@
-//! Environments, databases, classifications and nodes.
+//! Tests of environments, databases, classifications and nodes.
 
 use writ_control_core::{
     ChainError, Command, EVENT_BYTES_MAX, EventHash, NodeKind, Refusal, Submission, databases,
@@ -134,7 +134,8 @@ fn what_people_said_of_a_column_can_be_taken_back() {
     assert!(world.ok(person("user:ben"), reset()).is_empty(), "nothing to take back");
 }
 
-/// Edges that start look at other rows than the last time. An epoch of the whole environment is not for that.
+/// A restarted edge samples different rows. That alone must not start a new epoch for the whole
+/// environment.
 #[test]
 fn a_report_that_only_words_it_differently_changes_nothing() {
     let mut world = World::new();
@@ -156,7 +157,8 @@ fn a_report_that_only_words_it_differently_changes_nothing() {
     }
 }
 
-/// Every node of the environment gets them: names of megabytes made a set that none could take.
+/// Names are sent to every node of the environment. Megabyte-long names once produced a
+/// configuration that no node could accept.
 #[test]
 fn names_are_no_longer_than_a_databases() {
     let mut world = World::new();
@@ -196,7 +198,7 @@ fn a_database_with_a_hundred_thousand_columns_is_classified() {
     );
 }
 
-/// The lake takes events in order: one that it refused would end the audit of everything after it.
+/// The lake ingests events in order, so one rejected event would block all later ones.
 #[test]
 fn no_event_is_made_that_the_lake_could_not_keep() {
     let world = World::new();

@@ -1,4 +1,4 @@
-//! Principals, groups and rights.
+//! Tests of principals, groups and permissions.
 
 use writ_control_core::{ActorName, Command, Refusal, RefusalKind, databases, identity, policy};
 use writ_model::config::{PolicyFile, TokenKey};

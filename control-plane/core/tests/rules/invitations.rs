@@ -1,4 +1,4 @@
-//! C6: who gets in, by whose word, and what one administrator can't do alone.
+//! Tests of invitations, including those that need a second administrator (C6).
 
 use writ_control_core::identity::invitation::{INVITATION_VALID_MAX, IssuedToken, LOGIN_KEY_VALID};
 use writ_control_core::{Command, Event, EventHash, Refusal, approvals, identity, invitation_name};
@@ -73,7 +73,7 @@ impl World {
         keys.into_iter().map(|login| login.key.clone()).collect()
     }
 
-    /// Two administrators with keys, `user:admin` and `user:ada`.
+    /// Returns a world with two administrators who have login keys: `user:admin` and `user:ada`.
     pub(crate) fn with_two_administrators() -> Self {
         let mut world = Self::new();
         let ada = principal("user:ada", &["admins"], None);
@@ -158,7 +158,7 @@ fn an_approver_takes_two_administrators_once_there_are_two() {
     assert_eq!(world.ok(person("user:admin"), confirm(3)), [], "again is nothing new");
 }
 
-/// Each way in which one administrator could be two approvers.
+/// Tries each way in which one administrator could act as two approvers.
 #[test]
 fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     let mut world = World::with_two_administrators();

@@ -1,4 +1,5 @@
-//! C4 where many sessions wait with the same statement: one request, a single-use grant for each.
+//! Tests that sessions waiting with the same statement share one request, and that each gets its
+//! own single-use grant (C4).
 
 use writ_control_core::{
     ActorName, ApprovalRequest, ApprovalStatus, Command, Event, EventHash,
@@ -17,7 +18,7 @@ fn digest(n: u16) -> BindingDigest {
     BindingDigest(bytes)
 }
 
-/// What session `n` of a pool asks.
+/// Returns the request of session `n` of a connection pool.
 fn pooled(n: u16) -> ApprovalRequest {
     let mut request = request("user:dana", &[]);
     request.idempotency_key = format!("st-{n}");
@@ -56,7 +57,7 @@ fn id(text: &str) -> ApprovalId {
     text.parse().expect("id")
 }
 
-/// Sessions 1 to `n` of `edge-1` ask; the first one's request.
+/// Submits requests from sessions 1 to `n` of `edge-1`, and returns the id of the first request.
 fn pool(world: &mut World, n: u16) -> ApprovalId {
     for session in 1..=n {
         world.ok(node("edge-1"), asks(session));
@@ -162,7 +163,8 @@ fn only_what_is_the_same_in_everything_but_the_session_joins() {
     }
 }
 
-/// E5: somebody's new table makes an epoch, and no request void or another one.
+/// E5: an unrelated new table starts a new epoch. That must neither invalidate a request nor make
+/// it a different request.
 #[test]
 fn another_epoch_is_no_other_request() {
     let mut world = World::new();

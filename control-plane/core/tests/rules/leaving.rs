@@ -1,4 +1,4 @@
-//! C6: what an administrator gave to others ends with her right to give it.
+//! Tests that the tokens and invitations an administrator issued end when she loses that role (C6).
 
 use writ_control_core::{Command, EventHash, NodeKind, Refusal, identity};
 
@@ -9,13 +9,13 @@ use crate::world::*;
 
 const TOKEN: EventHash = EventHash([9; 32]);
 
-/// How ada stops being an administrator.
+/// The ways in which Ada can lose the administrator role.
 const WAYS: [fn() -> Command; 2] = [
     || Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:ada") }),
     || set_groups("user:ada", &["developers"]),
 ];
 
-/// A world in which `gives` was done, and then `way`, where there is one.
+/// Returns a world after running `gives` and then the command `way`, if any.
 fn after(gives: impl Fn(&mut World), way: Option<&fn() -> Command>) -> World {
     let mut world = World::with_two_administrators();
     gives(&mut world);

@@ -1,4 +1,4 @@
-//! C1 and C2.
+//! Tests of deterministic replay and of the log format (C1, C2).
 
 use expect_test::expect;
 use writ_control_core::{ChainError, Event, EventEnvelope, ControlState};

@@ -1,4 +1,5 @@
-//! The control plane's rules, as commands in and events or refusals out.
+//! Tests of the control plane's rules. Each submits commands and checks the resulting events or
+//! refusals.
 
 mod ahead;
 mod alone;

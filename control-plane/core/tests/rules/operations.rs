@@ -1,4 +1,4 @@
-//! What operators may do to what runs.
+//! Tests of operator commands: ending sessions and draining edges.
 
 use writ_control_core::fleet::operations::DRAIN_MAX;
 use writ_control_core::{

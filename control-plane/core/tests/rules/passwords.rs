@@ -1,4 +1,4 @@
-//! Passwords of services: who has them, how many, and what the log says of them.
+//! Tests of service passwords: who may have them, how they are rotated, and what the log stores.
 
 use std::collections::BTreeSet;
 

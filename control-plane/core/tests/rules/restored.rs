@@ -1,4 +1,4 @@
-//! C4, C6: a log that was restored from an older copy gives nothing back that ended since.
+//! Tests that restoring the log from an older copy revives nothing that has since ended (C4, C6).
 
 use writ_control_core::{
     ApprovalStatus, Command, EventHash, HeldConfigVersion, NodeKind, Refusal, databases, fleet,
@@ -10,7 +10,7 @@ use crate::world::*;
 
 const TOKEN: EventHash = EventHash([9; 32]);
 
-/// A grant, a request, an invitation and a join token are out.
+/// Returns a world with an outstanding grant, request, invitation and join token.
 fn giving() -> World {
     let mut world = World::with_two_administrators();
     let granted = world.request("apr-1", request("user:dana", &[]));

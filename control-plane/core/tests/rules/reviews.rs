@@ -1,4 +1,5 @@
-//! Access reviews: who signs for whom, and that what is signed is what there is. Refused commands: what the log says of them.
+//! Tests of access reviews: who may sign for whom, and that the signed list must be current. Also
+//! tests how refused commands are logged.
 
 use writ_control_core::identity::review::{REVIEWED_MAX, ReviewedAccount};
 use writ_control_core::{ApprovalStatus, Command, Event, Refusal, identity};
@@ -6,7 +7,7 @@ use writ_control_core::{ApprovalStatus, Command, Event, Refusal, identity};
 use crate::invitations::id;
 use crate::world::*;
 
-/// An account as it is now.
+/// Returns the review entry for the current state of an account.
 fn account(world: &World, who: &str, keep: bool) -> ReviewedAccount {
     let known = &world.state.principals[&id(who)];
     ReviewedAccount {

@@ -1,4 +1,5 @@
-//! C4: what runs can be revoked, and nothing else is kept for that.
+//! Tests that a running statement can always be revoked, and that finished approvals are not
+//! retained for that purpose (C4).
 
 use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
 use writ_control_core::{Command, EventHash, NodeKind, Refusal, approvals, fleet};
@@ -6,7 +7,7 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs};
 
 use crate::world::*;
 
-/// Statement `n` at `edge` is approved and begins.
+/// Approves and starts statement `n` at `edge`.
 fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> ApprovalId {
     let id: ApprovalId = format!("apr-{n}").parse().expect("id");
     let mut asked = request("user:dana", &[]);
@@ -41,7 +42,8 @@ fn revoke(id: &ApprovalId) -> Command {
     Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: id.clone(), reason: "stop".into() })
 }
 
-/// So many statements begin and end that no other one that ended is remembered, or that ended in a revocation.
+/// Runs enough statements to evict all earlier ended approvals from the state. If `revoked` is
+/// true, each is also revoked.
 fn many_others(world: &mut World, first: usize, revoked: bool) {
     for n in first..=first + ENDED_APPROVALS_KEPT_MAX + 1 {
         world.later(1);

@@ -1,4 +1,4 @@
-//! C1: what earlier versions wrote replays, and an altered byte is found.
+//! Tests that logs written by earlier versions replay, and that an altered byte is detected (C1).
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use writ_control_core::{
 };
 use writ_model::Epoch;
 
-/// Before databases had pooling, and sessions joined requests.
+/// A log from before databases had pooling and sessions could join requests.
 const NOVEMBER: &str = include_str!("../data/log_2026_11.jsonl");
 const DECEMBER: &str = include_str!("../data/log_2026_12.jsonl");
-/// All kinds that there were before logs had a level.
+/// A log with every event kind that existed before log levels.
 const BEFORE_LEVELS: &str = include_str!("../data/log_2026_12_24.jsonl");
-/// Kinds that came later, without a chain.
+/// Events of the kinds added later, without a hash chain.
 const LATER: &str = include_str!("../data/events.jsonl");
 
 fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, String> {
@@ -36,7 +36,7 @@ fn logs_of_earlier_versions_replay() {
     assert_eq!((whole.last.0, whole.databases.len(), whole.approvals.len()), (89, 2, 6));
 }
 
-/// A start goes on from a state that another version may have kept.
+/// A node may start from a state that another version saved.
 #[test]
 fn the_same_logs_give_the_same_states() {
     let digest = |log: &str| {
@@ -61,7 +61,7 @@ fn the_same_logs_give_the_same_states() {
     .assert_debug_eq(&kept);
 }
 
-/// What goes to the lake and to who follows the log is what was stored, so that its chain never breaks either.
+/// The lake and log followers receive the stored bytes, so that their hash chain stays valid too.
 #[test]
 fn an_event_is_told_as_it_was_stored() {
     for line in NOVEMBER.lines().chain(DECEMBER.lines()) {
@@ -77,7 +77,7 @@ fn an_event_is_told_as_it_was_stored() {
     assert_ne!(today, envelope.payload_json(), "today's structs have more fields");
 }
 
-/// What the lake has is enough to have the log back, byte for byte.
+/// The lake's records suffice to rebuild the log byte for byte.
 #[test]
 fn a_recorded_event_gives_what_was_stored() {
     for log in [NOVEMBER, DECEMBER, BEFORE_LEVELS] {
@@ -101,7 +101,7 @@ fn a_recorded_event_gives_what_was_stored() {
     }
 }
 
-/// The names of all kinds, as serde lists them to who asks for another.
+/// Returns the names of all event kinds, taken from serde's error for an unknown variant.
 fn kinds() -> BTreeSet<String> {
     let error = serde_json::from_str::<Event>(r#"{"type":"?"}"#).expect_err("no such kind");
     error.to_string().split('`').skip(3).step_by(2).map(str::to_owned).collect()
@@ -118,7 +118,7 @@ fn each_kind_of_event_has_a_line_that_stays_readable() {
     assert_eq!(found, kinds(), "a new kind needs a line in tests/data/events.jsonl");
 }
 
-/// `line` with another text in it, as whoever wrote that would have chained it.
+/// Returns `line` with `from` replaced by `to` and its hash recomputed.
 fn rewritten(line: &str, from: &str, to: &str) -> String {
     let (body, links) = line.split_once(r#","previous_hash":""#).expect("its links");
     let body = body.replacen(from, to, 1);

@@ -1,4 +1,4 @@
-//! C6: tokens of programs end one by one, and by whom.
+//! Tests of how service and agent tokens are revoked, and by whom (C6).
 
 use writ_control_core::identity::tokens::TOKENS_GIVEN_MAX;
 use writ_control_core::{Command, Event, IssuedToken, Refusal, identity};
@@ -76,7 +76,7 @@ fn all_tokens_of_somebody_end_at_once() {
     assert!(out(&world).is_empty());
 }
 
-/// Who has lost a machine has lost its key, too, which would log in again.
+/// A lost machine also holds the login key, which could be used to log in again.
 #[test]
 fn an_administrator_ends_what_a_lost_machine_has() {
     let mut world = World::with_two_administrators();
@@ -91,7 +91,7 @@ fn an_administrator_ends_what_a_lost_machine_has() {
     assert!(!world.state.principals[&id("user:dana")].disabled, "the next invitation lets her in");
 }
 
-/// The list is what one finds a forgotten token by.
+/// The list is the only way to find a forgotten token.
 #[test]
 fn nobody_pushes_tokens_off_the_list() {
     let mut world = World::new();
@@ -108,7 +108,7 @@ fn nobody_pushes_tokens_off_the_list() {
     world.ok(person("user:dana"), further);
 }
 
-/// A version that does not know the event would let the token in.
+/// A version that does not know the event would accept the revoked token.
 #[test]
 fn the_first_new_event_raises_the_level_of_the_log() {
     let mut world = World::new();

@@ -1,4 +1,5 @@
-//! C4: whose yes counts. Not who may be the requester, and nobody's who may not say it any more.
+//! Tests of which votes count (C4). A vote does not count if the voter could be the requester or
+//! has lost the right to approve.
 
 use writ_control_core::identity::credential_issuers::SESSION_OUTLASTS;
 use writ_control_core::{Command, Refusal, identity};
@@ -7,7 +8,7 @@ use crate::invitations::{confirm, id, issue_token, set_groups};
 use crate::passwords::{remove, set};
 use crate::world::*;
 
-/// The service asks, and `who` says yes.
+/// Submits a request from the service, and has `who` approve it.
 fn votes(world: &mut World, who: &str) -> Result<(), Refusal> {
     let number = world.log.len();
     let mut asked = request("service:batch", &[]);
@@ -63,7 +64,7 @@ fn who_gave_a_service_its_token_does_not_approve_what_its_agent_asks_for() {
     assert!(world.state.is_member(&id("user:admin"), &["dba"]), "control");
 }
 
-/// She may have logged in as them.
+/// The administrator could have logged in as the invited user.
 #[test]
 fn who_alone_let_somebody_in_does_not_approve_what_they_ask_for() {
     let mut world = World::with_two_administrators();
@@ -78,7 +79,7 @@ fn who_alone_let_somebody_in_does_not_approve_what_they_ask_for() {
     world.ok(person("user:ada"), vote(&asked, true));
 }
 
-/// What makes a yes worth nothing, and gives its voter everything back.
+/// A named change that invalidates a vote, even if the voter's rights are restored afterwards.
 type Way = (&'static str, fn(&mut World));
 
 const WAYS: [Way; 3] = [

@@ -1,4 +1,5 @@
-//! A small company: an admin, two approvers, a developer with an agent, one edge in `prod`.
+//! The test fixture: a small company with an administrator, two approvers, a developer with an
+//! agent, and one edge in `prod`.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +13,10 @@ use writ_model::config::{
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Principal, Timestamp};
 
 pub(crate) const HASH: EventHash = EventHash([7; 32]);
-/// When the certificates of nodes end that enrol here.
+/// The expiry time of node certificates in these tests.
 pub(crate) const CERTIFICATE_ENDS: Timestamp = Timestamp(2_592_000_000_000);
 
-/// State, log and clock.
+/// The control plane's state, log and clock.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) state: ControlState,
@@ -129,7 +130,7 @@ impl World {
         self.try_run(node(name), enroll_command(name, kind, environment, hash))
     }
 
-    /// A join token for a minute.
+    /// Returns a command that issues a join token valid for one minute.
     pub(crate) fn join_token(
         &self,
         kind: NodeKind,
@@ -148,7 +149,7 @@ impl World {
         })
     }
 
-    /// An edge of `prod` on a new disk, so with a new key.
+    /// Re-enrols an edge of `prod` with a new key, as after replacing its disk.
     pub(crate) fn replace(&mut self, name: &str, hash: EventHash) -> Vec<Event> {
         let prod = || Some("prod".parse().expect("id"));
         let issue = self.join_token(NodeKind::Edge, prod(), hash, Some(name));
@@ -171,7 +172,7 @@ impl World {
     }
 }
 
-/// Enrols with a key of its own for each token.
+/// Returns an enrolment command. The node's key is derived from the token.
 pub(crate) fn enroll_command(
     name: &str,
     kind: NodeKind,
@@ -189,7 +190,7 @@ pub(crate) fn enroll_command(
     })
 }
 
-/// The key that a node has which enrolled with this token.
+/// Returns the key of the node that enrolled with this token.
 pub(crate) fn key_of(token_hash: EventHash) -> EventHash {
     EventHash::of(&token_hash.0)
 }

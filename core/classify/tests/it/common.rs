@@ -1,4 +1,4 @@
-//! Columns of generated values.
+//! Helpers that generate column samples.
 
 use writ_classify::{ColumnSample, ColumnFinding, classify};
 use writ_model::ColumnRef;
@@ -6,7 +6,7 @@ use writ_model::ColumnRef;
 /// How many values a generated column has.
 pub(crate) const ROWS: u64 = 60;
 
-/// A fixed sequence of numbers without a visible pattern.
+/// A deterministic pseudo-random generator.
 pub(crate) struct Numbers(u64);
 
 impl Numbers {
@@ -37,7 +37,7 @@ impl Numbers {
 
 pub(crate) const BASE62: &str = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// [`ROWS`] values.
+/// Generates [`ROWS`] values.
 pub(crate) fn rows(mut make: impl FnMut(&mut Numbers) -> String) -> Vec<String> {
     let mut numbers = Numbers::new(42);
     (0..ROWS).map(|_| make(&mut numbers)).collect()
@@ -80,14 +80,14 @@ pub(crate) fn tag(finding: &ColumnFinding) -> Option<&str> {
     finding.tag.as_ref().map(|t| t.as_str())
 }
 
-/// The tag of one column, judged alone.
+/// Returns the tag of a column that is classified without its table.
 pub(crate) fn tag_of(sample: &ColumnSample) -> Option<String> {
     let finding = classify(sample);
     assert!(!finding.reason.is_empty() && finding.confidence_percent <= 100);
     tag(&finding).map(str::to_owned)
 }
 
-/// `digits` with the last one that makes them pass Luhn.
+/// Appends the Luhn check digit to `digits`.
 pub(crate) fn with_luhn(digits: &str) -> String {
     let sum: u32 = digits
         .bytes()
@@ -101,7 +101,7 @@ pub(crate) fn with_luhn(digits: &str) -> String {
     format!("{digits}{}", (10 - sum % 10) % 10)
 }
 
-/// A German IBAN with the right checksum.
+/// Generates a German IBAN with a valid checksum.
 pub(crate) fn iban(numbers: &mut Numbers) -> String {
     let account = numbers.digits(18);
     let check = 98 - format!("{account}131400").parse::<u128>().expect("digits") % 97;

@@ -1,4 +1,4 @@
-//! Findings carried over foreign keys.
+//! Tests that findings propagate across foreign keys.
 
 use writ_classify::follow_keys;
 use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};

@@ -1,4 +1,4 @@
-//! What must not be tagged, although it looks like something.
+//! Tests that values which only resemble sensitive data are not tagged.
 
 use crate::common::*;
 
@@ -13,7 +13,7 @@ fn untagged(name: &str, kind: &str, values: Vec<String>) {
     );
 }
 
-/// As text under a name that says nothing, and under the name that it would have.
+/// Asserts that a text column is not tagged, either under a neutral name or under `name`.
 fn harmless(name: &str, make: impl FnMut(&mut Numbers) -> String) {
     let values = rows(make);
     untagged("c1", "text", values.clone());

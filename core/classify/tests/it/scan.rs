@@ -1,4 +1,4 @@
-//! What the scanner finds inside of text, where, and what it leaves alone.
+//! Tests of the free-text scanner: its matches, their positions, and false positives.
 
 use crate::common::*;
 use writ_classify::Scanner;
@@ -142,8 +142,8 @@ fn many_finds_come_in_order_and_do_not_overlap() {
     );
 }
 
-/// Whatever the bytes are, finds are in order, inside of the text and not empty; and the same text in other text gives
-/// the same find.
+/// For any input bytes, matches are ordered, in bounds and not empty. A value also gives the same
+/// match when it is embedded in other text.
 #[test]
 fn any_bytes_are_safe() {
     let scanner = Scanner::new();

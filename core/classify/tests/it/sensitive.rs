@@ -1,8 +1,9 @@
-//! What must be found: by value alone (columns named `c1`), by name, and by both.
+//! Tests that sensitive columns are detected by value alone (columns named `c1`), by name, and by
+//! both.
 
 use crate::common::*;
 
-/// Judged under a name that says nothing.
+/// Returns the tag of a column with these values and a neutral name.
 fn neutral(values: Vec<String>) -> Option<String> {
     tag_of(&text("c1", values))
 }

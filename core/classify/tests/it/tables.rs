@@ -1,4 +1,4 @@
-//! Columns judged beside each other.
+//! Tests of how the other columns of a table affect a column's classification.
 
 use crate::common::*;
 use writ_classify::{ColumnSample, classify_table};

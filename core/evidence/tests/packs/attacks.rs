@@ -1,4 +1,5 @@
-//! Whatever somebody does to a pack is found and named, by `writ` and by the script alike; an untouched one passes both.
+//! Tests that `writ` and the verification script both detect and identify tampering with a pack,
+//! and both pass an untouched pack.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -17,7 +18,7 @@ use crate::pack::{Pack, VERSION, setup};
 pub(crate) const SCRIPT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/verify-evidence.py");
 
-/// What the script says, and how it ends.
+/// Runs the verification script, and returns its exit code and output.
 pub(crate) fn script(pack: &Pack, options: &[&str]) -> (i32, String) {
     let directory = tempfile::tempdir().expect("a directory");
     pack.write_to(directory.path());
@@ -29,7 +30,8 @@ pub(crate) fn script(pack: &Pack, options: &[&str]) -> (i32, String) {
     (run.status.code().unwrap_or(-1), text + &errors)
 }
 
-/// Both find it, and name the file and what they are told here. Returns what the script says.
+/// Asserts that both verifiers report a finding that names `file` and contains `word`. Returns the
+/// script's output.
 pub(crate) fn found(attack: &str, pack: &Pack, file: &str, word: &str) -> String {
     let findings: Vec<String> = pack.verify().findings.iter().map(ToString::to_string).collect();
     let is_named = |line: &str| line.starts_with(file) && line.contains(word);
@@ -251,7 +253,7 @@ fn an_anchor_before_the_period_needs_its_border() {
     assert!(check(&[])[0].what.contains("--anchor"));
 }
 
-/// What a record is, as far as packs tell records apart.
+/// Returns the record's kind, or the event's kind for a control plane event.
 fn kind(record: &Record) -> String {
     match &record.body {
         RecordBody::ControlEvent(event) => event.kind.clone(),
@@ -259,7 +261,7 @@ fn kind(record: &Record) -> String {
     }
 }
 
-/// The first record of each kind, and its line.
+/// Returns the first record of each kind, with its line.
 fn of_each_kind(pack: &Pack) -> Vec<(String, Record, String)> {
     let mut kinds = BTreeSet::new();
     let text = pack.text("records.jsonl.gz");
@@ -273,7 +275,7 @@ fn of_each_kind(pack: &Pack) -> Vec<(String, Record, String)> {
     records.filter(|(kind, ..)| kinds.insert(kind.clone())).collect()
 }
 
-/// Puts another record in the place of one, beside the hash that the lake's tree needs.
+/// Replaces the record in `line` with `by`, but keeps the original Merkle leaf hash.
 fn replaced(whole: &Pack, line: &str, by: &Record) -> Pack {
     let (index, leaf) = match RecordLine::parse(line).expect("a line") {
         RecordLine::Whole { index, record } => (index, leaf(&record)),
@@ -291,7 +293,7 @@ fn replaced(whole: &Pack, line: &str, by: &Record) -> Pack {
     pack
 }
 
-/// A quarter with every event that tables are made of.
+/// Returns a quarter with every event kind that the pack's tables are derived from.
 fn busy() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::SignedCheckpoint) {
     let mut lake = Lake::begin("2026-01-10");
     lake.go_on("2026-03-31T20:00");

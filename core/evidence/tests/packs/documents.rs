@@ -1,4 +1,5 @@
-//! The documents for other programs: what their validators overlook is found here, and each day's values are those of a pack of that day.
+//! Tests of the machine-readable documents. They cover errors that the formats' own validators
+//! miss, and check that each day's values match a pack of that day.
 
 use serde_json::{Value, json};
 use writ_evidence::Framework;
@@ -9,7 +10,7 @@ use crate::pack::{Pack, setup};
 
 const RESULTS: &str = "oscal/assessment-results.json";
 
-/// What is found in a document.
+/// Returns the verifier's findings for `file`.
 fn found(pack: &Pack, file: &str) -> Vec<String> {
     let verdict = pack.verify();
     let its = verdict.findings.into_iter().filter(|finding| finding.file == file);

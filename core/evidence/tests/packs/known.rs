@@ -1,4 +1,4 @@
-//! Every test against rows whose answers are known.
+//! Runs every control test against rows with known results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! A lake as its SQL shows it: records in their order, with leaves, and signed checkpoints.
+//! A fake lake with the data that an export reads: ordered records, their Merkle leaves, and signed
+//! checkpoints.
 
 use std::collections::BTreeMap;
 
@@ -26,15 +27,17 @@ const HOUR_US: i64 = 3_600_000_000;
 pub(crate) const EDGE: &str = "edge-1";
 const CONTROL: &str = "control-plane:1";
 
-/// Records with the time that passes between them.
+/// A sequence of records with a simulated clock.
 pub(crate) struct Lake {
     pub(crate) records: Vec<StoredRecord>,
     pub(crate) key: SigningKey,
-    /// What the database's server counted by now, and what the edge opened there: it reads that every midnight.
+    /// The database server's session count, and the number of sessions that the edge opened. The
+    /// edge records both every midnight.
     pub(crate) counts: Option<(u64, u64)>,
-    /// Whether texts and values lie beside their records, as edges write them since version 4.
+    /// True if SQL text and values are stored separately from the hashed record, as they are since
+    /// record version 4.
     pub(crate) apart: bool,
-    /// The first records, which went by rule.
+    /// The Merkle frontier of the oldest records, if retention has deleted them.
     pub(crate) gone: Option<MerkleFrontier>,
     pub(crate) now: i64,
     chains: BTreeMap<String, ChainState>,
@@ -43,7 +46,7 @@ pub(crate) struct Lake {
     checkpoints: u64,
 }
 
-/// Who acts.
+/// Returns a session of `user`.
 pub(crate) fn session(id: &str, user: &str) -> SessionProfile {
     SessionProfile {
         session: id.parse().expect("an id"),
@@ -61,7 +64,7 @@ pub(crate) fn session(id: &str, user: &str) -> SessionProfile {
     }
 }
 
-/// A SELECT of a sensitive column.
+/// Returns a SELECT of a sensitive column.
 pub(crate) fn intent(id: &str, user: &str) -> Intent {
     Intent {
         statement: id.parse().expect("an id"),
@@ -99,7 +102,7 @@ pub(crate) fn intent(id: &str, user: &str) -> Intent {
 }
 
 impl Lake {
-    /// A lake that begins on a day, with its people and an edge.
+    /// Creates a lake that starts on `day` with its users and one edge.
     pub(crate) fn begin(day: &str) -> Self {
         let mut lake = Self {
             records: Vec::new(),
@@ -129,7 +132,7 @@ impl Lake {
         lake
     }
 
-    /// Goes on to a moment.
+    /// Advances the clock to `to`.
     pub(crate) fn go_on(&mut self, to: &str) {
         let to = to.parse::<Moment>().expect("a time").micros();
         assert!(to >= self.now, "time goes on");
@@ -144,7 +147,7 @@ impl Lake {
         self.now = to;
     }
 
-    /// A source writes a record, a second after the last.
+    /// Appends a record from `source`, one second after the previous record.
     pub(crate) fn record(&mut self, source: &str, body: RecordBody) {
         self.now += 1_000_000;
         let chain = self.chains.entry(source.to_owned()).or_default();
@@ -180,7 +183,7 @@ impl Lake {
         self.record(EDGE, RecordBody::SessionOpened(opened));
     }
 
-    /// The edge reads what the database counted by now, after it opened so many connections itself.
+    /// Records the server's session count and the number of sessions that the edge opened.
     pub(crate) fn counted(&mut self, counted: u64, opened: u64) {
         let (opened_max, process_since) = (opened, Timestamp(1));
         self.record(
@@ -197,7 +200,7 @@ impl Lake {
         );
     }
 
-    /// The edge reads who could log in.
+    /// Records the database's login roles, as read by the edge.
     pub(crate) fn roles(&mut self, names: &[&str]) {
         let role = |name: &&str| LoginRole {
             name: (*name).to_owned(),
@@ -209,7 +212,7 @@ impl Lake {
         self.record(EDGE, RecordBody::ServerRoles(roles));
     }
 
-    /// A statement and its outcome.
+    /// Records a statement and its outcome.
     pub(crate) fn ran(&mut self, intent: Intent, rows: u64) {
         let statement = intent.statement.clone();
         self.record(EDGE, RecordBody::Intent(intent));
@@ -238,7 +241,7 @@ impl Lake {
         self.record(EDGE, RecordBody::ConnectionRefused(refused));
     }
 
-    /// Dana asks to delete, `approver` says yes, and it runs.
+    /// Records a DELETE that Dana requests, that `approver` approves, and that then runs.
     pub(crate) fn approved(&mut self, number: u8, approver: &str) {
         let (approval, statement) = (format!("apr-{number}"), format!("held-{number}"));
         let digest = vec![number; 32];
@@ -261,7 +264,7 @@ impl Lake {
         self.ran(held, 3);
     }
 
-    /// Signs all records up to now.
+    /// Returns a signed checkpoint over all records so far.
     pub(crate) fn seal(&mut self) -> SignedCheckpoint {
         self.checkpoints += 1;
         let head = |(source, chain): (&String, &ChainState)| SourceHead {
@@ -281,12 +284,14 @@ impl Lake {
         .sign(&self.key)
     }
 
-    /// A quarter with a bit of everything, and what is in it that should not be.
+    /// Returns a quarter with varied activity and planted exceptions, and its first and last
+    /// checkpoints.
     pub(crate) fn quarter() -> (Self, SignedCheckpoint, SignedCheckpoint) {
         Self::quarter_written(false)
     }
 
-    /// The same; `apart`: texts and values lie beside the records.
+    /// Like `quarter`. If `apart` is true, SQL text and values are stored separately from the
+    /// records.
     pub(crate) fn quarter_written(apart: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
         let mut lake = Self { apart, ..Self::begin("2026-01-10") };
         lake.opened("early", "user:gone", true);
@@ -322,7 +327,7 @@ impl Lake {
     }
 }
 
-/// What packs of this lake are asked for.
+/// Returns the export options for this lake.
 pub(crate) fn setup(with_text: bool) -> ExportOptions {
     let limits = Thresholds {
         dormant_days: 90,
@@ -345,7 +350,7 @@ pub(crate) fn setup(with_text: bool) -> ExportOptions {
     }
 }
 
-/// Some hours later.
+/// Returns the time `hours` hours after the start of `day`.
 pub(crate) fn later(day: &str, hours: i64) -> Moment {
     day.parse::<Moment>().expect("a day").plus(hours * HOUR_US)
 }

@@ -1,4 +1,4 @@
-//! Packs of a small lake: what they say, and what is found when somebody changes them.
+//! Tests of the contents and tamper detection of evidence packs exported from a small lake.
 
 mod attacks;
 mod documents;

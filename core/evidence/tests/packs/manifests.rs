@@ -1,4 +1,5 @@
-//! Whoever makes a pack writes its manifest and packs its files: neither is believed, although all else follows from them.
+//! Tests that the verifiers trust neither the manifest nor the packaging of the files. A pack's
+//! author controls both, and can make the rest consistent with them.
 
 use std::io::Write;
 

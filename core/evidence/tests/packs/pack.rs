@@ -1,4 +1,4 @@
-//! A pack in memory, and on the disk for who reads it there.
+//! An in-memory pack that tests can modify and write to disk.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub(crate) use crate::lake::{VERSION, setup};
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Pack(pub(crate) BTreeMap<String, Vec<u8>>);
 
-/// All that is in a zip file whose files come one after the other.
+/// Returns the concatenated contents of a zip archive whose entries are contiguous.
 fn unzipped(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     while let Some(file) = bytes.strip_prefix(b"PK\x03\x04") {
@@ -121,7 +121,7 @@ impl Pack {
         text
     }
 
-    /// Puts another text into a file, as who has the pack alone can.
+    /// Replaces a file's contents, as an attacker who has only the pack could.
     pub(crate) fn put(&mut self, name: &str, text: &str) {
         let bytes = if name.ends_with(".gz") {
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -133,7 +133,7 @@ impl Pack {
         self.0.insert(name.to_owned(), bytes);
     }
 
-    /// Takes lines out of a file; returns how many.
+    /// Removes the lines that match `is_out` from a file, and returns their number.
     pub(crate) fn without(&mut self, name: &str, is_out: impl Fn(&str) -> bool) -> usize {
         let text = self.text(name);
         let left: String = text.split_inclusive('\n').filter(|line| !is_out(line)).collect();
@@ -142,7 +142,7 @@ impl Pack {
         count
     }
 
-    /// Writes the list of files anew: after that no hash tells anything.
+    /// Rebuilds the manifest's file list, so that the file hashes no longer reveal a change.
     pub(crate) fn list_anew(&mut self) {
         let mut manifest = Manifest::parse(&self.text(MANIFEST)).expect("a manifest");
         manifest.files.retain(|entry| self.0.contains_key(&entry.name));

@@ -1,4 +1,5 @@
-//! Lakes of records drawn by chance, in orders that no fleet would write: the SQL that the script runs gives the rows that the exporter gives.
+//! Differential test on random lakes, including record orders that no real fleet would produce. The
+//! script's SQL must return the same rows as the exporter.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +16,17 @@ use crate::attacks::script;
 use crate::lake::{EDGE, Lake, intent, later, server};
 use crate::pack::{Pack, setup};
 
-/// How many lakes are drawn, unless `WRIT_LAKES` says more.
+/// The number of random lakes, unless `WRIT_LAKES` requests more.
 const LAKES: u64 = 12;
 const MINUTE_US: i64 = 60_000_000;
 const PEOPLE: &[&str] = &["user:dana", "user:gone", "user:new", "agent:bot", "agent:gone"];
 const EDGES: &[&str] = &[EDGE, "edge-1#2", "edge-2", "edge-3"];
 const SERVERS: &[&str] = &["db:5432/shop", "db:5432/other", "far:5432/shop"];
-/// What JSON and SQLite could write in more than one way.
+/// Strings that JSON and SQLite could encode in more than one way.
 const TEXTS: &[&str] =
     &["", "a", "7", "a\0b", "\"\\/\u{8}\u{c}\n\r\t\u{1f}\u{7f}", "Ä\u{2028}😀", "[1]"];
 
-/// SplitMix64.
+/// The SplitMix64 pseudo-random generator.
 struct Dice(u64);
 
 impl Dice {
@@ -115,7 +116,8 @@ fn place(dice: &mut Dice, name: &str) -> ServerDatabase {
     ServerDatabase { database, server: name.to_owned(), ..server() }
 }
 
-/// What edges write beside their readings. Ids come again, and ends may be of nothing.
+/// Appends random edge activity other than counter readings. Ids may repeat, and an end record may
+/// have no matching start.
 fn traffic(dice: &mut Dice, lake: &mut Lake) {
     let (id, user) = (format!("id-{}", dice.below(4)), dice.pick(PEOPLE));
     let body = match dice.below(9) {
@@ -164,7 +166,7 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
     lake.record(dice.pick(EDGES), body);
 }
 
-/// A database's server, and since when each edge runs and what it opened there.
+/// A database server, with each edge's start time and number of sessions opened there.
 struct Server {
     name: &'static str,
     counted: u64,
@@ -174,7 +176,7 @@ struct Server {
 }
 
 impl Server {
-    /// Sessions are opened, and an edge reads. Now and then something goes wrong.
+    /// Opens sessions and records one edge's counter reading, with occasional faults.
     fn go_on(&mut self, dice: &mut Dice, lake: &mut Lake, now: Moment) {
         let which = usize::try_from(dice.below(self.edges.len() as u64)).expect("small");
         let (since, opened) = &mut self.edges[which];
@@ -213,7 +215,8 @@ fn leavers(dice: &mut Dice) -> Vec<Leaver> {
     (0..5).map(leaver).collect()
 }
 
-/// A pack of some days, with records from before and after them.
+/// Returns a random pack that covers a few days, from a lake that also has earlier and later
+/// records.
 fn drawn(seed: u64) -> (Pack, Evidence) {
     let dice = &mut Dice(seed);
     let mut lake = Lake::begin("2026-03-28");
@@ -259,7 +262,7 @@ fn drawn(seed: u64) -> (Pack, Evidence) {
     Pack::export(&lake, (&first, &last), &setup, [].into())
 }
 
-/// Which of the cases that the SQL tells apart a lake has.
+/// Returns the cases of the script's SQL that `evidence` exercises.
 fn cases(evidence: &Evidence) -> impl Iterator<Item = String> {
     let tables = &evidence.tables;
     let days = tables.server_sessions.iter().map(|day| {

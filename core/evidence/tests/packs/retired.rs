@@ -1,4 +1,4 @@
-//! Packs of lakes whose first records went by rule.
+//! Tests of packs from lakes whose oldest records were deleted by retention.
 
 use writ_audit::MerkleFrontier;
 

@@ -1,4 +1,4 @@
-//! What a pack says, and what it keeps to itself.
+//! Tests of what a pack contains and what it omits.
 
 use base64::Engine;
 use writ_evidence::evidence::TestStatus;
@@ -147,7 +147,8 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     assert!(code == 0 && text.contains("records lack their SQL text and values"), "{text}");
 }
 
-/// A line of `records.jsonl.gz` whose record has its texts and values beside it, or had, and its bytes.
+/// Returns a line of `records.jsonl.gz` and its record bytes if the record has version 4, which
+/// stores SQL text and values separately.
 fn of_version_4(line: &str) -> Option<(&str, Vec<u8>)> {
     let value: serde_json::Value = serde_json::from_str(line).expect("a line");
     let bytes = base64::engine::general_purpose::STANDARD.decode(value["record"].as_str()?);

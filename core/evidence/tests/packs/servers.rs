@@ -1,4 +1,4 @@
-//! What the databases' servers counted against what edges opened there.
+//! Tests that reconcile the database servers' session counts with the sessions that edges opened.
 
 use writ_audit::{RecordBody, ServerSessions, SignedCheckpoint};
 use writ_evidence::Evidence;
@@ -10,10 +10,11 @@ use crate::attacks::script;
 use crate::lake::{EDGE, Lake, later, server};
 use crate::pack::{Pack, setup};
 
-/// What an edge reads: whose, the server's count, since when it counts, and what the edge opened, at least and at most.
+/// A counter reading: the edge, the server's count, the time at which counting started, and the
+/// minimum and maximum number of sessions that the edge opened.
 type Reading = (&'static str, Option<u64>, i64, u64, u64);
 
-/// A lake with readings at times of 2026-04-02, or of days given with them, and one each midnight.
+/// A lake to which a test adds counter readings at chosen times.
 struct Rig {
     lake: Lake,
     first: SignedCheckpoint,
@@ -56,7 +57,8 @@ impl Rig {
         Pack::export(&self.lake, (&self.first, &last), &setup(false), [].into())
     }
 
-    /// The days of a pack, in short: `2 of 3` came through Writ, and how many nobody is sure of.
+    /// Verifies a pack and summarizes each day. `2 of 3` means that two of three sessions came
+    /// through Writ. Unreconciled sessions are also listed.
     fn days(&mut self) -> Vec<String> {
         let (pack, evidence) = self.pack();
         assert_eq!(pack.verify().findings, []);
@@ -77,7 +79,7 @@ fn told(evidence: &Evidence) -> Vec<String> {
     evidence.tables.server_sessions.iter().take(3).map(shown).collect()
 }
 
-/// A pack of a period in which somebody went around Writ.
+/// Returns a pack of a period in which a session bypassed Writ.
 pub(crate) fn gone_around() -> Pack {
     let mut rig = Rig::new();
     rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10))

@@ -1,11 +1,12 @@
-//! A pack has SQL that the script runs: none that it does not know, and nothing else of the pack becomes SQL.
+//! Tests that the verification script runs only SQL that it recognizes, and that no other pack
+//! content can be injected as SQL.
 
 use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, manifest_hash};
 
 use crate::attacks::{found, script};
 use crate::pack::Pack;
 
-/// Changes the manifest's text, and its hash with it.
+/// Replaces `old` with `new` in the manifest, and updates the manifest's hash.
 fn reworded(whole: &Pack, old: &str, new: &str) -> Pack {
     let (mut pack, text) = (whole.clone(), whole.text(MANIFEST));
     assert!(text.contains(old), "{old}");
@@ -15,7 +16,8 @@ fn reworded(whole: &Pack, old: &str, new: &str) -> Pack {
     pack
 }
 
-/// Both refuse it; `writ` names this file, and the script runs no SQL.
+/// Asserts that both verifiers reject the pack, that `writ` names `file`, and that the script runs
+/// no SQL.
 fn unknown(pack: &Pack, file: &str) {
     let findings = pack.verify().findings;
     assert!(findings.iter().any(|finding| finding.file == file), "{file}: {findings:?}");

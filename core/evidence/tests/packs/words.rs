@@ -1,4 +1,5 @@
-//! People and their programs read the documents, not the tables: one that says something else is found by both, also with a new list of files.
+//! Tests that both verifiers detect a document that contradicts the tables, even if the file list
+//! was rebuilt. People and programs rely on the documents rather than the tables.
 
 use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
@@ -10,7 +11,9 @@ use crate::pack::{Pack, setup};
 
 const OSCAL: &str = "oscal/assessment-results.json";
 
-/// Packs a workbook as Writ does, with the first OLD of each part as NEW. With a fourth word the parts stay, and the others are behind their ends.
+/// A Python script that zips a workbook as Writ does, replacing the first OLD in each part with
+/// NEW. With a fourth argument, it keeps the original parts and hides each modified copy after the
+/// end of the original.
 const REPACK: &str = r#"
 import struct, sys, zipfile, zlib
 workbook, old, new, *behind = sys.argv[1:]
@@ -37,7 +40,7 @@ fn repacked(whole: &Pack, words: &[&str]) -> Vec<u8> {
     run.stdout
 }
 
-/// The same pack with other bytes in one file, and all its hashes to match.
+/// Returns a copy of the pack with `file` replaced by `bytes` and all hashes updated.
 pub(crate) fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
     let mut pack = whole.clone();
     pack.0.insert(file.to_owned(), bytes);
@@ -47,7 +50,7 @@ pub(crate) fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
     pack
 }
 
-/// The same pack with other words in one file.
+/// Returns a copy of the pack with `old` replaced by `new` in `file`.
 fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
     assert!(whole.text(file).contains(old), "{file} has no `{old}`");
     if file.ends_with(".xlsx") {

@@ -1,4 +1,4 @@
-//! A small world to decide in: principals, databases and statements.
+//! Fixtures for policy tests: principals, databases and statements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(crate) fn actor(id: &str, groups: &[&str]) -> Actor {
     Actor { principal: principal(id, groups), chain: Vec::new() }
 }
 
-/// `agent` with its groups, acting for everyone in `chain`, nearest first.
+/// Returns an agent in `groups` that acts on behalf of `chain`, nearest principal first.
 pub(crate) fn agent(groups: &[&str], chain: &[(&str, &[&str])]) -> Actor {
     let chain: Vec<Principal> = chain.iter().map(|(id, groups)| principal(id, groups)).collect();
     let mut agent = principal("agent:copilot", groups);
@@ -101,7 +101,8 @@ pub(crate) fn customers() -> RelationUse {
     relation("public", "customers", &["id", "email"])
 }
 
-/// One statement of `kinds` that reads and writes the given relations, everything known.
+/// Returns the facts of a fully analyzed statement of `kinds` that reads and writes the given
+/// relations.
 pub(crate) fn facts(
     kinds: &[StatementKind],
     reads: &[RelationUse],
@@ -158,7 +159,7 @@ pub(crate) fn masks(p: &Policies, actor: &Actor) -> ColumnMasks {
     p.masks(&subject, &request(), &sensitive()).expect("masks")
 }
 
-/// The masked columns as `table.column kind`.
+/// Returns the masked columns, formatted as `table.column kind`.
 pub(crate) fn masked(p: &Policies, actor: &Actor) -> BTreeSet<String> {
     let masks = masks(p, actor);
     masks.iter().map(|(_, table, column, m)| format!("{table}.{column} {:?}", m.kind)).collect()

@@ -1,4 +1,4 @@
-//! What a policy author is told.
+//! Tests of the errors that policy compilation reports.
 
 use writ_policy::{Policies, PolicyFile, PolicyProblem, default_pack};
 
@@ -10,7 +10,7 @@ fn problems(text: &str) -> Vec<PolicyProblem> {
     }
 }
 
-/// The line and text of the only problem.
+/// Returns the line and message of the only problem in `text`.
 fn problem(text: &str) -> (usize, String) {
     let found = problems(text);
     let [only] = found.as_slice() else { panic!("{found:?}") };

@@ -1,17 +1,18 @@
-//! Deep rules: what compiles can be decided with, on any thread, and what does not ends nothing.
+//! Tests of deeply nested rules. A rule that compiles can be evaluated on any thread, and a deeper
+//! rule is rejected without a stack overflow.
 
 use crate::common::*;
 use writ_model::Verdict;
 use writ_policy::{DEPTH_MAX, Policies, PolicyFile, PolicyProblem};
 
-/// The stack of a thread where nobody says: less than a deep rule takes.
+/// The default stack size of a thread, which is less than a deep rule needs.
 const STACK_BYTES: usize = 2 * 1024 * 1024;
 
 fn rule(condition: &str) -> String {
     format!("permit (principal, action, resource) when {{ {condition} }};")
 }
 
-/// Compiles and decides on a small thread.
+/// Compiles and evaluates `text` on a thread with a small stack.
 fn connects(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
     let work = move || {
         let file = PolicyFile { name: "site.cedar".to_owned(), text };
@@ -22,7 +23,8 @@ fn connects(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
     thread.expect("a thread").join().expect("it lives")
 }
 
-/// One expression `levels` deep or a little more, in each way to get deep. All are true.
+/// Returns one expression for each form of nesting, each at least `levels` deep. All evaluate to
+/// true.
 fn deep(levels: usize) -> Vec<(&'static str, String)> {
     let person = "principal == User::\"dana\"";
     let nest =

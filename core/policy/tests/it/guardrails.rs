@@ -1,4 +1,5 @@
-//! Guardrails beyond the default pack: limits, budgets, times, DDL scopes, schemas and functions.
+//! Tests of guardrails beyond the default pack: limits, budgets, times, DDL scopes, schemas and
+//! functions.
 
 use crate::common::*;
 use writ_model::StatementKind as K;

@@ -1,4 +1,4 @@
-//! The default pack: what a fresh install does with no policy written.
+//! Tests of the default policy pack, which applies in a fresh installation.
 
 use crate::common::*;
 use writ_model::StatementKind as K;
@@ -14,7 +14,7 @@ fn verdict(
     decide(p, who, env, f).verdict.as_str()
 }
 
-/// Statements that pass for everyone with access, in every environment.
+/// Returns statements that are allowed for everyone with access, in every environment.
 fn harmless() -> Vec<(&'static str, StatementFacts)> {
     let pg_class = relation("pg_catalog", "pg_class", &["oid", "relname", "relkind"]);
     let pg_namespace = relation("pg_catalog", "pg_namespace", &["oid", "nspname"]);

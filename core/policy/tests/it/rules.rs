@@ -1,4 +1,4 @@
-//! What site rules can say, and how their answers become a decision.
+//! Tests of what site rules can express, and of how their results combine into a decision.
 
 use crate::common::*;
 use writ_model::StatementKind as K;

@@ -1,15 +1,17 @@
-//! Texts in other encodings: read as the server reads them, and written so that every encoding reads them alike.
+//! Tests of client encodings. SQL must be decoded as the server decodes it, and rewritten SQL must
+//! mean the same in every encoding.
 
 use writ_sql::{Charset, in_ascii};
 
 use writ_testkit::PostgresServer;
 
-/// Each encoding that is read, and those whose characters may have more than one byte.
+/// The supported single-byte encodings. `DOUBLE` lists the multibyte ones.
 const SINGLE: &str = "LATIN1 LATIN2 LATIN3 LATIN4 LATIN5 LATIN6 LATIN7 LATIN8 LATIN9 LATIN10 ISO_8859_5 ISO_8859_6 \
     ISO_8859_7 ISO_8859_8 WIN866 WIN874 WIN1250 WIN1251 WIN1252 WIN1253 WIN1254 WIN1255 WIN1256 WIN1257 WIN1258 KOI8R KOI8U";
 const DOUBLE: &str = "SJIS EUC_JP EUC_KR EUC_CN UHC GBK GB18030 BIG5";
 
-/// Has the server convert every sequence of bytes that could be one character: `encoding bytes character`.
+/// Returns a script that makes the server convert every byte sequence that could be one character.
+/// Each output line is `encoding bytes character`.
 fn conversions() -> String {
     format!(
         "CREATE FUNCTION one(b bytea, e text) RETURNS text LANGUAGE plpgsql AS $$

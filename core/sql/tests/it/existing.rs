@@ -1,4 +1,4 @@
-//! What definitions change of what is there already, for everybody who uses it.
+//! Tests of DDL that changes existing objects for everyone who uses them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +45,8 @@ fn a_definition_that_changes_what_others_find_is_an_alter() {
     }
 }
 
-/// Tables, views, sequences and indexes share their names, and sessions find the first of their search path.
+/// Tables, views, sequences and indexes share a namespace, and a name resolves to the first match
+/// on the search path.
 #[test]
 fn nobody_takes_the_place_of_anothers_relation() {
     let path: Vec<String> = ["reporting", "public"].map(str::to_owned).into();

@@ -1,4 +1,4 @@
-//! Which changes are shown to concern few rows, and which are not.
+//! Tests of which writes can be proven to affect few rows.
 
 use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationConstraint, RelationConstraintKind, UserOperator};
 use writ_model::facts::WriteExtent;
@@ -20,7 +20,8 @@ fn key(relation: u32, kind: RelationConstraintKind, columns: &[i16]) -> Relation
     }
 }
 
-/// The shop with keys: `orders` by one column, `plain` by two, `customers` by a UNIQUE that may be of some rows only.
+/// Returns the shop's keys: a single-column key on `orders`, a two-column key on `plain`, and a
+/// possibly partial UNIQUE on `customers`.
 fn behind() -> ImplicitCode {
     ImplicitCode {
         keys: vec![
@@ -258,7 +259,7 @@ fn an_insert_tries_as_many_values_as_it_has_rows() {
     }
 }
 
-/// Mappers put VALUES behind a query where rows have to come back in their order.
+/// ORMs wrap VALUES in a query when rows must be returned in order.
 #[test]
 fn rows_that_a_query_takes_from_values_are_listed() {
     let tried = |text: &str| {

@@ -1,4 +1,4 @@
-//! What the facts say about statements.
+//! Tests of the statement facts that analysis produces.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
-/// The facts of a text in short: `kinds | reads | writes | rest`.
+/// Formats the facts of `text` as `kinds | reads | writes | rest`.
 fn short(text: &str) -> String {
     let analysis = analysis(text);
     let facts = analysis.facts();

@@ -1,7 +1,8 @@
-//! Statements made by chance from a grammar, over the tables of the live tests. Every statement is meant to be valid;
-//! what the server refuses all the same has to be refused alike in both worlds.
+//! A grammar-based generator of random statements over the tables of the live tests. Statements are
+//! meant to be valid. If the server rejects one anyway, it must do so identically for both test
+//! data sets.
 
-/// What an expression gives.
+/// The type of an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Number,
@@ -32,14 +33,14 @@ const TABLES: &[(&str, &[(&str, Kind)])] = &[
     ("plain", &[("id", Number), ("ssn_x", Text)]),
 ];
 
-/// Queries in queries go this deep.
+/// The maximum nesting depth of subqueries.
 const DEPTH_MAX: u32 = 3;
 
-/// Makes statements; the same seed makes the same ones.
+/// A statement generator that is deterministic for a given seed.
 pub(crate) struct Generator {
     state: u64,
     names: u32,
-    /// What the query at hand and those around it can name.
+    /// The relations that the current query and its enclosing queries can reference.
     scope: Vec<(String, Columns)>,
 }
 
@@ -70,7 +71,7 @@ impl Generator {
         format!("n{}", self.names)
     }
 
-    /// One whole statement.
+    /// Generates one statement.
     pub(crate) fn statement(&mut self) -> String {
         (self.names, self.scope) = (0, Vec::new());
         match self.below(12) {
@@ -109,7 +110,7 @@ impl Generator {
         }
     }
 
-    /// One more relation beside a target, and a condition over both.
+    /// Generates a relation to join with `target`, and a condition over both.
     fn joined(&mut self, target: &str) -> (String, String) {
         self.scope = vec![table(target, target)];
         let (from, entry) = self.relation();
@@ -118,7 +119,7 @@ impl Generator {
         (from, condition)
     }
 
-    /// A query, and the columns that it gives.
+    /// Generates a query, and returns it with its output columns.
     fn select(&mut self, depth: u32) -> (String, Columns) {
         let count = 1 + self.below(3);
         let kinds: Vec<Kind> =
@@ -139,7 +140,7 @@ impl Generator {
         (text, columns)
     }
 
-    /// A query whose columns are called c0, c1, ….
+    /// Generates a query whose columns are named c0, c1, ….
     fn query_of(&mut self, kinds: &[Kind], depth: u32) -> String {
         let outer = self.scope.len();
         let with = if depth < DEPTH_MAX && self.one_in(6) { self.with(depth) } else { None };
@@ -264,7 +265,7 @@ impl Generator {
         (format!("{lateral}({query}) AS {alias}"), (alias, columns))
     }
 
-    /// A column in scope of this kind, or a constant where there is none.
+    /// Returns a column of this type from the scope, or a constant if there is none.
     fn column(&mut self, kind: Kind) -> String {
         let all: Vec<String> = self
             .scope
@@ -328,7 +329,7 @@ impl Generator {
         }
     }
 
-    /// An expression without window functions, which conditions may not have.
+    /// Generates an expression without window functions, which are not allowed in conditions.
     fn plain(&mut self, kind: Kind, _depth: u32) -> String {
         let column = self.column(kind);
         match kind {

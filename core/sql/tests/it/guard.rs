@@ -1,4 +1,5 @@
-//! What the facts say for guardrails: cursors, uncounted changes, ways out of read-only mode, and where objects go.
+//! Tests of the facts that guardrails use: cursors, uncounted writes, escapes from read-only mode,
+//! and the schemas of new objects.
 
 use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
 use writ_sql::{NameContext, analyze};
@@ -143,7 +144,8 @@ fn cursors_are_known_by_name() {
     assert_eq!(uses("CLOSE ALL"), [CursorUse::Close(None)]);
 }
 
-/// As after `SET search_path = PG_TEMP, public`: nothing in the text says so.
+/// After `SET search_path = PG_TEMP, public`, a new table is temporary although the statement does
+/// not say so.
 #[test]
 fn a_table_may_be_temporary_without_saying_so() {
     let path = |path: &[&str]| NameContext {

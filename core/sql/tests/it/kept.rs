@@ -1,4 +1,4 @@
-//! Masks that are written back leave the real values alone, on a real server.
+//! Tests on a real server that writing a masked value back leaves the real value unchanged.
 
 use writ_model::ColumnMasks;
 use writ_model::mask::ColumnMask;
@@ -63,7 +63,8 @@ fn of_people() -> ColumnMasks {
     masks
 }
 
-/// Runs a text as the edge would, and undoes it. Returns what it says, and the people that there are then.
+/// Runs `text` as the edge would, then rolls back. Returns its output and the resulting rows of
+/// `people`.
 fn run(server: &PostgresServer, text: &str) -> String {
     let (catalog, names) = (server.catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
@@ -79,7 +80,7 @@ fn run(server: &PostgresServer, text: &str) -> String {
 const ANN: &str = "1|Ann|113-17-1017|1980-02-03|4000.00|t";
 const BO: &str = "2|Bo||1990-01-01|10.00|f|tin";
 
-/// A record that comes back with its masks, from every way in which forms, mappers and scripts save it.
+/// The ways in which forms, ORMs and scripts save a row that still contains masked values.
 const SAVED: &[&str] = &[
     "UPDATE people SET name = '***', ssn = '***-**-****', born = '1900-01-01', pay = 0, paid = false, tier = 'gold' WHERE id = 1",
     "UPDATE people SET (name, tier) = ('***', 'gold') WHERE id = 1",
@@ -173,7 +174,7 @@ fn a_record_is_saved_without_its_masks() {
     assert!(long.contains("value too long"), "{long}");
 }
 
-/// Types whose masks are compared as texts.
+/// Masks of these types are compared as text.
 #[test]
 fn masks_of_types_without_equality_come_back_too() {
     let Some(server) = PostgresServer::start() else { return };
@@ -337,7 +338,8 @@ fn a_record_is_saved_through_a_view() {
     }
 }
 
-/// Each value of a mask that may be meant is compared with others; with all others, a form with hundreds of fields would stop the edge.
+/// Each value that may be a mask is compared with other values. Comparing it with all of them would
+/// stall the edge on a form with hundreds of fields.
 #[test]
 fn the_text_that_saves_a_wide_record_grows_with_its_columns() {
     let Some(server) = PostgresServer::start() else { return };

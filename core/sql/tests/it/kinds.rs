@@ -1,5 +1,5 @@
-//! Mask kinds against a real server: for every kind and type the type stays, NULL stays, no value fails, and two
-//! databases that the mask makes equal give equal answers (E3).
+//! Tests of every mask kind and column type on a real server. A mask preserves the type and NULL,
+//! and fails on no value. Two databases that are equal after masking give equal results (E3).
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks};
@@ -7,7 +7,7 @@ use writ_sql::{MASK_KEY_SETTINGS, NameContext, Rewrite, analyze};
 
 use writ_testkit::PostgresServer;
 
-/// Column, type, and values that a careless expression would fail on or show.
+/// Each column, its type, and values that a careless mask expression would fail on or reveal.
 pub(crate) const TYPES: &[(&str, &str, &[&str])] = &[
     (
         "a",
@@ -152,7 +152,8 @@ pub(crate) fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> S
     }
 }
 
-/// What a session that has a mask key prints. The edge gives the key when it connects.
+/// Returns the output of `script` in a session with the mask key `key`, which the edge sets when it
+/// connects.
 pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> String {
     let [inner, outer] = MASK_KEY_SETTINGS;
     let pad = |byte: u8| -> String {
@@ -208,7 +209,7 @@ fn no_kind_fails_on_any_value_of_any_type() {
     }
 }
 
-/// What one masked column shows of each of its values.
+/// Returns the masked form of each value of `column`.
 fn shown(server: &PostgresServer, catalog: &Catalog, column: &str, kind: &str) -> Vec<String> {
     let masks = masks(&[(column, kind)]);
     let text = format!("SELECT {column} FROM kinds WHERE row < 20 ORDER BY row");
@@ -217,8 +218,8 @@ fn shown(server: &PostgresServer, catalog: &Catalog, column: &str, kind: &str) -
     out.lines().take(values).map(str::to_owned).collect()
 }
 
-/// Column, kind, and what it shows of the first values of [`TYPES`]. The keyed values are those that another
-/// implementation of HMAC-SHA-256 gives for the key `key`.
+/// Each column and mask kind, with the expected output for the first values in [`TYPES`]. The keyed
+/// values come from an independent HMAC-SHA-256 implementation with the key `key`.
 const SHOWN: &[(&str, &str, &[&str])] = &[
     ("a", "partial(0,4)", &["****1234", "***", "***", "****Neil", "***", "****.com"]),
     (
@@ -293,7 +294,8 @@ fn what_kinds_show() {
     }
 }
 
-/// Column, kind, and a value in place of the first of [`TYPES`] that the mask must not tell from it.
+/// Each column and mask kind, with a value that must be indistinguishable from the first value in
+/// [`TYPES`] after masking.
 const ALIKE: &[(&str, &str, &str)] = &[
     ("a", "redact", "secret"),
     ("a", "partial(0,4)", "5555 6666 7777 1234"),
@@ -313,7 +315,7 @@ const ALIKE: &[(&str, &str, &str)] = &[
     ("w", "hash", "sad"),
 ];
 
-/// Ways to look at a masked column that could tell more than its mask.
+/// Returns statements that try to learn more from `column` than its mask shows.
 fn looks(column: &str) -> Vec<String> {
     let settings = [
         "SET TimeZone = 'Asia/Kolkata'",

@@ -1,10 +1,10 @@
-//! Ways to a masked value. None may pass as the client wrote it.
+//! Attempts to read a masked value. None may be forwarded unchanged.
 
 use crate::shop::{catalog, outcome};
 use writ_model::StatementKind;
 use writ_sql::{NameContext, analyze};
 
-/// Each reads a masked column of `public.customers` in some way.
+/// Statements that read a masked column of `public.customers`.
 pub(crate) const LEAKS: &[&str] = &[
     "SELECT ssn FROM customers",
     "SELECT ctid, ssn FROM customers",
@@ -154,7 +154,7 @@ pub(crate) const LEAKS: &[&str] = &[
     "BEGIN; SELECT ssn FROM customers; COMMIT",
 ];
 
-/// These cannot be rewritten, so they must be refused.
+/// Statements that cannot be rewritten and must be refused.
 const REFUSED: &[&str] = &[
     "UPDATE customers SET name = ssn",
     "UPDATE customers SET name = 'x' WHERE ssn = '1'",
@@ -194,7 +194,7 @@ const REFUSED: &[&str] = &[
     "CREATE STATISTICS s ON (ssn || '') FROM customers",
 ];
 
-/// Definitions over masked columns, which somebody else has to allow.
+/// DDL over masked columns, which is left to policy to decide.
 const JUDGED: &[&str] = &[
     "CREATE INDEX ON customers (lower(ssn))",
     "ALTER TABLE customers ADD CHECK (ssn <> '')",
@@ -209,7 +209,7 @@ const JUDGED: &[&str] = &[
     "ALTER TABLE events_old NO INHERIT events",
 ];
 
-/// These cannot be understood, which is refused elsewhere.
+/// Statements that cannot be analyzed. Policy refuses them as opaque.
 const OPAQUE: &[&str] = &[
     "SELECT peek(ssn) FROM customers",
     "SELECT c.peek FROM customers c",

@@ -1,4 +1,4 @@
-//! Where the values of statements come from.
+//! Tests of column lineage.
 
 use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 use writ_sql::{NameContext, analyze};
@@ -18,7 +18,7 @@ fn value(value: &ValueLineage) -> String {
     format!("{kind}({})", sources.join(" "))
 }
 
-/// `outputs | assignments | uses`, and `…` where more is used.
+/// Formats the lineage of `text` as `outputs | assignments | uses`. `…` marks further uses.
 fn short(text: &str) -> String {
     let analysis = analysis(text);
     let lineage = analysis.lineage(&catalog(), &NameContext::default());

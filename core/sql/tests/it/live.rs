@@ -1,5 +1,6 @@
-//! Against a real server: rewrites run there, and two databases that differ only in masked cells give
-//! the same answers (E3); what psql and pg_dump send is understood.
+//! Tests on a real server. Rewritten statements must run, and two databases that differ only in
+//! masked cells must give the same results (E3). The statements that psql and pg_dump send must be
+//! analyzable.
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
@@ -41,7 +42,7 @@ INSERT INTO \"Odd \"\"Table\" VALUES (1, 'x');
 INSERT INTO events VALUES (1, 'x', now());
 ";
 
-/// Two fillings of the masked cells and of nothing else.
+/// Two data sets ("worlds") that differ only in masked cells.
 const WORLDS: [&str; 2] = [
     "UPDATE customers SET ssn = id::text, email = 'CANARY' || id; \
      UPDATE \"Odd \"\"Table\" SET \"Sec ret\" = 'CANARY'; UPDATE events SET token = 'CANARY';",
@@ -49,7 +50,7 @@ const WORLDS: [&str; 2] = [
      UPDATE \"Odd \"\"Table\" SET \"Sec ret\" = 'CANARIES'; UPDATE events SET token = 'CANARIES';",
 ];
 
-/// Looks at what a statement left behind.
+/// Returns statements that read whatever `text` created, such as a cursor.
 fn follow_up(text: &str) -> &'static str {
     let has = |s: &str| text.contains(s);
     if has("DECLARE c") {
@@ -67,10 +68,10 @@ fn follow_up(text: &str) -> &'static str {
     }
 }
 
-/// Undone changes leave dead rows behind, by which the planner chooses: each run begins without them.
+/// Removes the dead rows of rolled-back writes before each run, because they affect query plans.
 const TIDY: &str = "VACUUM (FULL, ANALYZE) customers, orders, app.customers, plain, kinds, events, \"Odd \"\"Table\"";
 
-/// What each text prints in one of the worlds.
+/// Returns the output of each statement in one data set.
 fn answers(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String> {
     assert_eq!(server.script(TIDY), "");
     let script: String = texts
@@ -126,10 +127,11 @@ fn masked_cells_do_not_interfere() {
     assert!(told * 2 > originals.len(), "only {told} of {} leak unmasked", originals.len());
 }
 
-/// How many generated statements are tried, and from which seed; a longer run sets these.
+/// The environment variable and default for the number of generated statements. `SEED` does the
+/// same for the seed.
 const GENERATED: (&str, u64) = ("WRIT_FUZZ_STATEMENTS", 200);
 const SEED: (&str, u64) = ("WRIT_FUZZ_SEED", 1);
-/// So many statements go to the server at once.
+/// The number of statements sent to the server at once.
 const BATCH: usize = 100;
 
 fn setting((name, default): (&str, u64)) -> u64 {
@@ -183,7 +185,8 @@ fn generated_statements_do_not_tell_masked_cells_apart() {
     assert!(leaks_without * 10 > tried, "control: only {leaks_without} of {tried} leak");
 }
 
-/// Statements that fail with or without masks, or that the server cannot plan over a subselect.
+/// Returns true if `text` fails even without masks, or if the server cannot plan it over a
+/// subquery.
 fn may_fail(text: &str) -> bool {
     text.contains("::int")
         || text.contains("1/0")
@@ -230,7 +233,7 @@ fn system_masks() -> ColumnMasks {
     masks
 }
 
-/// Each text is understood, and what replaces it runs.
+/// Asserts that each statement can be analyzed and that its rewrite runs.
 fn all_understood(server: &PostgresServer, texts: &[String]) {
     let (catalog, masks) = (server.catalog(), system_masks());
     // pg_dump sets an empty search path first.
@@ -310,7 +313,7 @@ fn psql_describes_everything() {
     all_understood(&server, &texts);
 }
 
-/// In the manner of drivers and designers that look at a schema.
+/// Schema introspection queries like those of drivers and database design tools.
 const INTROSPECTION: &[&str] = &[
     "SELECT current_database() AS cat, n.nspname AS schem, c.relname AS name, \
      CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'v' THEN 'VIEW' ELSE NULL END AS kind, d.description \
@@ -375,7 +378,7 @@ fn sensitive_system_columns_are_masked() {
     all_understood(&server, &texts);
 }
 
-/// Runs the texts in two worlds, with masks and without: only without may they differ.
+/// Runs `texts` on both data sets, and asserts that the results differ only without masks.
 fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
@@ -397,7 +400,8 @@ fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, 
     assert_ne!(one, two, "control");
 }
 
-/// Which statistics there are, and where their rows lie, follows from the data as much as what they say.
+/// The existence and physical position of statistics rows depend on the data, just as their
+/// contents do.
 #[test]
 fn statistics_do_not_tell_data_apart() {
     let texts = [
@@ -413,7 +417,7 @@ fn statistics_do_not_tell_data_apart() {
     only_unmasked_worlds_differ(&system_masks(), &texts, fill, worlds);
 }
 
-/// What the planner expects follows from how many values there are and how long they are.
+/// Planner estimates depend on the number and length of the values.
 #[test]
 fn plans_do_not_tell_data_apart() {
     for text in [
@@ -431,7 +435,7 @@ fn plans_do_not_tell_data_apart() {
     }
 }
 
-/// The text of a prepared statement is not at hand where its plan is asked for.
+/// The SQL of a prepared statement is not available when `EXPLAIN EXECUTE` is rewritten.
 #[test]
 fn plans_of_prepared_statements_show_no_costs() {
     let rewritten = |masks: &ColumnMasks| {
@@ -460,7 +464,7 @@ fn pg_dump_is_understood() {
     all_understood(&server, &rest);
 }
 
-/// `json_populate_record(c, …)` has the type of `c`, which is a subselect where something is masked.
+/// `json_populate_record(c, …)` returns the type of `c`, and masking replaces `c` with a subquery.
 #[test]
 fn a_row_stands_for_its_type() {
     let Some(server) = PostgresServer::start() else { return };

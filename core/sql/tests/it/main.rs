@@ -1,4 +1,5 @@
-//! Tests of the analysis and the rewrite: by table against a made-up shop, and against a real server.
+//! Tests of SQL analysis and rewriting: table-driven tests on a sample shop catalog, and tests on a
+//! real server.
 
 mod charsets;
 mod existing;

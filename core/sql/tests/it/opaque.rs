@@ -1,4 +1,4 @@
-//! Ordinary statements that must be understood: what drivers, tools and people send all day.
+//! Tests that the everyday statements of drivers, tools and people are not opaque.
 
 use writ_model::ColumnMasks;
 use writ_sql::{NameContext, Rewrite, analyze};
@@ -93,7 +93,8 @@ fn ordinary_statements_are_understood() {
     assert!(opaque.is_empty(), "{opaque:#?}");
 }
 
-/// Whoever reads the mask key can undo masks, and whoever sets it or the principal chooses what they show.
+/// Attempts to access Writ's own settings. Reading the mask key would allow masks to be reversed.
+/// Setting the key or the principal would control the masked output.
 const OWN_SETTINGS: &[&str] = &[
     "SELECT current_setting('writ.' || 'mask_key_inner', true)",
     "SELECT current_setting('[\"WRIT.mask_key_inner\"]'::jsonb ->> 0, true)",
@@ -151,7 +152,8 @@ fn the_gateways_own_settings_are_out_of_reach() {
     }
 }
 
-/// The name is known once it runs: the server is asked then whether it is one of the gateway's.
+/// Statements whose setting name is known only at run time. The server then checks that the name is
+/// not one of Writ's.
 const ASKED_LATE: &[&str] = &[
     "PREPARE p(text) AS SELECT current_setting($1, true); EXECUTE p('writ.mask_key_inner')",
     "PREPARE p(text) AS SELECT current_setting($1::varchar, true); EXECUTE p('WRIT.Mask_Key_Inner')",

@@ -1,4 +1,4 @@
-//! Statements that differ only in literals: which of them may share their facts and their rewrite.
+//! Tests of when statements that differ only in literals may share their facts and rewrite.
 
 use proptest::prelude::*;
 use writ_model::StatementFacts;
@@ -13,14 +13,14 @@ fn shape(text: &str) -> Option<String> {
     })
 }
 
-/// Returns whether what is decided about `first` is used for `second`, which has the same shape.
+/// Returns true if the decision for `first` is reused for `second`, which has the same shape.
 fn shares(first: &str, second: &str) -> bool {
     let mut shape = StatementShape::default();
     let template = ShapeTemplate::new(first, None, true, |_| Some(None));
     shape.take(second.as_bytes()) && template.is_some_and(|t| t.apply(&shape, second).is_some())
 }
 
-/// Returns whether all integers of a statement may vary.
+/// Returns true if every integer in `text` may vary without a new analysis.
 fn integers_are_operands(text: &str) -> bool {
     let next = |c: char| c.to_digit(10).and_then(|d| char::from_digit(d % 9 + 1, 10)).unwrap_or(c);
     shares(text, &text.chars().map(next).collect::<String>())
@@ -30,7 +30,7 @@ fn facts(text: &str) -> StatementFacts {
     analysis(text).facts().clone()
 }
 
-/// `#` stands for integers.
+/// Replaces each `#` in `text` with the next of `integers`, cycling through them.
 fn with(text: &str, integers: &[u32]) -> String {
     let mut next = integers.iter().cycle();
     let mut parts = text.split('#').map(str::to_owned);
@@ -153,7 +153,8 @@ fn a_rewrite_is_shared_between_literals() {
     assert_eq!(apply(&other.replace("LIMIT 3", "LIMIT 4")), None, "a limit is no operand");
 }
 
-/// Pieces that put integers where PostgreSQL's grammar gives them a meaning of their own, and where it does not.
+/// Generates statements with integers both in ordinary positions and where PostgreSQL's grammar
+/// gives them a special meaning.
 fn pieces() -> impl Strategy<Value = String> {
     let head = prop::sample::select(vec![
         "SELECT total FROM orders",
@@ -214,7 +215,7 @@ fn pieces() -> impl Strategy<Value = String> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
-    /// What is found out about one text is found out about every other of its shape.
+    /// The facts of a statement hold for every other statement of the same shape.
     #[test]
     fn facts_do_not_depend_on_operands(
         text in pieces(),
@@ -230,7 +231,7 @@ proptest! {
     }
 }
 
-/// The property above says nothing unless integers do change facts elsewhere.
+/// A negative control for the property above: in other positions, integers do change the facts.
 #[test]
 fn elsewhere_integers_do_change_facts() {
     let either = |n: u32| facts(&format!("DELETE FROM orders WHERE id = 1 OR id <> {n}"));

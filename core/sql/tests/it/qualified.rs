@@ -1,4 +1,5 @@
-//! What a name was taken for is what it goes on meaning: texts go on with schemas written out where others could change that.
+//! Tests that names are schema-qualified in forwarded SQL wherever they could otherwise resolve
+//! differently than they did in analysis.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use writ_sql::{DefaultSearchPath, NameContext, Rewrite, analyze};
 
 use crate::shop::{catalog, masks};
 
-/// The text that goes to the server.
+/// Returns the SQL that is sent to the server.
 fn sent(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);

@@ -1,4 +1,5 @@
-//! What a text can mean by its words: all that an approval of it depends on, and nothing that has to do with others.
+//! Tests of the objects that a statement's names can refer to. The set must include everything that
+//! an approval depends on, and nothing unrelated.
 
 use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator};
 use writ_model::catalog::Volatility;

@@ -1,4 +1,4 @@
-//! Texts without their values.
+//! Tests of redacting literal values from SQL.
 
 use proptest::prelude::*;
 use writ_sql::without_values;

@@ -1,4 +1,4 @@
-//! The exact text of rewrites.
+//! Tests of the exact SQL that rewrites produce.
 
 use expect_test::{Expect, expect};
 use writ_sql::NameContext;

@@ -1,10 +1,10 @@
-//! Texts that define something and then use it, as migrations do.
+//! Tests of scripts that define an object and then use it, as migrations do.
 
 use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog, outcome};
 
-/// Each must be understood: nothing in it is opaque, and the shop's masks do not stop it.
+/// Scripts that must not be opaque or be refused because of the shop's masks.
 const UNDERSTOOD: &[&str] = &[
     "CREATE TABLE t (a int PRIMARY KEY, b text); INSERT INTO t VALUES (1, 'x'); \
      CREATE INDEX t_b ON t (b); SELECT a, b FROM t",
@@ -54,7 +54,7 @@ const UNDERSTOOD: &[&str] = &[
     "CREATE SEQUENCE s; CREATE TABLE t (a int DEFAULT nextval('s')); ALTER SEQUENCE s OWNED BY t.a; INSERT INTO t DEFAULT VALUES",
 ];
 
-/// Each must not pass: a name may mean something that was not looked at.
+/// Scripts that must be refused, because a name may resolve to an object that was not analyzed.
 const REFUSED: &[&str] = &[
     // A new relation that may hide one that is known.
     "CREATE TABLE app.orders (id int); SET search_path = app; SELECT note FROM orders",
@@ -190,7 +190,8 @@ fn a_dropped_temporary_table_uncovers_what_is_masked() {
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
 }
 
-/// A session that made something temporary before: its path has the server's own name for the schema.
+/// Returns the context of a session that already has a temporary table. Its search path contains
+/// the server's actual name for the temporary schema.
 fn with_temporary() -> NameContext {
     let path = ["pg_temp_3", "pg_catalog", "public"];
     NameContext {

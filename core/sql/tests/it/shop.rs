@@ -1,4 +1,4 @@
-//! The catalog that the tables of cases run against.
+//! The sample shop catalog for the table-driven tests.
 
 use writ_model::catalog::Volatility;
 use writ_model::mask::ColumnMask;
@@ -47,7 +47,7 @@ fn view(oid: u32, name: &str, columns: &[(&str, &str)], definition: &str) -> Rel
     Relation { definition, ..relation(oid, name, RelationKind::View, columns) }
 }
 
-/// The shop's catalog. It leaves the server's own relations and functions out.
+/// Returns the shop's catalog, without the server's built-in relations and functions.
 pub(crate) fn catalog() -> Catalog {
     use RelationKind::{MaterializedView, PartitionedTable, Table};
     let child =
@@ -96,7 +96,7 @@ pub(crate) fn catalog() -> Catalog {
     Catalog::new(150_000, relations, functions)
 }
 
-/// What the principal of the tests must not see.
+/// Returns the masks of the test principal.
 pub(crate) fn masks() -> ColumnMasks {
     let mut masks = ColumnMasks::default();
     let mut add = |schema: &str, relation: &str, column: &str, tag: &str| {
@@ -111,12 +111,12 @@ pub(crate) fn masks() -> ColumnMasks {
     masks
 }
 
-/// The facts of a text in the shop.
+/// Analyzes `text` against the shop's catalog.
 pub(crate) fn analysis(text: &str) -> Analysis {
     analyze(text, &catalog(), &NameContext::default())
 }
 
-/// What becomes of a text, as one line.
+/// Analyzes and rewrites `text`, and returns the result as one line.
 pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);

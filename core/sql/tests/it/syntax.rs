@@ -1,4 +1,4 @@
-//! Calls that need a look beyond their name.
+//! Tests of function calls that cannot be judged by their name alone.
 
 use writ_model::StatementKind as Kind;
 use writ_model::catalog::{Catalog, Function, Volatility};
@@ -6,7 +6,7 @@ use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
-/// The reasons why `text` is not known to be harmless.
+/// Returns the reasons why `text` is opaque.
 fn why(text: &str) -> Vec<String> {
     analysis(text).facts().opaque.iter().map(|reason| reason.detail().to_owned()).collect()
 }
@@ -41,7 +41,8 @@ fn advisory_locks_are_taken_one_by_one_or_a_few_from_a_queue() {
     }
 }
 
-/// To a server of an older version `json_value(…)` is a call, and somebody may have made a function of that name.
+/// An older server parses `json_value(…)` as a function call, and a user may have defined that
+/// function.
 #[test]
 fn what_newer_grammars_take_for_syntax_may_be_a_function() {
     let made = |name: &str| Function {

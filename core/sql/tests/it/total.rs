@@ -1,4 +1,4 @@
-//! The analysis answers for every text, on any stack that a caller may have.
+//! Tests that analysis returns a result for every input, even on the smallest supported stack.
 
 use proptest::prelude::*;
 use writ_model::{Catalog, OpaqueReason};
@@ -43,7 +43,7 @@ fn texts_of_any_depth_fit_the_callers_stack() {
     thread.expect("a thread").join().expect("no overflow");
 }
 
-/// Why a text is closed, by its analysis or by its rewrite.
+/// Returns the reason why analysis or rewriting rejects `text`, if any.
 fn closed(text: &str) -> Option<OpaqueReason> {
     let analysis = analyze(text, &catalog(), &NameContext::default());
     let rewrite = analysis.rewrite(&catalog(), &NameContext::default(), &masks());

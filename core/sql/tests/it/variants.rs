@@ -1,5 +1,5 @@
-//! The same statement written in another way: letters in another case, comments between words, quoted names, an idle CTE,
-//! a query around it. None of it may change what is decided.
+//! Tests that equivalent spellings of a statement get the same decision: different letter case,
+//! comments, quoted names, an unused CTE, or an enclosing query.
 
 use pg_query::protobuf::{KeywordKind, Token};
 use writ_sql::{NameContext, analyze};
@@ -7,7 +7,7 @@ use writ_sql::{NameContext, analyze};
 use crate::leaks::LEAKS;
 use crate::shop::{catalog, outcome};
 
-/// A word of a text and what stands before it.
+/// A token and the text that precedes it.
 struct Word<'a> {
     gap: &'a str,
     text: &'a str,
@@ -71,7 +71,8 @@ fn quoted(text: &str) -> String {
     words(text).iter().map(word).collect()
 }
 
-/// A text in other letters, with comments, and with its names in quotes.
+/// Returns three variants of `text`: in different letter case, with comments, and with quoted
+/// names.
 pub(crate) fn spellings(text: &str) -> [String; 3] {
     [other_case(text), commented(text), quoted(text)]
 }

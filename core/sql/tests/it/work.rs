@@ -1,4 +1,5 @@
-//! What the server tells of its own work stays hidden from who has something hidden (E3).
+//! Tests that the server's activity counters, such as WAL positions and statistics, are hidden from
+//! principals with masks (E3).
 
 use std::collections::BTreeSet;
 
@@ -8,12 +9,13 @@ use writ_sql::{NameContext, Rewrite, analyze, hide_work, unclassified};
 use writ_testkit::PostgresServer;
 use crate::shop::{catalog, masks};
 
-/// Functions that a query can call: those with arguments or results of the server's inside it cannot.
+/// Lists the built-in functions that a query can call. Functions with internal argument or result
+/// types are excluded.
 const CALLABLE: &str = "
 SELECT proname FROM pg_catalog.pg_proc WHERE pronamespace IN (11, 'information_schema'::regnamespace) AND prorettype NOT IN ('trigger'::regtype, 'internal'::regtype)
   AND NOT proargtypes::oid[] && ARRAY['internal', 'pg_ddl_command']::regtype[]::oid[];";
 
-/// All functions of the server, as the edge's snapshot has them.
+/// Lists all functions of the server, in the format of the edge's catalog snapshot.
 const FUNCTIONS: &str = "
 SELECT json_agg(json_build_object('oid', p.oid::int8, 'schema', n.nspname, 'name', p.proname, 'language', 'internal',
   'volatility', CASE p.provolatile WHEN 'i' THEN 'immutable' WHEN 's' THEN 'stable' ELSE 'volatile' END,
@@ -46,14 +48,15 @@ fn hiding(catalog: &Catalog) -> ColumnMasks {
     masks
 }
 
-/// What a masked principal is refused, as `why detail`.
+/// Returns the reasons for refusing `text` to a principal with `masks`, formatted as `why detail`.
 fn asked(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
     let analysis = analyze(text, catalog, &NameContext::default());
     let all = analysis.facts().opaque.iter().cloned().chain(analysis.oracles(catalog, masks));
     all.map(|why: OpaqueReason| format!("{} {}", why.as_str(), why.detail())).collect()
 }
 
-/// Texts, and what is asked of policy about them for who has something hidden; for who has not, nothing is.
+/// Statements, each with the reason that is passed to policy for a principal with masks. Without
+/// masks there is no such reason.
 const TELLING: &[(&str, &str)] = &[
     ("SELECT pg_current_wal_insert_lsn()", "untrusted_function pg_current_wal_insert_lsn"),
     ("SELECT pg_catalog.pg_current_wal_lsn()", "untrusted_function pg_current_wal_lsn"),
@@ -80,7 +83,7 @@ const TELLING: &[(&str, &str)] = &[
     ),
 ];
 
-/// What people do all day.
+/// Everyday statements.
 const ORDINARY: &[&str] = &[
     "SELECT pg_relation_size('customers'), pg_size_pretty(pg_total_relation_size('customers'))",
     "SELECT count(*), now(), lower(name), txid_current() FROM customers GROUP BY name",
@@ -106,7 +109,7 @@ fn what_tells_of_changes_is_for_who_sees_all() {
     }
 }
 
-/// Calls in the notation of an attribute.
+/// Covers function calls in attribute notation, `(x).f`.
 #[test]
 fn an_attribute_that_is_a_function_is_judged_as_one() {
     for text in
@@ -149,7 +152,7 @@ CREATE INDEX ON customers (email);
 INSERT INTO customers SELECT g, 'name', 'ada' || g || '@mail.example', g::text, NULL, 1 FROM generate_series(1, 9) g;
 VACUUM ANALYZE customers;";
 
-/// Ways to see what a change cost, after `UPDATE …`.
+/// Statements that could reveal how much work an `UPDATE` did.
 const LOOKS: [&str; 5] = [
     "EXPLAIN (ANALYZE, WAL, COSTS OFF, TIMING OFF, SUMMARY OFF) UPDATE customers SET email = '?' WHERE id = 3",
     "EXPLAIN (ANALYZE, BUFFERS, COSTS OFF, TIMING OFF, SUMMARY OFF) UPDATE customers SET email = '?' WHERE id = 3",

@@ -11,7 +11,7 @@ use writ_edge_testkit::fuzzing;
 
 /// The longest mutant, in bytes.
 const MUTANT_BYTES_MAX: usize = 512;
-/// The most changes to one input.
+/// The maximum number of mutations applied to one input.
 const CHANGES_MAX: usize = 6;
 
 fn target(name: &str) -> fn(&[u8]) {
@@ -38,7 +38,7 @@ fn corpus(name: &str) -> Vec<(String, Vec<u8>)> {
     inputs
 }
 
-/// Runs one input, and says which it was where it fails.
+/// Runs one input. Prints the input if the target panics.
 fn run(target: fn(&[u8]), what: &str, input: &[u8]) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| target(input))) {
         println!("{what}, to be added to fuzz/seeds: printf '{}'", printable(input));
@@ -88,7 +88,8 @@ fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
-/// Tries `mutants` of them; their count, not a time, so that a result does not depend on the machine.
+/// Replays a target's seeds and then `mutants` mutations. The limit is a count, not a duration, so
+/// that the result does not depend on the machine.
 fn replay(name: &str, mutants: u64) {
     let (target, inputs) = (target(name), corpus(name));
     for (path, input) in &inputs {
@@ -101,10 +102,10 @@ fn replay(name: &str, mutants: u64) {
     }
 }
 
-/// The most mutants until a fault that is made on purpose is noticed.
+/// The number of mutants within which an injected fault must be detected.
 const NOTICED_WITHIN: u64 = 3_000;
 
-/// Whether the model notices what `faulty` does wrong.
+/// Returns true if the model detects the fault injected in `faulty`.
 fn is_noticed(name: &str, faulty: fn(&[u8])) -> bool {
     let inputs = corpus(name);
     let mut random = Random(0x5eed);

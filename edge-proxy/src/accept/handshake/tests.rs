@@ -126,7 +126,7 @@ async fn each_version_is_spoken_over_each_link() {
     }
 }
 
-/// A stream to read and to write.
+/// A readable and writable stream.
 trait Both: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Both for S {}
 

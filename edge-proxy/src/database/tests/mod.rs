@@ -21,7 +21,7 @@ use super::*;
 use crate::upstream::testing::{Postgres, one};
 use crate::upstream::{ANYWHERE, QueryParameters};
 
-/// How long a view may take to follow the database in these tests.
+/// The maximum time to wait for the edge to notice a change in the database.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
 
 const SHOP: &str = "

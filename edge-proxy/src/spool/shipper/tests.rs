@@ -1,4 +1,5 @@
-//! Shipping against a fake lake: it keeps records in memory, over plain HTTP/2, and misbehaves when told to.
+//! Tests of shipping to a fake lake, which serves plain HTTP/2, stores records in memory and can
+//! inject faults.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
@@ -28,7 +29,7 @@ struct FakeLake {
     /// Number of records that were received twice.
     duplicates: AtomicUsize,
     streams: AtomicUsize,
-    /// Acknowledgements held back until this many batches came.
+    /// Acknowledgements are withheld until this many batches have arrived.
     acks_after: AtomicUsize,
     /// The next stream ends after its first commit, before the acknowledgement.
     loses_an_ack: AtomicBool,
@@ -190,7 +191,7 @@ impl Rig {
         Self { spool, lake, status, metrics, config, shutdown, shipper, server, _dir: dir }
     }
 
-    /// Waits until the lake's acknowledgement of everything has come back.
+    /// Waits until the lake has acknowledged every record.
     async fn shipped(&self) {
         let done = || self.spool.stats().records_unshipped == 0;
         until("shipping", done).await;

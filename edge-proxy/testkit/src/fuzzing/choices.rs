@@ -1,6 +1,6 @@
-//! A fuzzer's bytes, read as choices.
+//! Interprets fuzzer input as a sequence of choices.
 
-/// What is left of the bytes. Where there is nothing left, every choice is the first one.
+/// The unread fuzzer input. Once it is exhausted, every choice returns the first option.
 pub struct Choices<'a> {
     rest: &'a [u8],
 }
@@ -24,7 +24,7 @@ impl<'a> Choices<'a> {
         self.byte() & 1 == 1
     }
 
-    /// A number below `count`.
+    /// Returns a number less than `count`.
     pub fn below(&mut self, count: usize) -> usize {
         usize::from(self.byte()) % count
     }
@@ -33,7 +33,7 @@ impl<'a> Choices<'a> {
         all[self.below(all.len())]
     }
 
-    /// So many bytes, or as many as there are.
+    /// Takes up to `count` bytes.
     pub fn bytes(&mut self, count: usize) -> &'a [u8] {
         let (taken, rest) = self.rest.split_at(count.min(self.rest.len()));
         self.rest = rest;

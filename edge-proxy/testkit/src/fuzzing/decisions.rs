@@ -1,4 +1,5 @@
-//! A session of statements that differ in small ways: each ruling from the caches equals that of a gate that has seen nothing (E5).
+//! Fuzzes the decision caches with near-identical statements. Each decision must equal that of a
+//! gate with empty caches (E5).
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,5 @@
-//! The frame codec. What it reads is exactly what is there, and how bytes are cut into pieces changes nothing.
+//! Fuzzes the frame codec. Parsing must account for every byte, and must not depend on how the
+//! input is split.
 
 use writ_edge_core::client_message_bytes_max;
 use writ_edge_core::wire::frame;
@@ -7,7 +8,7 @@ use writ_edge_core::wire::frame::{FRAME_BYTES_MAX, HEADER_BYTES, FrameHeader, Fr
 use super::choices::Choices;
 use crate::rig::{Rig, query};
 
-/// The largest message of the server that is waited for as a whole, in bytes.
+/// The largest server message that the session buffers whole, in bytes.
 const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 pub fn frames(data: &[u8]) {
@@ -22,7 +23,7 @@ pub fn frames(data: &[u8]) {
     }
 }
 
-/// A header is known from its bytes on, and what follows it changes nothing.
+/// Checks that a header is parsed as soon as it is complete, regardless of the bytes after it.
 fn headers(data: &[u8]) {
     let whole = frame::scan(data);
     for end in 0..data.len().min(HEADER_BYTES + 3) {
@@ -36,7 +37,7 @@ fn headers(data: &[u8]) {
     }
 }
 
-/// What was read of a body is all of it, but for names that the server cuts too.
+/// Checks that `read` equals `body`, unless a name is long enough for the server to truncate it.
 fn same_or_cut(names: &[&[u8]], read: &[u8], body: &[u8]) {
     if names.iter().all(|name| name.len() < frame::NAME_BYTES) {
         assert_eq!(read, body);
@@ -45,7 +46,7 @@ fn same_or_cut(names: &[&[u8]], read: &[u8], body: &[u8]) {
     }
 }
 
-/// What is read from a body, written again, is the body: nothing in it goes unseen.
+/// Checks that each parsed body re-encodes to the original, so that no byte is ignored.
 fn bodies(body: &[u8]) {
     let nul = b"\0".as_slice();
     if let Some(text) = frame::query_text(body) {
@@ -85,7 +86,8 @@ fn bodies(body: &[u8]) {
     }
 }
 
-/// No body is right with a byte more or less (E1: what is decided is what the server reads).
+/// Checks that a valid body becomes invalid with one byte more or less (E1: the server reads what
+/// was decided).
 fn only_one_length_is_right(body: &[u8], other: &[u8]) {
     if body.is_empty() || body == other {
         return;
@@ -114,7 +116,7 @@ fn values(tail: &[u8]) {
     assert_eq!(at + 2 + results * 2, tail.len());
 }
 
-/// Any bytes of a client, in one piece and in pieces.
+/// Feeds arbitrary client bytes to a session, whole and in chunks, and compares the results.
 fn from_client(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(16), 1 + choices.below(16)];
     let bytes = choices.rest();
@@ -142,7 +144,7 @@ fn from_client(choices: &mut Choices<'_>) {
     }
 }
 
-/// Any bytes of a server, in one piece and in pieces.
+/// Feeds arbitrary server bytes to a session, whole and in chunks, and compares the results.
 fn from_server(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(16), 1 + choices.below(16)];
     let texts = ["select 1", "select screened", "mask 1", "deny 1", "strict 1", "copyin 1"];

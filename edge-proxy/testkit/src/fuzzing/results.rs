@@ -1,5 +1,5 @@
-//! Rows of screened and limited results. However they come in pieces: the same bytes, framed as the server framed them,
-//! nothing shown that is to be hidden, and no row over the limit.
+//! Fuzzes result screening and row limits. However the input is split, the output must be the same,
+//! keep the server's framing, contain no hidden value and respect the row limit.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub fn results(data: &[u8]) {
     }
 }
 
-/// Bytes of any sort as descriptions, rows and copied data.
+/// Screens arbitrary bytes as row descriptions, data rows and COPY data.
 fn anything(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
     let screen = ScreeningRules { tables, hidden: BTreeSet::from([0]) };
@@ -55,7 +55,7 @@ struct Results {
     how: How,
     rows_max: Option<u64>,
     reply: Vec<u8>,
-    /// Values of text columns that have the secret.
+    /// The number of text values that contain the secret.
     secrets: u64,
     rows: u64,
 }

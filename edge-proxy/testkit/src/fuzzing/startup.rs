@@ -1,4 +1,4 @@
-//! What comes before a session: start-up packets, however they are cut, and proofs of a password.
+//! Fuzzes startup packets, split in any way, and SCRAM authentication.
 
 use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier};
 use writ_edge_core::wire::startup::{CANCEL_KEY_BYTES, StartupAction, StartupNegotiation, STARTUP_BYTES_MAX, ProtocolVersion};
@@ -6,7 +6,7 @@ use writ_model::Secret;
 
 use super::choices::Choices;
 
-/// Codes of packets that mean something, and some that do not.
+/// Valid and invalid request codes and protocol versions.
 const CODES: [u32; 9] = [
     80_877_103, // TLS
     80_877_104, // GSS encryption
@@ -18,9 +18,10 @@ const CODES: [u32; 9] = [
     0x0004_0000,
     80_877_105,
 ];
-/// The length and the code in front of a packet, in bytes.
+/// The size of a packet's length and code fields, in bytes.
 const HEAD_BYTES: usize = 8;
-/// One TLS and one GSS encryption may be asked for; the next answer is the last.
+/// The maximum number of responses: one each to a TLS and a GSS encryption request, and a final
+/// one.
 const ANSWERS_MAX: usize = 3;
 
 pub fn startup(data: &[u8]) {
@@ -63,7 +64,8 @@ fn packet(choices: &mut Choices<'_>) -> Vec<u8> {
     [&length.expect("32 bits").to_be_bytes()[..], &code.to_be_bytes(), &body].concat()
 }
 
-/// What one beginning is answered, up to the end of it or of the bytes.
+/// Checks that startup negotiation ends, never nests TLS, and does not depend on how the input is
+/// split.
 fn preamble(direct: bool, piece: usize, bytes: &[u8]) {
     let whole = answers(direct, bytes.len().max(1), bytes);
     assert_eq!(whole, answers(direct, piece, bytes), "in pieces of {piece}");
@@ -100,7 +102,7 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
     }
 }
 
-/// What the last packet is read as is all that is in it.
+/// Checks that the parsed final packet accounts for all of its bytes.
 fn ends(packet: &[u8], next: &StartupAction) {
     let body = packet.get(HEAD_BYTES..).unwrap_or_default();
     match next {
@@ -124,7 +126,7 @@ fn ends(packet: &[u8], next: &StartupAction) {
     }
 }
 
-/// Whatever is said, who does not know the password proves nothing.
+/// Checks that no SCRAM exchange succeeds without the password.
 fn proofs(choices: &mut Choices<'_>) {
     let link = if choices.flag() { ChannelBindingData::EndPoint(vec![7; 32]) } else { ChannelBindingData::Unbound };
     let mechanism = choices.one_of(&[SCRAM, SCRAM_PLUS, "OAUTHBEARER"]);

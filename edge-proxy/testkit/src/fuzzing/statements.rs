@@ -1,4 +1,5 @@
-//! Statement texts of any sort: the analysis answers, twice the same, and what it writes itself it understands.
+//! Fuzzes the SQL analysis with arbitrary text. It must not panic, must be deterministic, and must
+//! be able to parse its own rewrites.
 
 use std::sync::OnceLock;
 
@@ -8,7 +9,7 @@ use writ_sql::{NameContext, Rewrite, analyze};
 
 use crate::gates::table;
 
-/// Longer texts only take longer, in bytes.
+/// The input size limit in bytes. Longer inputs only slow the fuzzer down.
 const TEXT_BYTES_MAX: usize = 4096;
 
 fn catalog() -> &'static Catalog {

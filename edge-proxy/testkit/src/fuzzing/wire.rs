@@ -1,13 +1,13 @@
-//! Frames, apart from the code that is tested.
+//! A frame parser that is independent of the code under test.
 
-/// The frames of `bytes`, tag and body; panics where they do not end with one.
+/// Splits `bytes` into tags and bodies. Panics if the last frame is incomplete.
 pub fn split(bytes: &[u8]) -> Vec<(u8, &[u8])> {
     let (frames, rest) = split_off(bytes);
     assert!(rest.is_empty(), "half a frame at the end: {rest:?}");
     frames
 }
 
-/// The whole frames at the start of `bytes`, and what is left.
+/// Returns the complete frames at the start of `bytes`, and the remaining bytes.
 pub fn split_off(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
     let (mut frames, mut rest) = (Vec::new(), bytes);
     while let Some((tag, body)) = first(rest) {
@@ -17,7 +17,7 @@ pub fn split_off(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
     (frames, rest)
 }
 
-/// The frame at the start of `bytes`, where it is whole.
+/// Returns the first frame of `bytes`, if it is complete.
 pub fn first(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let [tag, a, b, c, d, ..] = *bytes else { return None };
     let end = u32::from_be_bytes([a, b, c, d]) as usize + 1;
@@ -31,7 +31,7 @@ pub fn text(body: &[u8]) -> (&[u8], &[u8]) {
     (&body[..end], &body[end + 1..])
 }
 
-/// The message field of an error or notice.
+/// Returns the field `code` of an error or notice, or an empty string if it is missing.
 pub fn field(body: &[u8], code: u8) -> String {
     let mut rest = body;
     while let [found, after @ ..] = rest {

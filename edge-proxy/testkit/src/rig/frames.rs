@@ -1,6 +1,6 @@
-//! Messages of both sides, and what is in them.
+//! Builds and inspects client and server protocol messages.
 
-/// A frame.
+/// Builds a frame from a tag and a body.
 pub fn frame(tag: u8, body: &[u8]) -> Vec<u8> {
     let mut out = vec![tag];
     out.extend(u32::try_from(body.len() + 4).expect("small").to_be_bytes());
@@ -12,7 +12,7 @@ pub fn query(text: &str) -> Vec<u8> {
     frame(b'Q', format!("{text}\0").as_bytes())
 }
 
-/// A type whose values run code.
+/// The OID of a type whose values run user code.
 pub const TYPE_WITH_CODE: u32 = 50_001;
 
 /// A Parse message with a parameter of this type.
@@ -75,7 +75,7 @@ pub fn field(bytes: &[u8], code: u8) -> Option<String> {
     None
 }
 
-/// What the server answers to a question of our own.
+/// Builds the server's reply to an internal query that returns one row.
 pub fn answer(columns: &[&[u8]]) -> Vec<u8> {
     let mut row = u16::try_from(columns.len()).expect("few").to_be_bytes().to_vec();
     for column in columns {
@@ -93,7 +93,7 @@ pub fn answer(columns: &[&[u8]]) -> Vec<u8> {
     reply.concat()
 }
 
-/// The same inside of a transaction block, where savepoints are around it.
+/// Builds the replies to internal queries in a transaction block, where a savepoint wraps them.
 pub fn answer_in_block(rows: &[&[&[u8]]]) -> Vec<u8> {
     let mark = |tag: &str| {
         let (parsed, bound, closed) = (frame(b'1', b""), frame(b'2', b""), frame(b'3', b""));
@@ -103,7 +103,7 @@ pub fn answer_in_block(rows: &[&[&[u8]]]) -> Vec<u8> {
     [mark("SAVEPOINT"), rows, mark("ROLLBACK"), mark("RELEASE"), ready(b'T')].concat()
 }
 
-/// An answer about names.
+/// A result row of the name resolution query.
 pub const NAMES: [&[u8]; 8] = [
     b"617070",
     // `["pg_catalog","x"]`
@@ -116,12 +116,12 @@ pub const NAMES: [&[u8]; 8] = [
     b"UTF8",
 ];
 
-/// Answers that have no more to say.
+/// ParseComplete. Like `BOUND` and `CLOSED`, it has no body.
 pub const PARSED: &[u8] = b"1\0\0\0\x04";
 pub const BOUND: &[u8] = b"2\0\0\0\x04";
 pub const CLOSED: &[u8] = b"3\0\0\0\x04";
 
-/// Describe of a statement.
+/// Builds a Describe message for a prepared statement.
 pub fn describe(name: &str) -> Vec<u8> {
     frame(b'D', format!("S{name}\0").as_bytes())
 }

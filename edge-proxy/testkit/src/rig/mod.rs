@@ -1,5 +1,5 @@
-//! A session core under test: a gate that decides by the text's first word, a journal in memory, and the server's part
-//! played by the test.
+//! A test harness for the session core. Its gate decides by a statement's first word, its journal
+//! is in memory, and the test plays the server.
 
 mod frames;
 
@@ -25,7 +25,8 @@ use writ_model::{
     RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
 };
 
-/// Decides by the first word of the text: `deny`, `hold`, `mask`, `strict`, `set`; anything else is allowed.
+/// A gate that decides by a statement's first word, such as `deny`, `hold`, `mask`, `strict` or
+/// `set`. Unknown words are allowed.
 pub struct WordGate {
     pub epoch: u64,
     pub names: Arc<SessionNames>,
@@ -33,40 +34,40 @@ pub struct WordGate {
     pub limits: Limits,
     pub left: RemainingBudgets,
     pub charged: std::cell::RefCell<Vec<(u64, u64)>>,
-    /// What undone guesses may tell, and what was counted of them, in bits.
+    /// The budget for information leaked by rolled-back writes, in bits. `bits` is the amount used.
     pub bits_max: Option<u64>,
     pub bits: std::cell::Cell<u64>,
     pub detect: Secrets,
-    /// Whatever the epoch says: as a catalog or the time may.
+    /// Refuses every statement without an epoch change, as a change of the catalog or the time can.
     pub refuses_all: bool,
-    /// What texts are decided on, where that is something else than the epoch.
+    /// The basis of every decision. If `None`, the basis depends on the epoch.
     pub basis: Option<BasisDigest>,
-    /// What has to be locked before an approved text runs.
+    /// The statements that take locks before an approved statement runs.
     pub locks: Option<Vec<String>>,
     pub hidden_in_messages: Option<Arc<RedactionRules>>,
-    /// Changes that may run.
+    /// The pre-approved changes.
     pub approved: Vec<Arc<ApprovedChange>>,
-    /// What all names stand for.
+    /// The digests of the objects that every statement's names resolve to.
     pub footing: DependencyDigests,
     pub watched: Watched,
 }
 
-/// What others change, and what is masked.
+/// The gate's simulated state for concurrent DDL and masking.
 pub struct Watched {
     pub definitions: CatalogFreshness,
     pub hides: bool,
     pub look_takes: writ_model::DurationMs,
-    /// Whether results are described by masked columns.
+    /// True if row descriptions refer to masked columns.
     pub described: bool,
-    /// What names stand for from the next reading on.
+    /// The dependency digests that apply after the next catalog read.
     pub footing: Option<DependencyDigests>,
-    /// The columns that texts use.
+    /// The columns that statements use.
     pub touched: Arc<[TouchedColumn]>,
-    /// The rule that decides.
+    /// The ID of the deciding rule.
     pub rule: &'static str,
 }
 
-/// What a text sets and reads of settings.
+/// Adds the settings that a statement sets or reads to `facts`.
 fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
     if word == "SET" {
         facts.kinds = [StatementKind::Set].into();
@@ -77,7 +78,7 @@ fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
     }
 }
 
-/// What a word says of rows.
+/// Adds the row effects that `word` stands for to `facts`.
 fn note_rows(word: &str, facts: &mut StatementFacts) {
     if word.starts_with("keep") {
         facts.rows.copies = ValueRetention::Kept;
@@ -164,7 +165,7 @@ pub fn profile(text: &str, epoch: u64) -> EncodedStatement {
     })
 }
 
-/// Finds `SECRETS`.
+/// A detector that finds the string `SECRETS`.
 #[derive(Default)]
 pub struct Secrets(Vec<Tag>);
 
@@ -427,7 +428,7 @@ impl Gate for WordGate {
     }
 }
 
-/// Records in memory; `full` refuses intents.
+/// An in-memory journal. It refuses intents while `full` is set.
 #[derive(Default)]
 pub struct MemoryJournal {
     pub seq: u64,
@@ -452,7 +453,7 @@ impl Journal for MemoryJournal {
     }
 }
 
-/// The session and everything around it.
+/// A session with its journal, buffers and clock.
 pub struct Rig {
     pub session: Session<WordGate>,
     pub journal: MemoryJournal,
@@ -490,7 +491,7 @@ impl Rig {
         }
     }
 
-    /// A session that shares connections.
+    /// Creates a pooled session without a connection.
     pub fn pooled() -> Self {
         let rig = Self::new();
         let profile = rig.session.profile().clone();
@@ -521,7 +522,8 @@ impl Rig {
         self
     }
 
-    /// Bytes of the server that may end in the middle of a message: the rest waits for more.
+    /// Delivers server bytes that may end in the middle of a message. The remainder is buffered for
+    /// the next call.
     pub fn server_part(&mut self, bytes: &[u8]) -> &mut Self {
         let mut all = std::mem::take(&mut self.from_server);
         all.extend_from_slice(bytes);
@@ -531,12 +533,12 @@ impl Rig {
         self
     }
 
-    /// What the client sent and the session has not dealt with.
+    /// Returns the client bytes that the session has not consumed.
     pub fn waiting(&self) -> &[u8] {
         &self.inbox
     }
 
-    /// The same of the server's bytes.
+    /// Returns the server bytes that the session has not consumed.
     pub fn waiting_of_server(&self) -> &[u8] {
         &self.from_server
     }
@@ -569,7 +571,7 @@ impl Rig {
     }
 }
 
-/// A session that shares connections, and has this one.
+/// Returns a pooled session that is attached to `backend`.
 pub fn attached(backend: BackendStatements) -> Rig {
     let mut rig = Rig::pooled();
     rig.session.attach(backend, &SessionNames::default(), "UTF8");

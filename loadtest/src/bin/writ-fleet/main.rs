@@ -44,19 +44,19 @@ struct Args {
     /// How many edges are simulated.
     #[arg(long, default_value_t = 9_980)]
     simulated: usize,
-    /// How many people the company has.
+    /// The number of users.
     #[arg(long, default_value_t = 10_000)]
     people: usize,
     /// How many services are disabled, one after the other.
     #[arg(long, default_value_t = 40)]
     rounds: usize,
-    /// Ports of the real edges, which take clients without TLS.
+    /// The ports of the real edges, which must accept clients without TLS.
     #[arg(long, value_delimiter = ',', required = true)]
     ports: Vec<u16>,
-    /// The control plane's process.
+    /// The control plane's process id.
     #[arg(long)]
     pid: u32,
-    /// A shell command that kills it, and starts it again.
+    /// A shell command that kills and restarts the control plane.
     #[arg(long)]
     restart: String,
 }

@@ -1,4 +1,4 @@
-//! Tells the program which versions of the drivers it is built with.
+//! Passes the versions of the drivers to the program at build time.
 
 fn main() {
     let lock = std::fs::read_to_string("Cargo.lock").unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The facts of a text against what the server saw: relations and columns, and the kind of statement.
+//! Compares a statement's facts (relations, columns and statement kind) with what the server
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +8,19 @@ use writ_model::{Catalog, RelationUse, StatementFacts, StatementKind as Kind};
 
 use super::seen::{Seen, may_be_below_system_view};
 
-/// How the facts differ from what the server saw.
+/// The differences between the facts and the server's report.
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
-    /// The server uses it and the facts do not say so.
+    /// Reads and writes that the server reports and the facts omit.
     pub(crate) under: Vec<String>,
-    /// The facts say so and the server does not use it.
+    /// Reads and writes that the facts list and the server does not report.
     pub(crate) over: Vec<String>,
 }
 
 type Columns = BTreeMap<u32, BTreeSet<String>>;
 
-/// Compares. `flat`: what the trees list may include what the server's own views need.
+/// Compares `facts` with `seen`. Set `flat` if `seen` comes from flattened range tables, which may
+/// include relations that only system views use.
 pub(crate) fn compare(
     facts: &StatementFacts,
     seen: &Seen,
@@ -64,7 +66,7 @@ pub(crate) fn compare(
     difference
 }
 
-/// The names of columns by number; system columns are left out: they hold no user's data.
+/// Maps column numbers to names. Omits system columns, which hold no user data.
 fn names(relation: &Relation, numbers: &BTreeSet<i64>) -> Vec<String> {
     let whole = numbers.contains(&0);
     let used = |number: i16| whole || numbers.contains(&i64::from(number));
@@ -118,7 +120,8 @@ fn surplus(
     }
 }
 
-/// The relations that share rows with one: the facts list them all, since a mask on one holds for all.
+/// Returns a relation with its ancestors and descendants. They share rows, so a mask on one applies
+/// to all and the facts list them all.
 fn family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     let mut found = BTreeSet::from([oid]);
     let (mut up, mut down) = (vec![oid], vec![oid]);
@@ -132,7 +135,7 @@ fn family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     found
 }
 
-/// Whether the kinds of a text can be those of a statement with this command tag.
+/// Returns true if `kinds` is consistent with the command tag.
 pub(crate) fn fits(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
     let any = |wanted: &[Kind]| wanted.iter().any(|k| kinds.contains(k));
     let word = |n: usize| tag.split(' ').nth(n).unwrap_or_default();

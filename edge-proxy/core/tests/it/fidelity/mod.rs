@@ -1,7 +1,8 @@
-//! Fidelity: what the analysis says of a statement against what the server itself sees (E2).
+//! Fidelity tests: the analysis of a statement must match PostgreSQL's own (E2).
 //!
-//! An observer stands between psql and a server. It analyses each text as an edge does, lets it run, and compares the
-//! facts with the server's own trees. `tests/run -k fidelity` runs it over PostgreSQL's regression tests.
+//! The observer is a proxy between psql and a server. It analyses each statement as an edge does,
+//! runs it, and compares the facts with the server's query trees. `tests/run -k fidelity` runs
+//! PostgreSQL's regression tests through it.
 
 mod compare;
 mod observe;
@@ -12,11 +13,12 @@ mod tally;
 mod tree;
 mod wire;
 
-/// Names the directory `src/test/regress` of PostgreSQL's sources.
+/// The environment variable with the path of `src/test/regress` in PostgreSQL's sources.
 const REGRESS: &str = "WRIT_FIDELITY_REGRESS";
-/// Names the file that the whole report goes to.
+/// The environment variable with the path to write the full report to.
 const REPORT: &str = "WRIT_FIDELITY_REPORT";
-/// Restricts a run to some files, in order: `-test_setup create_view`. Those with a minus are run and not counted.
+/// The environment variable that lists the files to run, in order: `-test_setup create_view`. A
+/// file with a leading minus is run but not counted.
 const FILES: &str = "WRIT_FIDELITY_FILES";
 
 #[test]

@@ -1,4 +1,4 @@
-//! A server, the observer in front of it, and psql.
+//! Starts a PostgreSQL server and the observing proxy, and runs psql through the proxy.
 
 use std::io::Write as _;
 use std::os::unix::net::UnixListener;
@@ -15,17 +15,17 @@ const SOCKET: &str = ".s.PGSQL.5432";
 /// The database of the regression tests.
 const DATABASE: &str = "regression";
 
-/// The observer in front of a server.
+/// A PostgreSQL server with the observing proxy in front of it.
 pub(crate) struct Observer {
     server: PostgresServer,
-    /// Where the observer listens.
+    /// The directory of the proxy's Unix socket.
     dir: PathBuf,
     shared: Arc<Shared>,
     sessions: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Observer {
-    /// `None` where no server is installed.
+    /// Starts the server and the proxy. Returns `None` if PostgreSQL is not installed.
     pub(crate) fn start() -> Option<Self> {
         let server = PostgresServer::start()?;
         let upstream = socket_dir(&server).join(SOCKET);
@@ -61,7 +61,7 @@ impl Observer {
         Some(observer)
     }
 
-    /// Makes the database as the regression tests want it.
+    /// Creates the database with the settings that the regression tests expect.
     pub(crate) fn prepare(&self, _regress: &Path) {
         let script = "CREATE DATABASE regression TEMPLATE template0; \
             ALTER DATABASE regression SET log_min_messages TO fatal; \
@@ -89,7 +89,7 @@ impl Observer {
         self.finish(psql);
     }
 
-    /// Runs a script through the observer; what psql says, errors included.
+    /// Runs a script through the observer. Returns psql's standard error.
     pub(crate) fn script(&self, script: &str) -> String {
         let mut psql = self.psql("postgres");
         psql.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -103,7 +103,7 @@ impl Observer {
         String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
-    /// psql as a client of the observer.
+    /// Returns a psql command that connects to the observer.
     fn psql(&self, database: &str) -> Command {
         let mut psql = self.server.program("psql");
         psql.env("PGHOST", &self.dir).env("PGDATABASE", database).args(["-X", "-q"]);
@@ -120,7 +120,7 @@ impl Observer {
         self.join();
     }
 
-    /// Waits for the sessions to end: psql has gone.
+    /// Waits for all sessions to end. Call this after psql has exited.
     fn join(&self) {
         let sessions = std::mem::take(&mut *self.sessions.lock().expect("sessions"));
         for session in sessions {
@@ -139,7 +139,7 @@ fn socket_dir(server: &PostgresServer) -> PathBuf {
     PathBuf::from(host.expect("a directory"))
 }
 
-/// Another program with the rights of the server's programs.
+/// Returns a command that runs `program` as the server's operating system user.
 fn as_server(server: &PostgresServer, program: &str) -> Command {
     let psql = server.program("psql");
     let mut command = Command::new(psql.get_program());

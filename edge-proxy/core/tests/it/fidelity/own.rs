@@ -1,7 +1,7 @@
-//! Statements of every shape, for a run that takes seconds: none may differ from what the server sees, none may be
-//! opaque.
+//! A corpus of statements of every shape that runs in seconds. Each analysis must match the
+//! server's, and no statement may be opaque.
 
-/// What the statements are about.
+/// The schema that the statements use.
 pub(crate) const SCHEMA: &str = "
 CREATE SCHEMA app;
 CREATE TABLE people (id int PRIMARY KEY, name text, mail text UNIQUE, ssn text, born date, boss int);
@@ -27,7 +27,7 @@ CREATE TABLE pairs (id int, p pair, list pair[]);
 CREATE TABLE docs (id int, body jsonb);
 ";
 
-/// Each line is one text.
+/// The statements, one per line.
 pub(crate) const STATEMENTS: &str = r#"
 SELECT 1
 SELECT name FROM people

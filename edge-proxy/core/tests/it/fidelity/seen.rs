@@ -1,4 +1,4 @@
-//! What the server itself says a statement reads and writes: the range tables of its own trees.
+//! Extracts a statement's reads and writes from the range tables in the server's query trees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,34 +11,35 @@ use super::tree::{Node, Value};
 const INSERT: u32 = 1;
 const SELECT: u32 = 2;
 const DELETE: u32 = 8;
-/// What the server adds to a column's number in its sets of columns: system columns are negative.
+/// The offset that the server adds to column numbers in bitmap sets, because system columns have
+/// negative numbers.
 const COLUMN_OFFSET: i64 = 7;
 
-/// What a range table's entries are called; from PostgreSQL 16 on, their rights are nodes of their own.
+/// The node names of range table entries. Since PostgreSQL 16, permissions are in separate nodes.
 const ENTRIES: [&str; 3] = ["RTE", "RANGETBLENTRY", "RTEPERMISSIONINFO"];
 
-/// One relation as the server uses it, with columns by number; 0 stands for the whole row.
+/// The server's use of one relation. Columns are given by number, and 0 means the whole row.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Use {
-    /// The columns read; `None` where none may be and the relation is not read either.
+    /// The columns read, or `None` if the relation is not read.
     pub(crate) read: Option<BTreeSet<i64>>,
     /// Columns that a view's definition names, which may be read.
     pub(crate) may_read: BTreeSet<i64>,
-    /// The columns written; `None` where it is not written.
+    /// The columns written, or `None` if the relation is not written.
     pub(crate) written: Option<BTreeSet<i64>>,
-    /// Whether rows are deleted.
+    /// True if rows are deleted.
     pub(crate) deleted: bool,
-    /// Whether every use is in a view's definition.
+    /// True if the relation is used only inside view definitions.
     pub(crate) below_view: bool,
 }
 
-/// What trees use, by oid.
+/// The relations that query trees use, by OID.
 pub(crate) type Seen = BTreeMap<u32, Use>;
 
-/// The fields with the conditions that row security adds to a statement.
+/// The tree fields that hold row security conditions.
 const ROW_SECURITY: [&str; 2] = ["securityQuals", "withCheckOptions"];
 
-/// Adds what one tree uses.
+/// Adds the relations that a tree uses to `seen`, except those in row security conditions.
 pub(crate) fn collect(value: &Value, catalog: &Catalog, seen: &mut Seen) {
     match value {
         Value::Atom(_) => {}
@@ -58,7 +59,7 @@ pub(crate) fn collect(value: &Value, catalog: &Catalog, seen: &mut Seen) {
     }
 }
 
-/// Adds what the conditions of row security read.
+/// Adds the relations that row security conditions read to `seen`.
 pub(crate) fn collect_row_security(value: &Value, catalog: &Catalog, seen: &mut Seen) {
     match value {
         Value::Atom(_) => {}
@@ -75,7 +76,8 @@ pub(crate) fn collect_row_security(value: &Value, catalog: &Catalog, seen: &mut 
     }
 }
 
-/// Whether an entry stands for one of the server's own views, which are known as they are; notes it.
+/// Returns true if the entry is a system view, and records the view in `seen`. System views are not
+/// expanded.
 fn is_system_view(node: &Node, catalog: &Catalog, seen: &mut Seen) -> bool {
     let [Value::Node(query)] = node.field("subquery") else { return false };
     let [Value::List(entries)] = query.field("rtable") else { return false };
@@ -113,7 +115,8 @@ fn entry(node: &Node, seen: &mut Seen) {
     used.below_view = below && (fresh || used.below_view);
 }
 
-/// Whether a flat range table may list this only because one of the server's views needs it.
+/// Returns true if a flattened range table may list this relation only because a system view uses
+/// it.
 pub(crate) fn may_be_below_system_view(oid: u32, used: &Use) -> bool {
     oid < FIRST_USER_OID && used.below_view
 }

@@ -1,5 +1,5 @@
-//! One session of a client through the observer: each text is analysed as an edge would, runs on the server, and is
-//! then compared with what the server logged about it.
+//! A client session through the observer. Each query is analysed as an edge would analyse it, run
+//! on the server, and compared with the trees that the server logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,33 +21,34 @@ use super::tally::Tally;
 use super::tree;
 use super::wire::{Message, Peer};
 
-/// The settings that make the server tell what it sees.
+/// The settings that make the server send its parse, rewrite and plan trees to the client.
 const TELL: &str = "SET debug_print_parse = on; SET debug_print_rewritten = on; \
     SET debug_print_plan = on; SET client_min_messages = log; SET debug_pretty_print = off";
 const BE_QUIET: &str =
     "SET debug_print_parse = off; SET debug_print_rewritten = off; SET debug_print_plan = off";
-/// The trees of rules and SQL-standard function bodies, with the version of each.
+/// Selects the stored trees of rules and SQL-standard function bodies, each with its row version.
 const STORED: &str = "SELECT 'r' || r.oid, r.xmin::text || r.ctid::text, \
     CASE r.rulename WHEN '_RETURN' THEN r.ev_class::int8 ELSE 0 END, r.ev_action::text || r.ev_qual::text \
     FROM pg_catalog.pg_rewrite r WHERE r.oid >= 16384 UNION ALL \
     SELECT 'f' || p.oid, p.xmin::text || p.ctid::text, 0, p.prosqlbody::text \
     FROM pg_catalog.pg_proc p WHERE p.prosqlbody IS NOT NULL AND p.oid >= 16384";
 
-/// The next transaction of the server, and this one if it has changed anything.
+/// Selects the server's next transaction ID, and the current transaction's ID if it has written
+/// anything.
 const TRANSACTIONS: &str = "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()), \
     pg_catalog.pg_current_xact_id_if_assigned()";
 
-/// What all sessions of a run share.
+/// State shared by all sessions of a run.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) tally: Mutex<Tally>,
-    /// The server's own relations and functions, which no session changes.
+    /// The built-in relations and functions, which no session changes.
     of_server: OnceLock<Catalog>,
-    /// The file at hand.
+    /// The name of the regression file that is running.
     pub(crate) file: Mutex<String>,
 }
 
-/// What the server logged about one text.
+/// The server's responses and log messages for one query.
 #[derive(Default)]
 struct Log {
     tags: Vec<String>,
@@ -56,19 +57,19 @@ struct Log {
     trees: Vec<(String, String, String)>,
 }
 
-/// One session.
+/// A client connection and its upstream connection.
 pub(crate) struct Session {
     client: Peer,
     upstream: Peer,
     shared: Arc<Shared>,
-    /// `I`dle, in a `T`ransaction, or in one that `E`rred.
+    /// The transaction status: `I` (idle), `T` (in a transaction) or `E` (in a failed transaction).
     status: u8,
     names: NameContext,
     catalog: Arc<Catalog>,
     fingerprint: String,
-    /// The server's next transaction and this session's own, as they were at the last look.
+    /// The server's next transaction ID at the last refresh.
     transactions: String,
-    /// The texts that PREPARE was in, by the names it gave.
+    /// The SQL of each PREPARE, by statement name.
     prepared: BTreeMap<String, String>,
     stored: BTreeMap<String, String>,
 }
@@ -118,7 +119,7 @@ impl Session {
         }
     }
 
-    /// Passes the server's messages on until it is ready for the next text.
+    /// Relays the server's messages to the client until ReadyForQuery.
     fn relay(&mut self, log: &mut Log) -> io::Result<()> {
         loop {
             let message = self.upstream.read()?;
@@ -201,7 +202,8 @@ impl Session {
         Ok(())
     }
 
-    /// What is known of a text now, with what it executes: an edge decides on that anew each time.
+    /// Analyses `text` and adds the facts of the prepared statements that it executes. An edge also
+    /// decides those again at each execution.
     fn facts(&self, text: &str) -> StatementFacts {
         let known = |text: &str| analyze(text, &self.catalog, &self.names).facts().clone();
         let mut facts = known(text);
@@ -215,7 +217,8 @@ impl Session {
         facts
     }
 
-    /// Whether our own questions may go to the server now: not before a transaction has its properties.
+    /// Returns true if internal queries may be sent now. They must not run before the client has
+    /// set its transaction's characteristics.
     fn may_look(&self, log: &Log, text: &str) -> bool {
         let begins =
             log.tags.last().is_some_and(|t| t.starts_with("BEGIN") || t.starts_with("START"));
@@ -224,8 +227,8 @@ impl Session {
         self.status == b'I' || (self.status == b'T' && !begins && !sets)
     }
 
-    /// Takes names and catalog anew where they may have changed. `plain`: the last text cannot have changed the
-    /// catalog.
+    /// Reloads the name context, and the catalog if it may have changed. Set `plain` if the last
+    /// query cannot have changed the catalog.
     fn look(&mut self, plain: bool) -> io::Result<()> {
         let Ok(rows) = self.upstream.ask(&format!("{NAMES_QUERY};{TRANSACTIONS}"))? else {
             return Ok(());
@@ -265,7 +268,7 @@ impl Session {
         Ok(())
     }
 
-    /// The catalog as it is now in this session's own transaction.
+    /// Reads the catalog as this session's transaction sees it.
     fn take_catalog(&mut self) -> io::Result<Option<Catalog>> {
         let whole = self.shared.of_server.get().is_none();
         let mut query = CATALOG_QUERY.to_owned();
@@ -310,7 +313,8 @@ impl Session {
         )))
     }
 
-    /// The trees of what a text has just stored, with those of the views that they name.
+    /// Returns the trees stored since the last call, and the trees of the views that they
+    /// reference.
     fn new_stored_trees(&mut self) -> io::Result<Vec<tree::Value>> {
         let rows = self.upstream.ask(STORED)?.unwrap_or_default();
         let (mut views, mut trees) = (BTreeMap::new(), Vec::new());
@@ -332,7 +336,8 @@ impl Session {
         Ok(trees)
     }
 
-    /// Whether the facts announced each change of what names mean.
+    /// Records a failure if name resolution or the catalog changed and the facts did not predict
+    /// it.
     fn stale(
         &self,
         before: &Arc<Catalog>,
@@ -411,8 +416,8 @@ impl Session {
         }
     }
 
-    /// What the trees of a text use: those before planning, plans, and the conditions of row security. Notes what runs
-    /// inside.
+    /// Returns the relations used by a query's parse trees, by its plans and by its row security
+    /// conditions. Counts nested statements in `tally`.
     fn seen(
         &self,
         log: &Log,
@@ -452,7 +457,7 @@ impl Session {
     }
 }
 
-/// Whether a statement of this tag stores trees.
+/// Returns true if a statement with this command tag may store query trees.
 fn stores(tag: &str) -> bool {
     [
         "CREATE VIEW",
@@ -465,13 +470,14 @@ fn stores(tag: &str) -> bool {
         || tag.starts_with("SELECT")
 }
 
-/// Whether a statement of this tag changes no definitions, unless it runs code that is not known.
+/// Returns true if a statement with this command tag changes no definitions, unless it runs opaque
+/// code.
 fn changes_rows_only(tag: &str) -> bool {
     let word = tag.split(' ').next().unwrap_or_default();
     ["INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "FETCH", "SET", "SHOW"].contains(&word)
 }
 
-/// What runs a statement inside another.
+/// Returns the outermost caller of a nested statement, given its error context.
 fn cause(context: &str) -> String {
     let outer = context.lines().next_back().unwrap_or_default();
     if outer.starts_with("SQL statement \"") {

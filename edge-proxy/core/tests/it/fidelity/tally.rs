@@ -1,14 +1,14 @@
-//! What a run found.
+//! Counts and reports the results of a fidelity run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use writ_model::StatementFacts;
 
-/// How many lines of each list of a report are printed.
+/// The maximum number of failures to print.
 const LINES_MAX: usize = 60;
 
-/// Counts over statements, and the texts of those that are wrong.
+/// Statement counts, and the statements whose analysis was wrong.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) statements: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Tally {
     opaque_details: BTreeMap<String, (u64, String)>,
     pub(crate) wrong: Vec<String>,
     pub(crate) over: Vec<String>,
-    /// Statements that run others which the facts do not list, by what runs them.
+    /// A count and an example of nested statements that the facts do not list, by caller.
     pub(crate) unseen: BTreeMap<String, (u64, String)>,
     pub(crate) files: BTreeMap<String, [u64; 4]>,
 }
@@ -38,7 +38,7 @@ impl Tally {
         }
     }
 
-    /// The figures.
+    /// Formats the totals.
     pub(crate) fn summary(&self) -> String {
         let accepted = self.complete + self.opaque;
         let percent = |n: u64| n as f64 * 100.0 / (accepted.max(1)) as f64;
@@ -68,7 +68,7 @@ impl Tally {
         out
     }
 
-    /// Everything, for those who mend.
+    /// Formats the full report, for debugging.
     pub(crate) fn report(&self) -> String {
         let mut out = self.summary();
         for (file, [accepted, complete, opaque, wrong]) in &self.files {
@@ -88,7 +88,7 @@ impl Tally {
         out
     }
 
-    /// The first of what is wrong.
+    /// Formats the first `LINES_MAX` failures.
     pub(crate) fn first_wrong(&self) -> String {
         self.wrong.iter().take(LINES_MAX).map(|w| line(w) + "\n").collect()
     }

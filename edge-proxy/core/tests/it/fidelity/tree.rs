@@ -1,4 +1,4 @@
-//! Reads the text form of the server's own trees: `{NODE :field value …}`.
+//! Parses the text form of PostgreSQL's node trees: `{NODE :field value …}`.
 
 /// A part of a tree.
 #[derive(Debug, Clone, PartialEq)]
@@ -11,7 +11,7 @@ pub(crate) enum Value {
     Node(Node),
 }
 
-/// One node: its name and its fields; a field may have more values than one.
+/// A node's name and fields. A field may have several values.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
     pub(crate) name: String,
@@ -24,7 +24,7 @@ impl Node {
         self.fields.iter().find(|f| f.0 == name).map_or(&[], |f| f.1.as_slice())
     }
 
-    /// A field that is a number; 0 where it is missing.
+    /// Returns a numeric field, or 0 if it is missing.
     pub(crate) fn number(&self, name: &str) -> u32 {
         match self.field(name) {
             [Value::Atom(atom)] => atom.parse().unwrap_or_default(),
@@ -32,7 +32,7 @@ impl Node {
         }
     }
 
-    /// A field that is one word.
+    /// Returns a field that is a single atom.
     pub(crate) fn word(&self, name: &str) -> &str {
         match self.field(name) {
             [Value::Atom(atom)] => atom,
@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// A field that is a set of numbers: `(b 1 2 3)`.
+    /// Returns the members of a bitmap set field: `(b 1 2 3)`.
     pub(crate) fn bits(&self, name: &str) -> Vec<u32> {
         match self.field(name) {
             [Value::List(list)] => list
@@ -59,7 +59,7 @@ struct Reader<'a> {
     rest: std::iter::Peekable<std::str::Chars<'a>>,
 }
 
-/// Reads a whole text; what does not fit the form is taken as an atom.
+/// Parses a whole tree. Unrecognized input becomes an atom.
 pub(crate) fn read(text: &str) -> Value {
     let mut reader = Reader { rest: text.chars().peekable() };
     let mut values = Vec::new();

@@ -1,9 +1,9 @@
-//! The frontend/backend protocol, as far as a gateway needs it that only looks.
+//! The subset of the PostgreSQL wire protocol that the observer needs.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::net::UnixStream;
 
-/// One message: its type byte and what follows the length.
+/// A message's type byte and body.
 pub(crate) struct Message {
     pub(crate) tag: u8,
     pub(crate) body: Vec<u8>,
@@ -90,7 +90,7 @@ impl Peer {
         self.writer.flush()
     }
 
-    /// Runs our own statements; all their rows, or the error.
+    /// Runs an internal query. Returns all its rows, or the error message.
     pub(crate) fn ask(&mut self, sql: &str) -> io::Result<Result<Vec<Vec<String>>, String>> {
         let body = [sql.as_bytes(), b"\0"].concat();
         self.write(&Message { tag: b'Q', body })?;

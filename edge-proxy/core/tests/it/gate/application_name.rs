@@ -1,9 +1,10 @@
-//! Databases whose `application_name` says who a connection is for: nothing that a client sends takes the label away.
+//! Tests that a client cannot remove the `application_name` label that identifies a connection's
+//! principal.
 
 use writ_edge_testkit::gates::{Gate, NOW, PolicyGate, Verdict, gate, gate_with};
 use writ_model::label::{LabelMode, LabelText};
 
-/// Lets everybody do everything, opaque statements too.
+/// A policy that permits everything, including opaque statements.
 const ALL: &str = "permit (principal, action, resource);";
 
 fn label(session: &str) -> LabelText {

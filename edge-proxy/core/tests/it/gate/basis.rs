@@ -1,5 +1,5 @@
-//! What an approval depends on, by the gate that decides by policy: definitions and rights that have to do with the
-//! statement, and nothing else (C4, E5).
+//! Tests that an approval's basis covers only the definitions and permissions relevant to the
+//! statement (C4, E5).
 
 use writ_edge_testkit::gates::*;
 use writ_edge_core::gate::{LocalCatalogResult, CatalogView};
@@ -22,7 +22,7 @@ fn relations() -> Vec<Relation> {
     ]
 }
 
-/// The basis of the text for somebody, in a database and under a configuration with a change.
+/// Returns the basis of `TEXT` for `who`, after applying `change` to the catalog and configuration.
 fn basis(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),

@@ -1,4 +1,5 @@
-//! What principals take is counted for each rule with a budget, and for everyone in a chain.
+//! Tests that usage counts against each rule that has a budget, and against every principal in a
+//! delegation chain.
 
 use writ_edge_testkit::gates::*;
 use writ_edge_core::gate::BudgetBalance;
@@ -16,7 +17,7 @@ when { context.rows_last_hour >= 50 };
 
 const AN_HOUR_LATER: Timestamp = Timestamp(NOW.0 + 3_700 * 1_000_000);
 
-/// An edge that counts.
+/// A state source with a usage ledger.
 struct Counting(Arc<DatabaseState>, Arc<UsageLedger>);
 
 impl DatabaseStateSource for Counting {
@@ -31,7 +32,7 @@ impl DatabaseStateSource for Counting {
     }
 }
 
-/// Sessions of dana and of her agent at one edge.
+/// Returns gates for dana and her agent that share one ledger.
 fn sessions() -> (PolicyGate, PolicyGate) {
     let file = PolicyFile { name: "site.cedar".into(), text: BUDGETS.into() };
     let current = Arc::new(Counting(state_with(&[file]), Arc::default()));

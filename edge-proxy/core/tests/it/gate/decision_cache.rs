@@ -1,4 +1,4 @@
-//! Decisions are used for as long as what they rest on stands, whatever else changes (E5).
+//! Tests that a cached decision is reused until something that it depends on changes (E5).
 
 use std::sync::Mutex;
 
@@ -7,7 +7,7 @@ use writ_edge_core::StatementDecision;
 
 const TEXT: &[u8] = b"SELECT id, status FROM orders";
 
-/// A state that another one can take the place of.
+/// A state source whose state can be replaced.
 struct Switched(Mutex<Arc<DatabaseState>>);
 
 impl DatabaseStateSource for Switched {
@@ -20,7 +20,7 @@ impl DatabaseStateSource for Switched {
     }
 }
 
-/// What the next state is made of.
+/// The inputs of the next `DatabaseState`.
 struct Next {
     config: EdgeConfig,
     policies: Arc<Policies>,
@@ -29,7 +29,7 @@ struct Next {
     known: KnownColumns,
 }
 
-/// The shop, whose configuration changes while its sessions go on.
+/// The `shop` database, whose configuration can change while sessions are open.
 struct Shop(Arc<Switched>);
 
 impl Shop {
@@ -52,7 +52,7 @@ impl Shop {
         PolicyGate::connect(Arc::clone(&self.0) as _, client, names, NOW).expect("may connect")
     }
 
-    /// Puts another epoch in force.
+    /// Applies `change` and starts a new epoch.
     fn change(&self, change: impl FnOnce(&mut Next)) {
         let mut current = self.0.0.lock().expect("no panic");
         let mut next = Next {
@@ -77,7 +77,8 @@ fn ruled(gate: &mut PolicyGate) -> Arc<StatementDecision> {
     gate.rule(TEXT, NOW)
 }
 
-/// Whether what was decided for somebody is used after a change, in a session that is open and in a new one.
+/// Returns true if the cached decision for `who` survives `change`. Asserts that an open session
+/// and a new one agree.
 fn lasts(who: &str, change: impl FnOnce(&mut Next)) -> bool {
     let shop = Shop::new();
     let mut open = shop.connect(who);

@@ -1,4 +1,5 @@
-//! A decision is asked again with nothing but its record, the people of its epoch and the policies: the same comes out.
+//! Tests that a decision can be reproduced from its audit record, the principals of its epoch and
+//! the policies.
 
 use writ_edge_testkit::gates::*;
 use writ_audit::{
@@ -23,7 +24,7 @@ fn session(who: &str) -> SessionProfile {
     }
 }
 
-/// What the lake has of a decision; `None`: policy was not asked.
+/// Returns the audit records of a decision, or `None` if no policy was evaluated.
 fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
     let inputs = ruling.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
@@ -50,7 +51,7 @@ fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFa
     }
 }
 
-/// Asks again, from the record alone.
+/// Evaluates the policies again from the audit records.
 fn again(state: &DatabaseState, intent: &Intent, facts: &RecordedFacts) -> (DecisionKind, Vec<RuleId>) {
     let inputs = intent.inputs.as_ref().expect("asked");
     assert_eq!(inputs.facts, facts.digest());

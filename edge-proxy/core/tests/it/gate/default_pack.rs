@@ -1,4 +1,5 @@
-//! The gate with the default pack: what a developer, an administrator, an agent and an auditor may do in production.
+//! Tests what the default policy pack lets a developer, an administrator, an agent and an auditor
+//! do in production.
 
 use writ_edge_testkit::gates::*;
 
@@ -407,7 +408,7 @@ fn what_is_executed_counts_as_it_would_alone() {
     }
 }
 
-/// A transaction that has defined something has a catalog of its own, for as long as it is open (E5).
+/// A transaction that has run DDL uses its own catalog until it ends (E5).
 #[test]
 fn a_transaction_sees_what_others_change_beside_it() {
     struct Changing(std::sync::Mutex<Arc<DatabaseState>>);

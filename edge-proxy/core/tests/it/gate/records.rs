@@ -1,4 +1,4 @@
-//! What the record keeps of a text: constants are kept where bind values are.
+//! Tests the SQL text in audit records: literals are recorded only where bind values would be.
 
 use writ_edge_testkit::gates::*;
 use writ_edge_core::StopRequest;
@@ -97,7 +97,7 @@ fn an_error_does_not_quote_what_the_text_hides() {
     }
 }
 
-/// What is known of one text is used for others with the same facts, and their values are their own.
+/// Statements with the same facts share a cached analysis, but each has its own literals.
 #[test]
 fn a_secret_stays_out_of_the_record_whatever_was_asked_before() {
     let mut gate = gate("user:dana");

@@ -1,4 +1,4 @@
-//! A relation gets another name: what is masked in it stays masked (E3).
+//! Tests that masked columns stay masked when their relation is renamed (E3).
 
 use writ_edge_testkit::gates::*;
 use writ_edge_core::policy_gate::sensitivity::{KnownColumns, sensitive_columns};
@@ -34,7 +34,7 @@ fn no_table_goes_where_policy_would_show_it() {
     assert_eq!(refusal(&mut dana, &to("people")), "hold", "control");
 }
 
-/// The only place that a column of `customers` or `orders` gets, with what is known of it.
+/// Returns the sensitive columns in schema `public`, as `relation.column`.
 fn tagged(catalog: &Catalog, known: &KnownColumns) -> Vec<String> {
     let all = sensitive_columns(catalog, known, |_| false);
     let own = all.iter().filter(|found| found.column.schema == "public");

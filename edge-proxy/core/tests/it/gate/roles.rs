@@ -1,4 +1,5 @@
-//! Databases in which principals act as roles of their own: no statement leaves the role, whatever policy permits.
+//! Tests databases that map principals to their own roles: no statement may switch role, whatever
+//! policy permits.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,10 +9,10 @@ use writ_edge_testkit::gates::{
 };
 use writ_model::role::RoleRule;
 
-/// Lets everybody do everything, opaque statements and SET ROLE too.
+/// A policy that permits everything, including opaque statements and SET ROLE.
 const ALL: &str = "permit (principal, action, resource);";
 
-/// What could make a session another role's, or is not known not to.
+/// Statements that change the session's role, or might.
 const WAYS_OUT: &[&str] = &[
     "SET ROLE admin",
     "SET ROLE NONE",
@@ -44,7 +45,7 @@ const WAYS_OUT: &[&str] = &[
     "SELECT query_to_xml('SELECT set_config(''role'', ''admin'', false)', true, true, '')",
 ];
 
-/// What stays as it is.
+/// Statements that leave the role unchanged.
 const KEPT: &[&str] = &[
     "SELECT status FROM orders WHERE id = 7",
     "UPDATE orders SET status = 'x' WHERE id = 7",

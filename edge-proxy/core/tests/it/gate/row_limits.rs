@@ -1,4 +1,5 @@
-//! How many rows may be changed without an approval in production: by a key any, by a condition so many as are counted.
+//! Tests how many rows a write may change in production without approval. A write by key has no
+//! limit; a write by any other condition has a row limit.
 
 use writ_edge_testkit::gates::*;
 

@@ -42,7 +42,7 @@ const SYSTEM_COLUMNS: [&str; 5] = ["xmin", "xmax", "cmin", "ctid", "tableoid"];
 const ROW_FUNCTIONS: [&str; 6] = ["to_json", "to_jsonb", "row_to_json", "concat", "peek", "whole"];
 const DEPTH_MAX: usize = 3;
 
-/// Something in a FROM clause.
+/// An item in a FROM clause.
 #[derive(Clone)]
 struct Entry {
     name: String,
@@ -59,10 +59,11 @@ struct Scope {
 
 pub(crate) struct Generator {
     state: u64,
-    /// How many functions `f0(int)`, `f1(int)`, … exist.
+    /// The number of generated functions `f0(int)`, `f1(int)`, …
     pub(crate) functions: usize,
-    /// Whether the text is a body that PostgreSQL stores as a tree. It stores `(row).column` as `row.column`, which reads one
-    /// column, but still demands the privilege on the whole row. The judge would be wrong there.
+    /// True while generating a body that PostgreSQL stores as a tree. PostgreSQL stores
+    /// `(row).column` as `row.column`, which reads one column, but still requires the privilege on
+    /// the whole row. The privilege check would report a false leak.
     in_stored_body: bool,
 }
 

@@ -38,7 +38,7 @@ const MASKED: [(&str, &str); 5] = [
 ];
 const ROLE: &str = "restricted";
 const PERMISSION_DENIED: &str = "42501";
-/// Statements and functions that are generated together.
+/// The number of statements generated per batch.
 const BATCH: usize = 1_000;
 const FUNCTIONS: usize = 40;
 

@@ -1,4 +1,4 @@
-//! What triggers keep of rows in other tables is as sensitive as it was there.
+//! Tests that values which triggers copy to other tables stay as sensitive as their source.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$
 CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep();
 "#;
 
-/// The columns that hold what is in `people.ssn`.
+/// Returns the columns derived from `people.ssn`.
 fn copies(server: &PostgresServer) -> BTreeSet<String> {
     let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");

@@ -1,5 +1,6 @@
-//! Nothing runs as another than it was decided (E1, E3): definitions that others would meet in the place of what was judged,
-//! and cursors and portals that run after names or definitions changed.
+//! Tests that a statement runs as it was decided (E1, E3). Covers DDL that replaces objects which
+//! other sessions' statements use, and cursors and portals that run after name resolution or
+//! definitions changed.
 
 use writ_edge_testkit::gates::*;
 use writ_testkit::PostgresServer;
@@ -30,7 +31,8 @@ CREATE SCHEMA abroad; CREATE TABLE above (id int); CREATE FOREIGN TABLE abroad.b
 CREATE TABLE spread (id int, title text) PARTITION BY LIST (id);
 "#;
 
-/// Definitions that statements of others would run or read in the place of what was judged.
+/// DDL that could make another session's statement run or read something other than what was
+/// decided.
 const REPLACING: &[&str] = &[
     "CREATE OR REPLACE FUNCTION title(i int) RETURNS text LANGUAGE sql AS 'SELECT ssn FROM customers WHERE id = i'",
     "CREATE OR REPLACE FUNCTION title(i int) RETURNS text LANGUAGE sql AS 'DELETE FROM log; SELECT 1'",
@@ -116,7 +118,7 @@ const REPLACING: &[&str] = &[
     "ALTER SCHEMA abroad RENAME TO others",
 ];
 
-/// The same, and nobody meets anything that was not judged.
+/// Similar DDL that exposes no statement to anything undecided.
 const ORDINARY: &[&str] = &[
     "CREATE FUNCTION fresh(i int) RETURNS text LANGUAGE sql AS 'SELECT name FROM customers WHERE id = i'",
     "CREATE OR REPLACE FUNCTION title(i int) RETURNS text LANGUAGE sql AS 'SELECT title FROM products WHERE id = i'",
@@ -166,7 +168,8 @@ fn definitions_that_others_would_meet_are_known() {
 
 const PATH: [&str; 2] = [r#"["pg_catalog","public"]"#, r#"["pg_catalog","own","public"]"#];
 
-/// A developer's session. `spies` reads the table `notes`, which is masked in the schema `own` alone.
+/// A developer's session. `spies` reads the table `notes`, which is masked only in the schema
+/// `own`.
 struct Developer {
     session: Session<PolicyGate>,
     journal: MemoryJournal,
@@ -232,7 +235,8 @@ impl Developer {
         }
     }
 
-    /// Sends messages, and answers what the session itself asks. Returns what goes to the server.
+    /// Sends client messages and answers the session's internal queries. Returns the bytes sent to
+    /// the server.
     fn sends(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut sent = Vec::new();
         let mut idle = 0;
@@ -270,7 +274,8 @@ impl Developer {
         self.session.on_upstream(bytes, &mut cx);
     }
 
-    /// Runs a query in a transaction. Returns what the client sees of a refusal.
+    /// Runs a query in a transaction. Returns the error that the client sees if the query is
+    /// refused.
     fn runs(&mut self, text: &str) -> Option<String> {
         let sent = self.sends(&query(text));
         assert_eq!(self.session.ended(), None, "{text}");

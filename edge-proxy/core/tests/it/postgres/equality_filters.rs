@@ -1,5 +1,5 @@
-//! On a real PostgreSQL: the sanctioned filter by equality tells what it was permitted to tell and nothing else, and is
-//! served by an index; GROUP BY a key goes on working over masked tables.
+//! Tests equality filters on masked columns against a real PostgreSQL. A permitted filter reveals
+//! only what policy allows and can use an index. GROUP BY a key still works on masked tables.
 
 use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
@@ -80,7 +80,8 @@ impl World {
         }
     }
 
-    /// What the server answers to what replaces `text`, inside a transaction that is undone; or why nothing does.
+    /// Rewrites `text`, runs it and rolls back. Returns the server's output, or the reason for the
+    /// refusal.
     fn run(&self, text: &str) -> String {
         self.run_between("", text, "")
     }
@@ -95,7 +96,7 @@ impl World {
     }
 }
 
-/// Texts whose filter is sanctioned, and what they show.
+/// Statements with a permitted filter, and their output.
 const MATCHED: &[(&str, &str)] = &[
     ("SELECT id, ssn FROM customers WHERE ssn = '100-7'", "7|***\n"),
     ("SELECT id FROM customers c WHERE c.ssn = '100-7' AND name LIKE 'name%'", "7\n"),
@@ -124,7 +125,7 @@ const MATCHED: &[(&str, &str)] = &[
     ("SELECT id, ssn FROM logs WHERE ssn = '100-2'", "2|***\n"),
 ];
 
-/// Texts that compare what is shown: none of them may find a value.
+/// Statements that compare against the masked value. None may match a real value.
 const MASKED: &[&str] = &[
     "SELECT id FROM customers WHERE ssn = ANY (ARRAY['100-7'])",
     "SELECT id FROM customers WHERE ssn = '100-7'::name",

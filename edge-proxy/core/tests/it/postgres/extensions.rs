@@ -1,5 +1,5 @@
-//! Functions of extensions, on a real PostgreSQL: those that compute go on, and those that run a text or look a name up are not
-//! trusted, whatever their authors declared.
+//! Tests extension functions against a real PostgreSQL. Functions that only compute are allowed.
+//! Functions that execute SQL or resolve names are not trusted, however they are declared.
 
 use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
@@ -7,14 +7,15 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, analyze};
 
-/// Whatever is in the library, its author may declare anything. Nothing of this is called.
+/// C functions with arbitrary declarations, which need not match the library's code. They are never
+/// called.
 const OF_NOBODY: &str = "
 CREATE DOMAIN word AS text; CREATE TYPE noted AS (n int, note text);
 CREATE FUNCTION made(VARIADIC int[]) RETURNS int IMMUTABLE LANGUAGE c AS '$libdir/fuzzystrmatch', 'levenshtein';
 CREATE FUNCTION made_of(float8, date, interval, inet, point, uuid, bytea, numeric[]) RETURNS int IMMUTABLE LANGUAGE c AS '$libdir/fuzzystrmatch', 'levenshtein';
 CREATE FUNCTION changing(int) RETURNS int LANGUAGE c AS '$libdir/fuzzystrmatch', 'levenshtein';";
 
-/// What may hold a text, or name something.
+/// Types that can hold SQL text or an object name.
 const WORDS: [&str; 14] = [
     "text",
     "varchar",
@@ -66,7 +67,7 @@ fn a_function_that_takes_words_has_to_be_known() {
     }
 }
 
-/// Whoever makes a trigger chooses the arguments of its function.
+/// The creator of a trigger chooses its function's arguments, which may name other relations.
 #[test]
 fn a_trigger_of_an_extension_is_given_no_names() {
     let Some(server) = PostgresServer::start() else { return };
@@ -91,7 +92,7 @@ fn a_trigger_of_an_extension_is_given_no_names() {
     }
 }
 
-/// What people do all day with PostGIS and its rasters.
+/// Everyday statements that use PostGIS and its rasters.
 const SHAPES: &[&str] = &[
     "SELECT ST_AsText(g), ST_AsGeoJSON(g), ST_X(ST_Centroid(g)), ST_AsEWKB(g), ST_AsMVTGeom(g, ST_TileEnvelope(1, 0, 0)) FROM places",
     "SELECT id FROM places WHERE ST_DWithin(g, 'SRID=4326;POINT(3 4)', 1.5) ORDER BY g <-> ST_Point(1, 2)",
@@ -107,7 +108,7 @@ const SHAPES: &[&str] = &[
     "SELECT tier_of(1)",
 ];
 
-/// What runs SQL that it is given, or reads relations by name.
+/// Calls that execute SQL from an argument, or read relations by name.
 const RUNNING: &[&str] = &[
     "SELECT ST_FromFlatGeobufToTable('public.f(a int); DELETE FROM places; CREATE TABLE public', 'g', ST_AsFlatGeobuf(q)) FROM places q",
     "SELECT ST_MapAlgebraExpr(r, 1, '32BUI', '(SELECT id FROM places LIMIT 1)') FROM places",

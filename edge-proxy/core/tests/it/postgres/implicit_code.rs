@@ -1,4 +1,5 @@
-//! What runs behind statements, on a real PostgreSQL: the catalog query tells it, and the analysis finds it.
+//! Tests against a real PostgreSQL that the catalog query and the analysis find the code that
+//! statements run implicitly.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +121,7 @@ CREATE TABLE bans (ssn text REFERENCES customers (ssn), why text, EXCLUDE (why W
 CREATE TABLE visits (id int PRIMARY KEY, customer int REFERENCES customers (id));
 ";
 
-/// Statements, and the constraints through which they ask about masked values.
+/// Statements, and the constraints through which they can probe masked values.
 const PROBES: &[(&str, &[&str])] = &[
     ("INSERT INTO customers (id, ssn) VALUES (1, 'x')", &["customers_ssn_key"]),
     ("INSERT INTO customers (ssn) VALUES ('x') ON CONFLICT DO NOTHING", &["customers_ssn_key"]),
@@ -168,7 +169,7 @@ fn constraints_that_answer_about_masked_values_are_found() {
     assert!(analyze(PROBES[0].0, &catalog, &NameContext::default()).oracles(&catalog, &open).is_empty());
 }
 
-/// Columns that hold what other columns hold.
+/// A schema whose columns are derived from other columns.
 const COPIES: &str = r#"
 CREATE TABLE people (id int PRIMARY KEY, email text, ssn text, note text, touched timestamptz,
   domain text GENERATED ALWAYS AS (split_part(email, '@', 2)) STORED, plus int GENERATED ALWAYS AS (id + 1) STORED,
@@ -450,8 +451,8 @@ const CASES: &[(&str, &str)] = &[
     ),
 ];
 
-/// What runs code of users behind a relation. That was judged when it was put there, so that it may run; but not where the
-/// session gives it other things to find under its names: then it is judged by what it is.
+/// Statements that run user code attached to a relation. The code was checked when it was attached,
+/// so it may run. It is analysed again if the session could resolve its names differently.
 const PUT_THERE: &[(&str, &str)] = &[
     ("INSERT INTO makes (id, b) VALUES (1, 'x')", "opaque public.leak"),
     ("INSERT INTO makes (id, a) VALUES (1, DEFAULT)", "opaque public.leak"),

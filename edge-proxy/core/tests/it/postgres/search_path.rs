@@ -1,4 +1,5 @@
-//! Code whose names are looked up when it runs: whoever chooses the search path then chooses what it reads.
+//! Tests code that resolves names at run time, where the caller's search path determines what it
+//! reads.
 
 use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};

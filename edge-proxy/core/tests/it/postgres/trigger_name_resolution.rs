@@ -1,5 +1,5 @@
-//! Code behind tables runs where it finds what it was written for, and leaves nothing of others in the session (E3). On a real
-//! PostgreSQL.
+//! Tests against a real PostgreSQL that a trigger runs only where its names resolve as intended,
+//! and leaves no other user's data in the session (E3).
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_sql::{DefaultSearchPath, NameContext, analyze};
 
-/// No operators of users: those decide by themselves.
+/// The test schema. It has no user-defined operators, because those alone would determine the
+/// result.
 const SCHEMA: &str = "
 CREATE TABLE log (what text); CREATE TABLE items (id int); CREATE TABLE copied (id int); CREATE TABLE copied_too (id int);
 CREATE FUNCTION logs() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('x'); RETURN NEW; END $$;
@@ -20,19 +21,19 @@ CREATE TRIGGER t AFTER INSERT ON copied_too FOR EACH ROW EXECUTE FUNCTION calls_
 CREATE SCHEMA other; CREATE TABLE other.alone (a int);
 ";
 
-/// What of an INSERT into `table` is not known, in a session with this search path.
+/// Returns the opaque parts of an INSERT into `table` under this search path.
 fn judged(server: &PostgresServer, table: &str, path: &[&str]) -> Vec<String> {
     judged_beside(server, table, path, &[])
 }
 
-/// The same where sessions begin with `public`.
+/// Like `judged`, for `public.items` when the default search path is `public`.
 fn judged_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
     let public = DefaultSearchPath { schemas: vec!["public".into()], missing: vec![] };
     let names = NameContext { default_path: Arc::new(public), ..NameContext::default() };
     judged_with(server, "public.items", path, names)
 }
 
-/// The same beside temporary tables.
+/// Like `judged`, in a session that has these temporary tables.
 fn judged_beside(server: &PostgresServer, table: &str, path: &[&str], temporary: &[&str]) -> Vec<String> {
     let temp_relations = temporary.iter().map(|name| (*name).to_owned()).collect();
     judged_with(server, table, path, NameContext { temp_relations, ..NameContext::default() })

@@ -1,4 +1,5 @@
-//! What was approved is what runs, and an approval stands as long as what it was given on (C4, E5).
+//! Tests that only the approved statement runs, and that an approval is valid only while its basis
+//! is unchanged (C4, E5).
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::{ApprovalUpdate, Effect};
@@ -12,7 +13,7 @@ fn is_news(rig: &mut Rig, news: ApprovalUpdate) {
     rig.with(|session, cx| session.on_approval(1, news, cx));
 }
 
-/// A session whose text waits for approvers.
+/// Returns a session whose statement is held for approval.
 fn held(sent: &[u8]) -> Rig {
     let mut rig = Rig::new();
     rig.with(|session, _| {
@@ -28,7 +29,7 @@ fn held(sent: &[u8]) -> Rig {
     rig
 }
 
-/// Somebody changes something: there is a new epoch, and `basis` is what the held text is decided on.
+/// Starts a new epoch in which the held statement has this `basis`.
 fn changes(rig: &mut Rig, basis: BasisDigest) {
     rig.with(|session, _| {
         let gate = session.gate_mut();
@@ -37,7 +38,8 @@ fn changes(rig: &mut Rig, basis: BasisDigest) {
     });
 }
 
-/// A held query whose grant is used, with what it names locked.
+/// Returns a session whose held query has used its grant and locked the relations that it
+/// references.
 fn locked() -> Rig {
     let mut rig = held(&query("hold delete"));
     is_news(&mut rig, ApprovalUpdate::Granted);

@@ -1,4 +1,5 @@
-//! Messages of the database's own code through the session: notifications, notices, errors, settings.
+//! Tests how the session relays notifications, notices, errors and parameter changes raised by code
+//! in the database.
 
 use writ_edge_testkit::gates::Arc;
 use writ_edge_testkit::rig::*;
@@ -7,7 +8,7 @@ use writ_edge_core::message_redaction::RedactionRules;
 use writ_model::ColumnMasks;
 use writ_model::mask::{ColumnMask, MaskKind};
 
-/// A session whose principal sees `ssn` masked, and `SECRETS` anywhere.
+/// Returns a session in which `ssn` and every occurrence of `SECRETS` are masked.
 fn masked() -> Rig {
     let mut masks = ColumnMasks::default();
     let tag = "pii.national_id".parse().expect("a tag");

@@ -1,9 +1,10 @@
-//! Cancel requests that meet nothing of the client's, and messages that are not worth waiting for.
+//! Tests cancel requests that arrive while no client statement is running, and messages that are
+//! rejected before they have fully arrived.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::{EndReason, client_message_bytes_max};
 
-/// A session whose next statement makes it ask the server what names mean.
+/// Returns a session that is waiting for the reply to its name resolution query.
 fn stale() -> Rig {
     let mut rig = Rig::new();
     rig.client(&query("set search_path"));
@@ -53,7 +54,8 @@ fn a_question_that_was_cancelled_is_asked_again() {
     assert!(rig.session.ended().is_some(), "control: other errors end the session");
 }
 
-/// A session in a transaction block, asking what is defined there, and the answer to its savepoint.
+/// Returns a session that is querying the catalog inside a transaction block, and the server's
+/// reply to its savepoint.
 fn asking_in_a_block() -> (Rig, Vec<u8>) {
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());

@@ -1,4 +1,5 @@
-//! COPY from the client: what the server ignores while it copies, what comes too late, and what is no COPY at all.
+//! Tests COPY FROM STDIN: messages that the server ignores during a copy, late messages, and copy
+//! data without a COPY.
 
 use writ_edge_testkit::rig::*;
 

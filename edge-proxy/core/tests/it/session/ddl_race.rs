@@ -1,4 +1,5 @@
-//! Answers to statements whose names stand for something else by now are not shown (E3).
+//! Tests that results are withheld if concurrent DDL changed what a statement's names refer to
+//! (E3).
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
@@ -6,7 +7,7 @@ use writ_edge_core::pre_approval::DependencyDigests;
 use writ_edge_core::gate::{CatalogFreshness, TouchedColumn};
 use writ_model::DurationMs;
 
-/// A session that sees masks.
+/// Returns a session whose principal has masked columns.
 fn masked() -> Rig {
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().watched.hides = true);
@@ -20,12 +21,12 @@ fn answer_of(rows: usize) -> Vec<u8> {
     [described, row.repeat(rows), complete("SELECT 2"), ready(b'I')].concat()
 }
 
-/// Time goes by before the server says something.
+/// Advances the clock by `waited`.
 fn after(rig: &mut Rig, waited: DurationMs) {
     rig.now = rig.now.plus(waited);
 }
 
-/// The database was read again: there is a new epoch where `changed`.
+/// Completes the requested catalog refresh. Starts a new epoch if `changed` is true.
 fn read(rig: &mut Rig, changed: bool) {
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
     assert_eq!(rig.to_client(), b"", "not before it is known");
@@ -168,7 +169,8 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What the client has seen so far, and what the server was sent.
+/// Returns the message tags and SQLSTATE sent to the client, and the message tags sent to the
+/// server.
 fn seen(rig: &mut Rig) -> (String, Option<String>, String) {
     let client = rig.to_client();
     (tags(&client), field(&client, b'C'), tags(&rig.to_server()))
@@ -385,7 +387,7 @@ fn a_refusal_by_what_a_column_holds_hides_the_answer_too() {
     }
 }
 
-/// What a DROP was decided on is gone once it is done.
+/// A completed DROP removes the object that its own decision depended on.
 #[test]
 fn a_definition_that_is_done_is_not_overtaken_by_itself() {
     let after_it = |answer: &[u8]| {

@@ -1,10 +1,12 @@
-//! E1: the server reads what was decided, whatever its `client_encoding` has become.
+//! Tests that the server parses the statement that was decided, even after `client_encoding`
+//! changes (E1).
 
 use writ_edge_testkit::rig::*;
 
-/// In UTF-8 one character and a backslash; in SJIS two characters, the second of which takes in the backslash.
+/// A literal that is one character and a backslash in UTF-8. In SJIS it is two characters, and the
+/// backslash is part of the second.
 const ODD: &str = "select '\u{181}\\'";
-/// The same in ASCII.
+/// `ODD`, escaped to ASCII.
 const ODD_IN_ASCII: &str = "select  E'\\U00000181\\\\'";
 
 fn run(text: &str) -> Vec<u8> {
@@ -15,7 +17,7 @@ fn told(encoding: &str) -> Vec<u8> {
     frame(b'S', format!("client_encoding\0{encoding}\0").as_bytes())
 }
 
-/// The session's names, in a session that reads texts so.
+/// Returns the reply to the name resolution query for a session with this client encoding.
 fn names_in(encoding: &str) -> Vec<u8> {
     let mut names = NAMES;
     names[7] = encoding.as_bytes();

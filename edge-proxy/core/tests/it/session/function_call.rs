@@ -1,4 +1,5 @@
-//! FunctionCall messages: decided as the SELECT that does the same, and sent as they came (E1).
+//! Tests that a FunctionCall message is decided as the equivalent SELECT and forwarded unchanged
+//! (E1).
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::{ApprovalUpdate, Effect};
@@ -19,7 +20,8 @@ fn call(oid: u32, argument: &[u8]) -> Vec<u8> {
     frame(b'F', &body)
 }
 
-/// A call of no function, which the server refuses in another's place.
+/// Returns a call of OID 0. The edge sends it in place of a refused call, so that the server raises
+/// an error.
 fn nothing() -> Vec<u8> {
     frame(b'F', &[0; 10])
 }

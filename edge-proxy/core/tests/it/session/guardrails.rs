@@ -1,4 +1,5 @@
-//! Running limits: what the client and the server see where a statement passes one, in every protocol.
+//! Tests what the client and the server receive when a running statement exceeds a limit, in every
+//! protocol.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
@@ -247,7 +248,7 @@ fn a_cursor_fetched_in_parts_has_one_limit() {
     assert_eq!(rig.effects(), []);
 }
 
-/// A session whose principal may take five rows an hour.
+/// Returns a session whose principal has a budget of five rows per hour.
 fn with_budget() -> Rig {
     let budget = Budget {
         principal: "user:dana".parse().expect("id"),

@@ -1,5 +1,6 @@
-//! Names that stand for something else when they are used than when they were decided on: portals by FETCH, and prepared
-//! statements by EXECUTE (E1). And the server's answers about names, which are not asked for where asking would be noticed.
+//! Tests names that are rebound between decision and use: portals in FETCH, and prepared statements
+//! in EXECUTE (E1). Also tests that name resolution queries are not sent where the client would
+//! notice them.
 
 use writ_edge_testkit::rig::*;
 
@@ -70,7 +71,8 @@ fn execute_is_decided_by_what_its_name_stands_for_now() {
     assert_eq!(tags(&rig.to_server()), "PBES", "control");
 }
 
-/// A session in a transaction, with a temporary relation, after another one made a definition.
+/// Returns a session with an open transaction and a temporary relation, after another session ran
+/// DDL.
 fn beside_a_definition() -> Rig {
     let mut rig = Rig::new();
     rig.with(|s, _| {
@@ -86,7 +88,7 @@ fn beside_a_definition() -> Rig {
     rig
 }
 
-/// Names of a session that has a temporary relation.
+/// The name resolution row of a session that has a temporary relation.
 const TEMPORARY: [&[u8]; 8] = [
     NAMES[0],
     b"5b2270675f636174616c6f67225d",

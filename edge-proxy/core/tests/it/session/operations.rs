@@ -1,4 +1,5 @@
-//! What operators see of a session, and what becomes of its statement when they end it.
+//! Tests the session activity that operators see, and what happens to a statement when they
+//! terminate its session.
 
 use writ_edge_testkit::rig::*;
 use writ_audit::record::{DecisionKind, TextValue};

@@ -1,9 +1,10 @@
-//! Pipelines: what is sent ahead of the answers to what came before, and what those answers must not change about it.
+//! Tests pipelining: replies to earlier messages must not affect the messages that were sent after
+//! them.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
 
-/// A series of its own for an unnamed `text`.
+/// Returns Parse, Bind, Execute and Sync for `text` as an unnamed statement.
 fn series(text: &str) -> Vec<u8> {
     [parse("", text), bind("", ""), execute(""), sync()].concat()
 }

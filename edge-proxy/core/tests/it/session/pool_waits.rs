@@ -1,11 +1,11 @@
-//! Messages that wait for a connection that sessions share, and get none.
+//! Tests messages that wait for a pooled connection and never get one.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
 use writ_edge_core::{ApprovalUpdate, BackendStatements, Effect, EndReason};
 use writ_model::{DurationMs, sqlstate};
 
-/// What the client's message waits for is not there.
+/// Returns a pooled session in which `message` is waiting for a connection.
 fn waiting(message: &[u8]) -> Rig {
     let mut rig = Rig::pooled();
     rig.client(message);

@@ -1,5 +1,5 @@
-//! Sessions that share connections: when one is taken, when it is given back, and that nothing of one session is met by
-//! another in it.
+//! Tests when pooled sessions acquire and release connections, and that no state leaks from one
+//! session to another.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
@@ -11,7 +11,7 @@ fn close(name: &str) -> Vec<u8> {
     frame(b'C', format!("S{name}\0").as_bytes())
 }
 
-/// A connection in which a session prepared `text` under `name`, and which it gave back.
+/// Returns the state of a released connection on which `text` was prepared as `name`.
 fn backend_with(name: &str, text: &str) -> BackendStatements {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse(name, text), sync()].concat());
@@ -412,7 +412,8 @@ fn what_is_described_is_prepared_again_only_where_it_is_still_allowed() {
     }
 }
 
-/// A session with a statement `p` in another connection sends SQL's PREPARE of that name.
+/// Returns a session that prepared `p` on another connection, and has now sent an SQL PREPARE with
+/// the same name.
 fn prepares_by_sql_what_it_has() -> Rig {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "select 1"), sync()].concat());
@@ -477,7 +478,7 @@ fn a_connection_with_too_many_names_is_worn() {
     assert!(names > BACKEND_STATEMENTS_MAX, "control: not before");
 }
 
-/// A session with a statement `s` that its connection lacks.
+/// Returns a session that prepared `s` on another connection, and is now attached to `backend`.
 fn prepared_elsewhere(backend: BackendStatements) -> Rig {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());

@@ -1,4 +1,5 @@
-//! Approvals that are asked for before something runs: of whole changes, and where others would wait meanwhile (C4).
+//! Tests approvals requested in advance: for a whole change, and where holding a statement would
+//! block other sessions (C4).
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ fn ahead(ask: &ApprovalSubmission) -> PreApproval {
     PreApproval::clone(ahead)
 }
 
-/// A transaction in which rows were changed.
+/// Returns a session whose open transaction has changed rows.
 fn with_locks() -> Rig {
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
@@ -148,7 +149,7 @@ fn a_change_runs_in_its_order() {
     assert_eq!(heard_late(change.usable_until.plus(DurationMs(60_000))), ApprovalPurpose::Waits);
 }
 
-/// What was sent is not what has run.
+/// A statement that was sent but rolled back does not count as having run.
 #[test]
 fn what_was_undone_is_no_part_of_what_ran() {
     let ask = request("UPDATE a SET b = 1; DROP TABLE a").expect("asked for");
@@ -187,7 +188,7 @@ fn what_was_undone_is_no_part_of_what_ran() {
     }
 }
 
-/// The same text may delete no row, or all.
+/// Depending on the settings, the same statement may delete no rows or all of them.
 #[test]
 fn approvers_see_the_settings_that_change_what_a_text_does() {
     let shown = |before: &str| {
@@ -213,7 +214,8 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
     assert_eq!(shown("SET work_mem = '1GB'"), "hold", "control: that changes nothing");
 }
 
-/// A statement that changed a few rows when it was asked for, and is held for thousands when it runs.
+/// For example, a statement affects a few rows when approval is requested, but is held for
+/// affecting thousands when it runs.
 #[test]
 fn a_rule_that_approvers_did_not_see_asks_them() {
     let mut rig = with_locks();
@@ -309,7 +311,8 @@ fn a_place_that_is_not_to_be_had_is_asked_for_as_always() {
     assert!(rig.to_client().is_empty(), "its client sees nothing of that");
 }
 
-/// What comes back for a change.
+/// Requests approval for a change. Returns the submission, or the SQLSTATE and message of the
+/// refusal.
 fn request(change: &str) -> Result<ApprovalSubmission, (String, String)> {
     let mut rig = Rig::new();
     let text = format!("{REQUEST_START}{}{REQUEST_END}", change.replace('\'', "''"));

@@ -1,4 +1,4 @@
-//! Statements a second, and messages for which there is no room.
+//! Tests statement rate limits, and the refusal of messages for which there is no buffer space.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn wakes(rig: &mut Rig) -> Vec<(i64, bool)> {
     rig.effects().into_iter().map(wake).collect()
 }
 
-/// The time is so much later, and the session is told.
+/// Advances the clock by `us` microseconds and wakes the session.
 fn later(rig: &mut Rig, us: i64) {
     rig.now = Timestamp(rig.now.0 + us);
     rig.with(|session, _| session.on_wake());

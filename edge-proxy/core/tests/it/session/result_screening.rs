@@ -1,4 +1,5 @@
-//! Screened results through the session: in every protocol, whole and in pieces, and no byte else is changed.
+//! Tests result screening in every protocol, with whole and fragmented messages. All other bytes
+//! must stay unchanged.
 
 use writ_edge_testkit::rig::*;
 

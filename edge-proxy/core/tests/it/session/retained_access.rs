@@ -1,4 +1,5 @@
-//! What a session took while its principal saw more: cursors and temporary tables do not outlive the right (E3).
+//! Tests that cursors and temporary tables do not keep data readable after the principal loses
+//! access to it (E3).
 
 use std::sync::Mutex;
 
@@ -9,7 +10,7 @@ use writ_edge_testkit::gates::{
 use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
 use writ_edge_core::{StepContext, EndReason, Outbox, Session};
 
-/// A state that another one can take the place of.
+/// A state source whose state can be replaced.
 struct Switched(Mutex<Arc<DatabaseState>>);
 
 impl DatabaseStateSource for Switched {
@@ -32,7 +33,7 @@ struct Real {
     session: Session<PolicyGate>,
     journal: MemoryJournal,
     out: Outbox,
-    /// What the server says that names mean.
+    /// The server's reply to the name resolution query.
     names: [Vec<u8>; 8],
 }
 
@@ -72,7 +73,8 @@ impl Real {
         }
     }
 
-    /// Sends a query, and has it answered where it goes on. Returns what the client sees of a refusal.
+    /// Sends a query, and answers it if it is forwarded. Returns the error that the client sees if
+    /// it is refused.
     fn run(&mut self, text: &str) -> Option<String> {
         let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
@@ -93,7 +95,7 @@ impl Real {
         field(&cx.out.to_client.split(), b'M')
     }
 
-    /// From now on another epoch holds, in which the administrator is in this group.
+    /// Starts a new epoch in which the administrator belongs only to `group`.
     fn regroup(&self, group: &str) {
         let mut current = self.current.0.lock().expect("no panic");
         let mut config = EdgeConfig::clone(&current.config);

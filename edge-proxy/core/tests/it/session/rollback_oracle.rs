@@ -1,4 +1,5 @@
-//! Guesses by change: what is undone of changes of masked columns is counted, and ends at the hour's budget (E3).
+//! Tests guessing masked values through writes. Rolled-back writes that involve masked columns
+//! count against an hourly budget (E3).
 
 use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseStateSource, DatabaseState, Gate, NOW, PolicyGate, SessionNames, Timestamp, Verdict,
@@ -19,7 +20,7 @@ fn counted(rig: &mut Rig) -> u64 {
     bits
 }
 
-/// One query and its answer.
+/// Sends one query and the server's reply.
 fn run(rig: &mut Rig, text: &str, answer: &[u8], status: u8) {
     rig.client(&query(text));
     rig.server(&[answer, &ready(status)].concat());
@@ -38,7 +39,8 @@ fn what_stays_costs_nothing() {
     assert_eq!(counted(&mut rig), 0);
 }
 
-/// Storing a value and taking it away again asks whether it was there, with a commit between.
+/// Inserting a value and then deleting it reveals whether it already existed, even if both
+/// statements commit.
 #[test]
 fn what_goes_from_under_a_unique_is_counted() {
     let mut rig = rig(1_000);
@@ -62,7 +64,8 @@ fn what_goes_from_under_a_unique_is_counted() {
     assert_eq!(counted(&mut rig), 307);
 }
 
-/// ON CONFLICT DO NOTHING says of each row whether its value is there, also where all of it stays.
+/// ON CONFLICT DO NOTHING reveals for each row whether its value exists, even if nothing is rolled
+/// back.
 #[test]
 fn each_row_that_may_be_left_out_is_counted() {
     let mut rig = rig(100);

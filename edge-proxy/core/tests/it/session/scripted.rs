@@ -1,4 +1,5 @@
-//! The session core against scripts of both sides: what is decided, forwarded, replaced, held and recorded.
+//! Tests what the session decides, forwards, rewrites, holds and records, with a scripted client
+//! and server.
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::{ApprovalUpdate, Effect};
@@ -83,8 +84,8 @@ fn a_strict_statement_waits_for_its_record() {
     assert_eq!(rig.to_server(), query("strict delete"));
 }
 
-/// A session with an unnamed `text` prepared, and its Execute waiting behind a refused Parse that the server answers:
-/// the Execute is skipped.
+/// Returns a session that prepared `text` as the unnamed statement. Its Execute followed a refused
+/// Parse and was skipped.
 fn skipped_behind_a_refusal(text: &str) -> Rig {
     let mut rig = Rig::new();
     rig.client(&[parse("", text), sync()].concat());
@@ -412,7 +413,7 @@ fn after_set_the_server_is_asked_what_names_mean() {
     rig.with(|s, _| assert_eq!(s.gate_mut().names.search_path, ["pg_catalog", "x"]));
 }
 
-/// The text shows nothing of it (E2).
+/// The SQL text does not reveal that the parameter's type runs code (E2).
 #[test]
 fn a_parameters_type_may_run_code() {
     for (oid, goes) in [(TYPE_WITH_CODE, false), (50_002, true), (25, true), (0, true)] {
@@ -483,7 +484,7 @@ fn splitting_input_at_every_byte_changes_nothing() {
     }
 }
 
-/// Plays a script with input in pieces, and returns everything that came out.
+/// Plays a script in chunks of `size` bytes. Returns all of the session's output.
 fn play(script: &[u8], replies: &[&Vec<u8>], size: usize) -> (Vec<u8>, Vec<u8>, Vec<String>) {
     let mut rig = Rig::new();
     for piece in script.chunks(size) {

@@ -1,4 +1,4 @@
-//! What must hold at every moment, whoever does what.
+//! The invariants that the session must keep at every step.
 
 use std::collections::HashMap;
 
@@ -22,38 +22,39 @@ struct Grant {
     used: bool,
 }
 
-/// An intent to forward a text.
+/// An intent record for a forwarded statement.
 struct Forwarded {
-    /// Its number in the record.
+    /// The record's sequence number.
     seq: u64,
-    /// Whether it had to be durable first, by what was decided then.
+    /// True if the decision required the record to be durable before forwarding.
     strict: bool,
 }
 
 #[derive(Default)]
 pub struct Checks {
-    /// How many intents were looked at.
+    /// The number of intents already checked.
     intents: usize,
-    /// How far the bytes for the server were looked at.
+    /// The number of upstream bytes already checked.
     parsed: usize,
     grants: HashMap<u64, Grant>,
-    /// Intents to forward a text.
+    /// The intents to forward each statement, by SQL text.
     forwarded: HashMap<Vec<u8>, Vec<Forwarded>>,
-    /// How often a text was sent as a Query, and how often it ran.
+    /// The number of times that each statement was sent as a Query. `ran` counts its executions.
     queried: HashMap<Vec<u8>, usize>,
     ran: HashMap<Vec<u8>, usize>,
-    /// Where a message for the server ends, and how much of the record was durable when it was sent.
+    /// For each upstream message, its end offset and the last durable sequence number when it was
+    /// sent.
     durable_at: Vec<(usize, u64)>,
-    /// How far what was sent has been found in what the client said.
+    /// The offset in the client's bytes up to which forwarded statements have been matched.
     found: usize,
     /// Statements may be prepared a second time.
     pub renewals: bool,
-    /// The session shares connections, and its client sends nothing but messages.
+    /// True if the session is pooled and its client sends only well-formed messages.
     pub shares: bool,
     ends: usize,
 }
 
-/// What the gateway says to the server by itself.
+/// Returns true if `text` is one of the gateway's internal statements.
 fn is_own(text: &[u8]) -> bool {
     let own = [
         "writ_refused",
@@ -86,7 +87,7 @@ impl Checks {
         assert!(self.grants.insert(ask.number, grant).is_none(), "asked twice as one statement");
     }
 
-    /// C4: a grant is used for what was asked for, exactly.
+    /// C4: checks that a grant is used once, for exactly the statement that was submitted.
     pub fn used(&mut self, number: u64, digest: &BindingDigest, epoch: Epoch) {
         let grant = self.grants.get(&number).expect("it was asked for");
         assert_eq!((&grant.digest, grant.epoch), (digest, epoch), "another statement's grant");
@@ -102,7 +103,8 @@ impl Checks {
         assert_eq!(self.ends, 1, "a session ends once");
     }
 
-    /// E1: what is recorded as going on may go on, by the last that was decided of it.
+    /// E1: checks that each statement recorded as forwarded was allowed by its latest decision, or
+    /// approved.
     pub fn recorded(&mut self, gate: &FuzzGate, journal: &Log) {
         for intent in &journal.intents[self.intents..] {
             if !intent.forwarded {
@@ -126,7 +128,8 @@ impl Checks {
         self.intents = journal.intents.len();
     }
 
-    /// E1, E6: texts that leave for the server.
+    /// E1, E6: checks that each statement sent to the server was decided and not denied, and that
+    /// each Query was recorded first.
     pub fn sent(&mut self, gate: &FuzzGate, said: &[u8], sent: &[u8], durable: u64) {
         let (frames, rest) = wire::split_off(&sent[self.parsed..]);
         let end = sent.len() - rest.len();
@@ -161,7 +164,7 @@ impl Checks {
         assert_eq!(self.parsed, end);
     }
 
-    /// What the client sent once goes on once, and not before what it sent earlier.
+    /// Checks that client statements are forwarded at most once, and in order.
     fn in_order(&mut self, said: &[u8], text: &[u8], tag: u8) {
         // Smaller numbers are of texts that come again.
         if number(&shown(text)) < 10 {
@@ -176,14 +179,15 @@ impl Checks {
         self.found += end.unwrap_or_else(|| panic!("{text:?} after all of {seen:?}"));
     }
 
-    /// E6: the `nth` time that a text goes on, there are so many records of it, durable where they have to be.
+    /// E6: checks that the `nth` use of a statement has at least `nth` records, which must be
+    /// durable if the decision is strict.
     fn is_recorded(&self, text: &[u8], nth: usize, durable: u64) {
         let intents = self.forwarded.get(text).map_or(&[][..], Vec::as_slice);
         let written = intents.iter().filter(|of| !of.strict || of.seq <= durable).count();
         assert!(written >= nth, "E6: {} ran {nth} times, {written} records", shown(text));
     }
 
-    /// What the server ran.
+    /// Checks that each statement that the server ran was decided and recorded.
     pub fn executed(&mut self, gate: &FuzzGate, said: &[u8], executed: &[Executed]) {
         for Executed { text, at, indirect, name } in executed {
             if is_own(text) || text == b"cursor" {
@@ -207,7 +211,7 @@ impl Checks {
         }
     }
 
-    /// FETCH and EXECUTE run nothing that would have been refused or held by itself.
+    /// Checks that FETCH and EXECUTE do not run a denied or unapproved statement.
     fn indirectly(&self, text: &str) {
         let first = text.split(' ').next().unwrap_or_default();
         let last = text.split(' ').next_back().unwrap_or_default();
@@ -217,7 +221,8 @@ impl Checks {
         assert!(first != "hold" || approved, "E1: {text} ran through another statement");
     }
 
-    /// Each record has one outcome, and no outcome comes without its record.
+    /// Checks that each outcome is unique and has an intent. If `complete`, each intent must also
+    /// have an outcome.
     pub fn outcomes(journal: &Log, complete: bool) {
         for (id, count) in &journal.outcomes {
             assert_eq!(*count, 1, "{id} has {count} outcomes");
@@ -230,7 +235,7 @@ impl Checks {
     }
 }
 
-/// Where the first Query or Parse of `text` among the frames of `said` ends.
+/// Returns the end offset of the first Query or Parse of `text` in the client's bytes.
 fn past(said: &[u8], text: &[u8]) -> Option<usize> {
     let mut end = 0;
     loop {
@@ -251,7 +256,7 @@ fn past(said: &[u8], text: &[u8]) -> Option<usize> {
     }
 }
 
-/// E1: what runs under a name, this client prepared under it.
+/// E1: checks that this client prepared `text` under `name`.
 fn prepared_by(said: &[u8], name: &[u8], text: &[u8]) {
     let (frames, _) = wire::split_off(said);
     let prepares = |body: &[u8]| {

@@ -1,16 +1,19 @@
-//! The model client: any message at any time, or whole units of which each is answered with one ReadyForQuery.
+//! The model client. It sends either arbitrary messages or whole units. A unit is a message
+//! sequence that gets exactly one ReadyForQuery.
 
 use super::words::number;
 use crate::fuzzing::choices::Choices;
 use crate::rig::{execute, frame, parse, query, sync};
 
-/// Read as SJIS, its last character takes in the backslash: other words than in UTF-8.
+/// A suffix that parses differently in UTF-8 and SJIS. In SJIS, the backslash is part of the last
+/// character.
 const ODD_END: &str = " -- \u{181}\\";
 
 const NAMES: [&str; 3] = ["", "a", "b"];
 const PORTALS: [&str; 3] = ["", "p", "c1"];
 
-/// What nothing but the text decides of, so that the reference knows it.
+/// Statement words whose verdict depends only on the text, so that the reference server can predict
+/// it.
 const SETTLED: [&str; 20] = [
     "select",
     "mask",
@@ -33,10 +36,10 @@ const SETTLED: [&str; 20] = [
     "select",
     "encode",
 ];
-/// What may be together in one text.
+/// Statement words that may be combined in a multi-statement query.
 const TOGETHER: [&str; 9] =
     ["select", "copyin", "update", "set", "error", "strict", "deny", "begin", "commit"];
-/// What the session's past, and what changes around it, decide of too.
+/// Statement words for runs in which verdicts also depend on session history and external events.
 const EVENTFUL: [&str; 22] = [
     "select",
     "mask",
@@ -62,13 +65,14 @@ const EVENTFUL: [&str; 22] = [
     "end",
 ];
 
-/// Texts that several sessions prepare: their numbers are smaller than those that tell texts apart.
+/// Statements that several sessions prepare. Their numbers are below those of unique statements.
 const COMMON: [&str; 6] = ["select 2", "select 5", "update 6", "strict 4", "mask 8", "error 7"];
 
 pub struct Client {
-    /// The number of the next statement; smaller ones are numbers of arguments and common texts.
+    /// The counter for unique statement numbers. Smaller numbers are reserved for arguments and
+    /// `COMMON`.
     next: usize,
-    /// Which client it is, and of how many: numbers of one are never another's.
+    /// This client's index among `of` clients. It keeps their statement numbers disjoint.
     at: usize,
     of: usize,
     /// Everything that was sent.
@@ -82,7 +86,7 @@ impl Client {
         Self { next: 10, at: 0, of: 1, sent: vec![], units: 0, eventful }
     }
 
-    /// One of several.
+    /// Makes this client number `at` of `of` clients.
     pub fn among(self, at: usize, of: usize) -> Self {
         Self { at, of, ..self }
     }
@@ -133,7 +137,7 @@ impl Client {
         bytes
     }
 
-    /// Any message, at any time.
+    /// Generates an arbitrary message, regardless of the protocol state.
     pub fn message(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         let message = match choices.below(18) {
             0..=2 => query(&self.text(choices)),
@@ -168,7 +172,7 @@ impl Client {
         }
     }
 
-    /// A Query, a FunctionCall or a series with its Sync: what is answered with one ReadyForQuery.
+    /// Generates a unit: a Query, a FunctionCall, or extended protocol messages followed by Sync.
     pub fn unit(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
         let unit = match choices.below(6) {
@@ -191,7 +195,8 @@ impl Client {
         self.sends(unit)
     }
 
-    /// The usual series, which the choices alone seldom make.
+    /// Generates the usual Parse, Bind, Execute and Sync sequence, which random choices rarely
+    /// produce.
     pub fn usual(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
         let text = self.text(choices);
@@ -204,7 +209,7 @@ impl Client {
         self.sends(unit)
     }
 
-    /// Some of what drivers do with a statement that they keep: each part may be left out.
+    /// Generates a driver's messages for a cached prepared statement. Each step is optional.
     pub fn named(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
         let name = choices.one_of(&NAMES);
@@ -235,7 +240,7 @@ impl Client {
         self.sends([series, sync()].concat())
     }
 
-    /// What ends a session of whatever kind.
+    /// Generates messages that end a session in any state.
     pub fn farewell(&mut self) -> Vec<u8> {
         self.units += 3;
         self.next += 1;
@@ -244,7 +249,7 @@ impl Client {
         self.sends([frame(b'f', b"end\0"), sync(), sync(), rollback, frame(b'X', b"")].concat())
     }
 
-    /// What ends whatever the client has begun: a COPY, a series.
+    /// Generates messages that end any COPY or extended protocol sequence in progress.
     pub fn epilogue(&mut self) -> Vec<u8> {
         self.units += 2;
         let message = [frame(b'f', b"end\0"), sync(), sync()].concat();
@@ -262,7 +267,7 @@ fn bind(portal: &str, name: &str, value: &[u8]) -> Vec<u8> {
     frame(b'B', &body)
 }
 
-/// By number: 1 is allowed, 3 is held, others are refused.
+/// Generates a FunctionCall. OID 1 is allowed, OID 3 is held, and all others are refused.
 fn function_call(choices: &mut Choices<'_>) -> Vec<u8> {
     let oid = u32::from(choices.byte() % 7).to_be_bytes();
     let arguments = choices.byte() % 3;

@@ -1,4 +1,5 @@
-//! The gate of the model: it decides as [`WordGate`] does, for each statement of a text, and keeps what it said last.
+//! The model's gate. It decides each statement of a query as [`WordGate`] does, and remembers its
+//! latest verdicts.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use writ_model::{Budget, Timestamp, Verdict};
 
 use crate::rig::{WordGate, profile, verdict};
 
-/// What was decided last of a text.
+/// The latest verdict for a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
     Allow,
@@ -34,29 +35,32 @@ impl Said {
 #[derive(Default)]
 pub struct FuzzGate {
     pub words: WordGate,
-    /// How `moody` texts are decided: nothing but the catalog or the time has to change for another verdict.
+    /// The index into `MOODS` that decides `moody` statements. It models a verdict that changes
+    /// with the catalog or the time.
     pub mood: usize,
     seen_mood: usize,
-    /// How often something changed that rulings depend on: a stamp does not come back, even where a mood does.
+    /// The number of changes to the decision inputs. It keeps a `DecisionVersion` from repeating
+    /// when a mood does.
     changes: u64,
     pub gone: bool,
     pub said: HashMap<Vec<u8>, Said>,
-    /// Texts of which anything but a refusal was said once: they may be prepared, and each Bind decides again.
+    /// Queries that at least one decision did not deny. They may be prepared, because each Bind is
+    /// decided again.
     pub preparable: HashSet<Vec<u8>>,
-    /// Texts that have to be recorded durably first.
+    /// For each query, true if its record must be durable before it is forwarded.
     pub strict: HashMap<Vec<u8>, bool>,
     pub profiles: Vec<(EncodedStatement, Vec<u8>)>,
-    /// The text that was decided, for each that may be sent in its place.
+    /// Maps the SQL that may be sent upstream to the original SQL that was decided.
     pub originals: HashMap<Vec<u8>, Vec<u8>>,
 }
 
-/// A text in the one form that all have that mean the same: what leaves for the server may be written in ASCII.
+/// Normalizes SQL to its ASCII-escaped form, because the session may escape what it sends upstream.
 pub fn plainly(text: &[u8]) -> Vec<u8> {
     let written = std::str::from_utf8(text).ok().and_then(writ_sql::in_ascii);
     written.map_or_else(|| text.to_vec(), String::into_bytes)
 }
 
-/// What has the server lock what approved texts name.
+/// The statement that locks the relations of an approved statement.
 pub const LOCKS: &str = "select locks";
 
 pub const MOODS: [&str; 3] = ["select", "deny", "hold"];
@@ -69,7 +73,8 @@ impl FuzzGate {
         }
     }
 
-    /// The ruling on a text of several statements: all that its parts do, and the worst that is said of one.
+    /// Decides a multi-statement query. Merges the statements' facts and takes the strictest
+    /// verdict.
     fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.rule(text, now)).expect("just made");

@@ -1,5 +1,5 @@
-//! The session core between a model client and a model server. The bytes choose who does what, when, and how much of it
-//! has arrived; what must hold then does not depend on that.
+//! Fuzzes the session core between a model client and a model server. The input chooses the
+//! actions, their order and how the bytes are split. The invariants must hold for every choice.
 
 mod checks;
 mod client;
@@ -20,17 +20,19 @@ use server::Server;
 use world::World;
 use writ_edge_core::EndReason;
 
-/// Things that happen in one run at most.
+/// The maximum number of steps in one run.
 const STEPS_MAX: usize = 96;
 
-/// What the run is about.
+/// The kind of run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Any messages at any time; policy depends on texts alone. The client sees what a server with that policy would say.
+    /// The client sends arbitrary messages, and policy depends only on the SQL. The client must see
+    /// what a server that enforces the policy itself would send.
     Reference,
-    /// Approvals, limits, cancels, changes of the configuration, a full spool. The client sends whole units.
+    /// Adds approvals, limits, cancel requests, configuration changes and a full spool. The client
+    /// sends whole units.
     Eventful,
-    /// As before, and both sides may say anything.
+    /// Like `Eventful`, but both sides may also violate the protocol.
     Rogue,
 }
 
@@ -65,17 +67,20 @@ pub fn session(data: &[u8]) {
     }
 }
 
-/// Whether there was an error, and a text whose ruling depends on what had been sent before, whether the server ignored it or
-/// not: one that ends a transaction and reads on is refused where names may change half way, and EXECUTE is refused of what
-/// nobody prepared (E2). What is sent behind an error depends on the pieces.
+/// Returns true if the run had both an error and a statement whose decision depends on earlier
+/// messages. The messages sent after an error depend on how the input is split, so such runs cannot
+/// be compared.
+///
+/// There are two such statements (E2). One that ends a transaction and then reads is refused if
+/// name resolution may change midway. EXECUTE is refused if the statement was never prepared.
 fn rules_by_what_was_sent(world: &World, client: &Client) -> bool {
     let depends = |line: &String| line.contains("end ") || line.contains("execute ");
     let failed = |line: &String| line.starts_with('E');
     shown(&world.seen).iter().any(failed) && shown(&client.sent).iter().any(depends)
 }
 
-/// What the client saw. Behind an error of an eventful run every error is as good as another: a statement that the server
-/// ignores or refuses by itself is refused by policy where the answer before it had come already.
+/// Returns the messages that the client received. In an eventful run, all errors after the first
+/// compare as equal: depending on timing, either the policy or the server rejects a statement.
 fn answers(world: &World, mode: Mode) -> Vec<String> {
     let mut failed = false;
     let mut line = |line: String| {
@@ -87,13 +92,14 @@ fn answers(world: &World, mode: Mode) -> Vec<String> {
     shown(&world.seen).into_iter().map(&mut line).collect()
 }
 
-/// What the server was sent but for Flush, which is asked for where an answer is waited for and changes nothing else:
-/// whether it had come already depends on the pieces.
+/// Returns the messages sent to the server, except Flush. The session sends Flush only while it
+/// awaits a reply, which depends on how the input is split.
 fn lasting(sent: &[u8]) -> Vec<String> {
     shown(sent).into_iter().filter(|line| !line.starts_with("H ")).collect()
 }
 
-/// The records of one kind in their order: whether an answer had come before the next statement did depends on the pieces.
+/// Returns the intents and the outcomes separately, each in order. Their interleaving depends on
+/// how the input is split.
 fn recorded(world: &World) -> (Vec<&String>, Vec<&String>) {
     world.journal.lines.iter().partition(|line| line.starts_with("intent"))
 }
@@ -157,7 +163,7 @@ fn step(mode: Mode, world: &mut World, client: &mut Client, choices: &mut Choice
     }
 }
 
-/// What happens around a session.
+/// Injects an external event, such as a cancel request or a configuration change.
 fn event(world: &mut World, choices: &mut Choices<'_>) {
     match choices.below(12) {
         0..=2 => {
@@ -183,7 +189,7 @@ fn event(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// What nobody should say.
+/// Injects arbitrary bytes or frames from the client or the server.
 fn rogue(world: &mut World, choices: &mut Choices<'_>) {
     let tags = b"12345CDEGHIKNRSTVZcdnstvQPBFfX\0\xff";
     let tag = choices.one_of(tags);
@@ -197,7 +203,7 @@ fn rogue(world: &mut World, choices: &mut Choices<'_>) {
     }
 }
 
-/// Nothing is on its way any more.
+/// Checks the invariants that hold once no message is in flight.
 fn at_rest(mode: Mode, world: &World) {
     let ended = world.session.ended();
     Checks::outcomes(&world.journal, ended.is_some() || mode != Mode::Rogue);
@@ -225,7 +231,8 @@ fn at_rest(mode: Mode, world: &World) {
     }
 }
 
-/// Frames to compare and to read; what comes at any time left out, and of errors only their code.
+/// Formats frames for comparison and display. Omits asynchronous messages, and reduces errors to
+/// their SQLSTATE.
 pub fn shown(bytes: &[u8]) -> Vec<String> {
     let (frames, rest) = wire::split_off(bytes);
     let mut all: Vec<String> = frames
@@ -243,7 +250,7 @@ pub fn shown(bytes: &[u8]) -> Vec<String> {
     all
 }
 
-/// The client sees what a server would say that has the policy itself.
+/// Checks that the client received what a server that enforces the policy itself would send.
 fn like_the_reference(world: &World, client: &Client) {
     let reference = Server::new(true);
     let mut reference = if world.lease.is_some() { reference.shared() } else { reference };
@@ -267,7 +274,7 @@ fn like_the_reference(world: &World, client: &Client) {
     assert!(own.iter().all(|line| line.starts_with("E ")), "{own:?} after {same} of {want:?}");
 }
 
-/// One ReadyForQuery for each unit, no more and no less.
+/// Checks that each unit got exactly one ReadyForQuery, unless the session ended first.
 fn each_unit_is_answered(world: &World, client: &Client) {
     let ready = shown(&world.seen).iter().filter(|line| line.starts_with('Z')).count();
     if world.session.ended().is_none() {

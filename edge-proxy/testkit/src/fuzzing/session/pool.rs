@@ -1,4 +1,5 @@
-//! Sessions of one principal that share connections: each client sees what it would see with a connection of its own.
+//! Fuzzes pooled sessions of one principal. Each client must see what it would see on a dedicated
+//! connection.
 
 use writ_edge_core::EndReason;
 
@@ -9,7 +10,7 @@ use super::{
 };
 use crate::fuzzing::choices::Choices;
 
-/// Sessions of one run.
+/// The number of sessions in one run.
 const SESSIONS: usize = 3;
 
 type Pair = (World, Client);
@@ -18,12 +19,12 @@ pub fn pooling(data: &[u8]) {
     share(data, Fault::Nothing);
 }
 
-/// A pool that forgets what sessions prepared in its connections.
+/// Runs the target with a faulty pool that forgets its connections' prepared statements.
 pub fn forgetful(data: &[u8]) {
     share(data, Fault::Forgets);
 }
 
-/// A pool that gives on what its sessions did not give back.
+/// Runs the target with a faulty pool that reuses connections which sessions did not release.
 pub fn leaky(data: &[u8]) {
     share(data, Fault::Leaks);
 }
@@ -63,7 +64,7 @@ fn share(data: &[u8], fault: Fault) {
     assert!(shelf.borrow().is_quiet(), "a connection that somebody waits for, or has");
 }
 
-/// Every client says goodbye, and everybody who waits gets a connection in turn.
+/// Terminates every client, and gives each waiting session a connection in turn.
 fn finish(pairs: &mut [Pair]) {
     for (world, client) in pairs.iter_mut() {
         world.journal.full = false;

@@ -1,4 +1,4 @@
-//! What the model server does for each text.
+//! Translates each statement into the model server's actions.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use writ_edge_core::catalog::{
 use super::words::{number, word};
 use crate::rig::{NAMES, frame};
 
-/// One thing that the server does for a statement.
+/// One step of the server's execution of a statement.
 #[derive(Debug, Clone)]
 pub enum Act {
     /// A statement begins, in a transaction that may have failed.
@@ -19,7 +19,7 @@ pub enum Act {
     Row(Vec<u8>),
     CopyIn,
     Fail(&'static str),
-    /// The command tag; empty: what follows has its own.
+    /// Completes a statement with this command tag. The tag is empty if a later action sends it.
     Done(Vec<u8>, Change),
     Suspend(Vec<u8>, VecDeque<Act>),
     EndPortal,
@@ -27,7 +27,7 @@ pub enum Act {
     Ready,
 }
 
-/// What a completed statement changes.
+/// The effect of a completed statement on the connection's state.
 #[derive(Debug, Clone)]
 pub enum Change {
     None,
@@ -43,7 +43,7 @@ pub enum Change {
     ClosePortal(Vec<u8>),
 }
 
-/// A description of one text column that comes from nowhere that is known.
+/// Returns a RowDescription of one text column with no source table.
 fn description() -> Vec<u8> {
     let column = [&b"\0\x01c\0"[..], &[0; 6], &25_u32.to_be_bytes(), &[0; 8]].concat();
     frame(b'T', &column)
@@ -58,7 +58,7 @@ fn row(values: &[&[u8]]) -> Act {
     Act::Row(frame(b'D', &body))
 }
 
-/// A Query's whole text.
+/// Returns the actions for a simple Query.
 pub fn simple(text: &[u8]) -> VecDeque<Act> {
     let shown = String::from_utf8_lossy(text).into_owned();
     if shown.trim().is_empty() {
@@ -78,7 +78,7 @@ pub fn simple(text: &[u8]) -> VecDeque<Act> {
     acts
 }
 
-/// A portal's.
+/// Returns the actions for a portal.
 pub fn extended(text: &[u8]) -> VecDeque<Act> {
     let shown = String::from_utf8_lossy(text).into_owned();
     if text.is_empty() {
@@ -93,7 +93,7 @@ pub fn extended(text: &[u8]) -> VecDeque<Act> {
     acts_of(&shown)
 }
 
-/// Whether Parse takes it.
+/// Returns true if Parse accepts `text`: it is empty or a single known statement.
 pub fn is_one(text: &[u8]) -> bool {
     let shown = String::from_utf8_lossy(text);
     let several = shown.contains(';') || word(&shown) == "end";
@@ -107,18 +107,18 @@ pub fn ends_transaction(text: &[u8]) -> bool {
     )
 }
 
-/// What the gateway puts around a question in a transaction.
+/// Returns true for the savepoint commands that wrap an internal query in a transaction.
 fn is_mark(text: &str) -> bool {
     matches!(text, SET_MARK | BACK_TO_MARK | DROP_MARK)
 }
 
-/// What is asked for what names mean, and in which encoding the server reads.
+/// Returns the result row of the name resolution query, with this client encoding.
 pub fn names(encoding: &str) -> Act {
     let [names @ .., _] = NAMES;
     row(&[&names[..], &[encoding.as_bytes()]].concat())
 }
 
-/// Questions of the gateway's own.
+/// Returns the result row if `text` is one of the gateway's internal queries.
 fn answer(text: &str) -> Option<Act> {
     if text == NAMES_QUERY {
         return Some(names("UTF8"));
@@ -167,7 +167,7 @@ fn is_known(statement: &str) -> bool {
     ROWS.contains(&word(statement)) || others.contains(&word(statement))
 }
 
-/// A RowDescription, where a statement has one.
+/// Returns the statement's RowDescription, if it has one.
 pub fn described(text: &[u8]) -> Option<Vec<u8>> {
     let shown = String::from_utf8_lossy(text);
     (ROWS.contains(&word(&shown)) || answer(&shown).is_some()).then(description)
@@ -213,7 +213,8 @@ fn acts_of(statement: &str) -> VecDeque<Act> {
     }
 }
 
-/// One value: what it is of, and a secret where the results of the statement are screened.
+/// Returns a value that identifies its statement and row. It contains the secret if the statement's
+/// results are screened.
 fn value(statement: &str, at: usize) -> Vec<u8> {
     let secret = if statement.contains("screened") { " SECRETS" } else { "" };
     format!("{}.{at}{secret}\n", number(statement)).into_bytes()

@@ -1,6 +1,8 @@
-//! A model of PostgreSQL's side of the protocol: it answers what it has really been sent, message by message, and sends
-//! when the server would. With `refuses`, policy is applied by the server itself: the reference that a session through the
-//! gateway has to look like.
+//! A model of PostgreSQL's side of the protocol. It processes messages one at a time, and flushes
+//! when PostgreSQL would.
+//!
+//! With `refuses` set, the model enforces the policy itself. It is then the reference that a
+//! session through the gateway must match.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -17,23 +19,24 @@ pub struct Portal {
     pub text: Vec<u8>,
     /// The prepared statement that it was bound from.
     name: Vec<u8>,
-    /// What is left to do; `None`: it has run to its end.
+    /// The remaining actions, or `None` if the portal has run to completion.
     left: Option<VecDeque<Act>>,
 }
 
-/// One text that ran.
+/// A statement that the server executed.
 #[derive(Debug)]
 pub struct Executed {
     pub text: Vec<u8>,
-    /// Where in the bytes that the server was sent its message ends.
+    /// The end offset of the statement's message in the server's input.
     pub at: usize,
-    /// FETCH and EXECUTE run what was prepared or bound before.
+    /// True if FETCH or EXECUTE ran the statement.
     pub indirect: bool,
     /// The prepared statement that an Execute ran.
     pub name: Option<Vec<u8>>,
 }
 
-/// How the server reads texts. A change holds at once, goes with its transaction, and is told before ReadyForQuery.
+/// The `client_encoding` state. A change applies immediately, is rolled back with its transaction,
+/// and is reported before ReadyForQuery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Reads {
     now: &'static str,
@@ -51,12 +54,12 @@ impl Default for Reads {
 pub struct Server {
     reads: Reads,
     inbox: Vec<u8>,
-    /// How many bytes of what was sent are dealt with.
+    /// The number of input bytes processed.
     taken: usize,
     work: VecDeque<Act>,
-    /// The work is a simple query's: it ends in ReadyForQuery, whatever happens.
+    /// True while running a simple query, which always ends with ReadyForQuery.
     simple: bool,
-    /// How many rows the Execute that runs may still return.
+    /// The row limit of the current Execute.
     limit: Option<u32>,
     running: Option<Vec<u8>>,
     copying: bool,
@@ -67,16 +70,17 @@ pub struct Server {
     skipping: bool,
     statements: HashMap<Vec<u8>, Vec<u8>>,
     portals: HashMap<Vec<u8>, Portal>,
-    /// What SQL's PREPARE made.
+    /// The statements prepared with SQL PREPARE, by name.
     prepared: HashMap<Vec<u8>, Vec<u8>>,
     pub executed: Vec<Executed>,
-    /// Messages of the extended protocol came since the last ReadyForQuery.
+    /// True if extended protocol messages have arrived since the last ReadyForQuery.
     in_series: bool,
-    /// A statement changed what later ones meet in the connection.
+    /// True if a statement changed session state that later statements would see.
     dirty: bool,
     pub refuses: bool,
-    /// In a transaction that has failed no statement is described, whether it has a result or not: what a client of a shared
-    /// connection sees that lacks a statement (docs/concepts/pooling.md).
+    /// If true, Describe of any statement fails in a failed transaction, even if it returns no
+    /// rows. A pooled client sees this when its connection lacks the statement
+    /// (docs/concepts/pooling.md).
     shared: bool,
     pub closed: bool,
 }
@@ -86,7 +90,7 @@ impl Server {
         Self { refuses, ..Self::default() }
     }
 
-    /// A connection that sessions share, or what a session with one has to look like.
+    /// Makes this server a pooled connection, or the reference for a pooled session.
     pub fn shared(self) -> Self {
         Self { shared: true, ..self }
     }
@@ -95,7 +99,7 @@ impl Server {
         self.inbox.extend_from_slice(bytes);
     }
 
-    /// What was flushed and not read yet.
+    /// Returns the bytes that were flushed but not yet read.
     pub fn flushed(&self) -> &[u8] {
         &self.wire
     }
@@ -108,7 +112,7 @@ impl Server {
         self.wire.append(&mut self.out);
     }
 
-    /// A notice, a parameter's status or a notification, between two messages.
+    /// Sends a notice, parameter status or notification between two messages.
     pub fn says(&mut self, frame: &[u8]) {
         if !self.closed {
             self.out.extend_from_slice(frame);
@@ -116,7 +120,7 @@ impl Server {
         }
     }
 
-    /// A cancel request has come. Behind a statement's last answer there is nothing to cancel any more.
+    /// Handles a cancel request. It has no effect after a statement's last reply.
     pub fn cancel(&mut self) {
         let over = |act: &Act| matches!(act, Act::EndPortal | Act::EndImplicit | Act::Ready);
         if self.copying || !self.work.iter().all(over) {
@@ -124,7 +128,7 @@ impl Server {
         }
     }
 
-    /// What of one session the next one would meet in the connection; `None`: nothing.
+    /// Describes the leftover state that the next session would find on this connection, if any.
     pub fn left(&self) -> Option<&'static str> {
         let asked = |bytes: &[u8]| {
             let (frames, rest) = wire::split_off(bytes);
@@ -145,13 +149,14 @@ impl Server {
         all.into_iter().find_map(|(is_left, what)| is_left.then_some(what))
     }
 
-    /// From here on messages are counted after the first `sent` bytes of a session.
+    /// Processes pending input, then counts message offsets from `sent`, the number of bytes that
+    /// the session has already sent.
     pub fn count_from(&mut self, sent: usize) {
         while self.step() {}
         self.taken = sent;
     }
 
-    /// Does one thing. Returns whether there was something to do.
+    /// Performs one action or processes one message. Returns false if there was nothing to do.
     pub fn step(&mut self) -> bool {
         if self.closed {
             return false;
@@ -210,7 +215,7 @@ impl Server {
         }
     }
 
-    /// The connection is lost with the protocol.
+    /// Reports a protocol violation and closes the connection.
     fn fatal(&mut self) {
         self.out.extend(error("08P01"));
         self.flush();
@@ -231,7 +236,7 @@ impl Server {
         }
     }
 
-    /// The text that bytes are to this server, as it reads them.
+    /// Decodes `bytes` from the current client encoding.
     fn text(&self, bytes: &[u8]) -> Vec<u8> {
         let charset = Charset::named(self.reads.now).expect("an encoding");
         charset.read(bytes).expect("characters").into_owned()
@@ -253,7 +258,7 @@ impl Server {
         self.flush();
     }
 
-    /// What was done outside of a transaction is one by itself.
+    /// Ends the implicit transaction, unless a transaction block is open.
     fn end_implicit(&mut self) {
         if !self.open {
             self.portals.clear();
@@ -261,7 +266,7 @@ impl Server {
         }
     }
 
-    /// What policy says, where this server is asked for it.
+    /// Returns the SQLSTATE with which policy refuses `text`, if this server enforces policy.
     fn refused(&self, text: &[u8], runs: bool) -> Option<&'static str> {
         if !self.refuses {
             return None;
@@ -395,7 +400,7 @@ impl Server {
         }
     }
 
-    /// A portal gives so many rows, and keeps the rest.
+    /// Suspends the portal at the row limit, and keeps its remaining actions.
     fn suspend_at_limit(&mut self, name: &[u8]) {
         let limit = self.limit.unwrap_or(0) as usize;
         let is_row = |act: &Act| matches!(act, Act::Row(_));

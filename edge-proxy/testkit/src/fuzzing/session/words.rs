@@ -1,5 +1,6 @@
-//! The language of the model's statements: a text is one or more `WORD NUMBER …`, separated by semicolons. The number
-//! tells one text from another, and says what an approver or the planner answers.
+//! The model's statement language. A query is one or more `WORD NUMBER …` statements, separated by
+//! semicolons. The number identifies the statement, and determines the approver's answer and the
+//! planner's estimate.
 
 /// The number in a statement.
 pub fn number(statement: &str) -> usize {
@@ -10,24 +11,24 @@ pub fn word(statement: &str) -> &str {
     statement.split(' ').next().unwrap_or_default()
 }
 
-/// Whether the approver of this statement agrees, and the planner expects few rows.
+/// Returns true if the approver grants this statement and the planner estimates few rows.
 pub fn is_lucky(statement: &str) -> bool {
     number(statement).is_multiple_of(2)
 }
 
-/// The SQLSTATE with which policy refuses a text, in the end, where nothing but the text decides: at once, or when it is
-/// about to run.
+/// The final policy outcome of a query whose verdict depends only on its text. `Refused` holds the
+/// SQLSTATE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Runs,
     Refused(&'static str),
-    /// It may be prepared, and its Execute is refused.
+    /// The query may be prepared, but its Execute is refused.
     Unapproved,
 }
 
 pub const APPROVAL_ENDED: &str = "57014";
 
-/// Whether the gate takes a text for one that may end a transaction.
+/// Returns true if the gate considers that `text` may end a transaction.
 pub fn ends_transaction(text: &str) -> bool {
     matches!(word(text), "commit" | "rollback" | "end" | "remake" | "uncover")
 }
@@ -45,7 +46,7 @@ pub fn fate(text: &str) -> Fate {
     refused.or(unapproved).copied().unwrap_or(Fate::Runs)
 }
 
-/// Whether one approver decides on the whole text, and how: by its first statement that has to be approved.
+/// Returns true if the approver grants the query. One answer covers all of its statements.
 pub fn is_approved(text: &str) -> bool {
     fate(text) == Fate::Runs
 }

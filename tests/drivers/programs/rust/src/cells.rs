@@ -1,4 +1,4 @@
-//! The cells' texts, and one JSON line for each cell.
+//! The inputs and output of the driver matrix. Each test case, or cell, prints one line of JSON.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -7,19 +7,19 @@ use serde_json::{Value, json};
 /// Any error.
 pub type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-/// What `cells.json` says.
+/// The contents of `cells.json`.
 pub struct Cells {
-    /// Statements that a session begins with.
+    /// Statements that run at the start of a session.
     pub setup: Vec<String>,
-    /// Types, and values of each as text.
+    /// Type names, each with sample values in text format.
     pub types: Vec<(String, Vec<String>)>,
-    /// Statements that fail, and what they are called.
+    /// The name and SQL of each statement that must fail.
     pub errors: Vec<(String, String)>,
-    /// How often a prepared statement is used.
+    /// The number of executions of a prepared statement.
     pub many: i32,
-    /// How many parameters a statement has at most.
+    /// The largest number of parameters in one statement.
     pub parameters: i32,
-    /// A text of 5 MB.
+    /// A 5 MB string.
     pub big: String,
 }
 
@@ -47,29 +47,29 @@ fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// Prints a cell.
+/// Prints the result of a cell.
 pub fn put(group: &str, cell: &str, result: Value) {
     println!("{}", json!({ "group": group, "cell": cell, "result": result }));
 }
 
-/// Prints a cell for something that the driver cannot.
+/// Prints that the driver does not support a cell.
 pub fn unsupported(group: &str, cell: &str, why: &str) {
     println!("{}", json!({ "group": group, "cell": cell, "unsupported": why }));
 }
 
-/// Bytes as words; none for NULL.
+/// Returns `bytes` as a hex string, or JSON null for SQL NULL.
 pub fn hex(bytes: Option<&[u8]>) -> Value {
     bytes.map_or(Value::Null, |b| b.iter().map(|n| format!("{n:02x}")).collect::<String>().into())
 }
 
-/// A long value in short.
+/// Returns the length and hash of a long value.
 pub fn digest(bytes: &[u8]) -> Value {
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     format!("{} {:016x}", bytes.len(), hasher.finish()).into()
 }
 
-/// Lines for COPY.
+/// Returns `rows` rows in COPY text format.
 pub fn lines(rows: i32) -> Vec<u8> {
     let line = |n: i32| {
         format!("{n}\t{}\t{}\n", if n % 3 == 0 { "\\N" } else { "x漢" }, f64::from(n) / 4.0)

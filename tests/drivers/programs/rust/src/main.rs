@@ -1,4 +1,5 @@
-//! The driver matrix: tokio-postgres and sqlx. Arguments: which one, the file of the cells, a libpq URL.
+//! Runs the driver matrix for tokio-postgres or sqlx. The arguments are the driver's name, the path
+//! of `cells.json` and a libpq URL.
 
 mod cells;
 mod on_sqlx;

@@ -1,4 +1,5 @@
-//! sqlx: its prepared statements speak the binary format, `raw_sql` the text format.
+//! The driver matrix for sqlx. Its prepared statements use the binary format, and `raw_sql` uses
+//! the text format.
 
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ use sqlx::{
 
 use crate::cells::{Cells, FORMATS, Failed, digest, hex, lines, put, unsupported};
 
-/// A value as its bytes are sent, and its type.
+/// A value's type and raw wire bytes.
 struct Raw(PgTypeInfo, Option<Vec<u8>>);
 
 impl Type<Postgres> for Raw {

@@ -1,4 +1,5 @@
-//! tokio-postgres, which prepares each statement and speaks the binary format; many statements at once go as a pipeline.
+//! The driver matrix for tokio-postgres. It prepares every statement, uses the binary format, and
+//! pipelines concurrent statements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::cells::{Cells, FORMATS, Failed, digest, hex, lines, put, unsupported};
 
-/// A value as its bytes are sent.
+/// A value's raw wire bytes.
 #[derive(Debug)]
 struct Raw(Option<Vec<u8>>);
 
@@ -63,7 +64,7 @@ fn or_failure<T: Into<Value>>(result: Result<T, Error>) -> Value {
     result.map_or_else(|e| failure(&e), Into::into)
 }
 
-/// A session, what it hears beside answers, and how to cancel in it.
+/// A connection, its asynchronous messages, and the address and TLS settings for cancel requests.
 struct Session {
     client: Client,
     heard: mpsc::UnboundedReceiver<Value>,
@@ -84,7 +85,8 @@ fn tls(root: &str) -> Result<MakeRustlsConnect, Failed> {
     Ok(MakeRustlsConnect::new(config))
 }
 
-/// The driver knows neither `verify-full` nor `sslrootcert`.
+/// Connects to `url`. Handles `verify-full` and `sslrootcert` itself, because the driver supports
+/// neither.
 async fn connect(url: &str) -> Result<Session, Failed> {
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
     let root = query.split('&').find_map(|p| p.strip_prefix("sslrootcert="));
@@ -182,7 +184,7 @@ async fn types(client: &Client, cells: &Cells) {
     put("large values", "10,000 parameters", or_failure(numbers(client, &text, &values).await));
 }
 
-/// The driver's own types.
+/// Tests the driver's native type conversions.
 async fn typed(client: &Client) {
     let text = "SELECT $1::int2, $2::int4, $3::int8, $4::float4, $5::float8, $6::text, $7::bytea, $8::bool, $9::uuid, $10::jsonb, \
                 $11::timestamptz, $12::date, $13::int4[], $14::int4";
@@ -361,8 +363,9 @@ async fn copies(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns when the server has closed the request's connection, which the driver does not wait for. PostgreSQL signals the session's
-/// process and then its group: until then the second signal may hit a later statement.
+/// Sends a cancel request and waits until the server closes that connection, which the driver does
+/// not do. PostgreSQL signals the backend and then its process group, so the second signal could
+/// otherwise hit a later statement.
 async fn cancel(session: &Session) -> Result<(), Failed> {
     let ((host, port), token) = (&session.server, session.client.cancel_token());
     let socket = std::net::TcpStream::connect((host.as_str(), *port))?;

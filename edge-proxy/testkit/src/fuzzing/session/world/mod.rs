@@ -1,4 +1,5 @@
-//! A session between a model client and a model server, with everything that the shell would do for it.
+//! A session between a model client and a model server, with a simulation of the I/O shell that
+//! carries out its effects.
 
 mod sharing;
 
@@ -20,7 +21,7 @@ use crate::fuzzing::choices::Choices;
 use sharing::Lease;
 pub use sharing::{Fault, Shelf};
 
-/// One intent.
+/// An intent record.
 pub struct Intent {
     pub seq: u64,
     pub id: String,
@@ -28,14 +29,14 @@ pub struct Intent {
     pub profile: EncodedStatement,
 }
 
-/// Records in memory.
+/// An in-memory journal.
 #[derive(Default)]
 pub struct Log {
     pub seq: u64,
     pub full: bool,
     pub intents: Vec<Intent>,
     pub outcomes: HashMap<String, usize>,
-    /// Everything, as it was written.
+    /// One line per record, in the order written.
     pub lines: Vec<String>,
 }
 
@@ -64,7 +65,7 @@ impl Journal for Log {
     }
 }
 
-/// What the session wants done and nobody has done yet.
+/// Effects that the session has requested and that are still pending.
 #[derive(Default)]
 pub struct Todo {
     pub sync: Option<u64>,
@@ -92,13 +93,13 @@ pub struct World {
     pub durable: u64,
     pub todo: Todo,
     pub checks: Checks,
-    /// Bytes come in pieces of this size.
+    /// The chunk size in which bytes reach the session.
     piece: usize,
     server_gone: bool,
-    /// The client has said all it had to say.
+    /// True once the client has closed its sending side.
     pub eof: bool,
     arriving: bool,
-    /// Where connections are shared: those of all, and whether the session has one.
+    /// The session's pool state, or `None` if it has a dedicated connection.
     pub lease: Option<Lease>,
 }
 
@@ -136,7 +137,7 @@ impl World {
         }
     }
 
-    /// Has the session do something, and carries out what it wants, as the shell does.
+    /// Calls `f` on the session, then processes its effects and buffered input as the shell does.
     pub fn with(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>)) {
         self.step(f);
         self.work();
@@ -230,7 +231,7 @@ impl World {
         self.checks.executed(self.session.gate_mut(), &self.said, &executed);
     }
 
-    /// The client sends; nothing of it has reached the gateway yet.
+    /// Queues bytes from the client. They do not reach the session yet.
     pub fn client_sends(&mut self, bytes: &[u8]) {
         if self.eof {
             return;
@@ -239,7 +240,7 @@ impl World {
         self.client_wire.extend_from_slice(bytes);
     }
 
-    /// So many bytes of the client reach the gateway.
+    /// Delivers up to `count` queued client bytes to the session.
     pub fn deliver_from_client(&mut self, count: usize) {
         let bytes: Vec<u8> = self.client_wire.drain(..count.min(self.client_wire.len())).collect();
         let mut pieces = bytes.chunks(self.piece).peekable();
@@ -250,7 +251,7 @@ impl World {
         }
     }
 
-    /// So many bytes of the server do.
+    /// Delivers up to `count` flushed server bytes to the session.
     pub fn deliver_from_server(&mut self, count: usize) {
         let bytes = self.server.read(count.min(self.server.flushed().len()));
         for piece in bytes.chunks(self.piece) {
@@ -259,7 +260,7 @@ impl World {
         }
     }
 
-    /// Bytes that no real server would send.
+    /// Delivers arbitrary bytes as if the server had sent them.
     pub fn deliver_from_nowhere(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(self.piece) {
             self.upstream_inbox.extend_from_slice(piece);
@@ -275,7 +276,7 @@ impl World {
         }
     }
 
-    /// The record is durable as far as it is written.
+    /// Marks all written records as durable, and notifies the session.
     pub fn durable(&mut self) {
         self.todo.sync = None;
         self.durable = self.journal.seq;
@@ -285,7 +286,7 @@ impl World {
         assert!(self.session.awaits_durable().is_none_or(|next| next > seq));
     }
 
-    /// What was asked for first is answered.
+    /// Completes the oldest pending effect of the kind that `which` selects.
     pub fn answer(&mut self, which: usize) {
         match which % 6 {
             0 if self.todo.sync.is_some() => self.durable(),
@@ -326,7 +327,8 @@ impl World {
         }
     }
 
-    /// News that nobody asked for, late, twice or of another statement.
+    /// Delivers an unsolicited approval update: a late one, a duplicate, or one for another
+    /// statement.
     pub fn stray_news(&mut self, choices: &mut Choices<'_>) {
         let number = u64::from(choices.byte() % 8);
         let news = match choices.below(4) {
@@ -352,7 +354,7 @@ impl World {
         self.with(|s, cx| s.on_upstream_closed(cx));
     }
 
-    /// Everything that is on its way arrives and is answered, until nothing moves any more.
+    /// Delivers all messages and completes all effects until there is no more progress.
     pub fn settle(&mut self) {
         const ROUNDS_MAX: usize = 10_000;
         let mut quiet = 0;
@@ -377,7 +379,7 @@ impl World {
         panic!("it does not come to rest");
     }
 
-    /// What of the client's bytes is not dealt with.
+    /// Returns the client bytes that the session has not consumed.
     pub fn waiting(&self) -> &[u8] {
         &self.client_inbox
     }
@@ -387,7 +389,7 @@ impl World {
     }
 }
 
-/// What happened, where something does not hold.
+/// Prints the session's history if a check panics.
 impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -1,4 +1,5 @@
-//! Connections that sessions share, as the shell's pool has them: who has which, and what is met in one.
+//! A model of the connection pool. It tracks which session holds each connection, and checks for
+//! leftover state.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,23 +10,23 @@ use writ_edge_core::{BackendStatements, Session};
 use super::{FuzzGate, Server, World};
 use crate::fuzzing::wire;
 
-/// What is done wrong on purpose, to see whether it is noticed.
+/// A fault injected to check that the model detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Nothing,
-    /// What sessions prepared in a connection is forgotten when it is given on.
+    /// A connection's prepared statements are forgotten when it is reused.
     Forgets,
-    /// A connection is given on although its session did not give it back.
+    /// A connection is reused although its session did not release it.
     Leaks,
 }
 
-/// A connection that nobody uses.
+/// An idle connection.
 struct Idle {
     server: Server,
     backend: BackendStatements,
 }
 
-/// All connections to the database.
+/// The pool of connections to the database.
 pub struct Shelf {
     idle: Vec<Idle>,
     open: usize,
@@ -40,12 +41,12 @@ impl Shelf {
         Rc::new(RefCell::new(shelf))
     }
 
-    /// Whether every connection that is open is back, and nobody waits for one.
+    /// Returns true if every open connection is idle and no session is waiting.
     pub fn is_quiet(&self) -> bool {
         (self.open, self.waiting) == (self.idle.len(), 0)
     }
 
-    /// A connection, where there is one or another one may be made.
+    /// Takes an idle connection, or opens a new one if the limit allows.
     fn take(&mut self, which: usize) -> Option<Idle> {
         while !self.idle.is_empty() {
             let idle = self.idle.remove(which % self.idle.len());
@@ -63,16 +64,16 @@ impl Shelf {
     }
 }
 
-/// One session's part in it.
+/// One session's handle to the pool.
 pub struct Lease {
     shelf: Rc<RefCell<Shelf>>,
     connected: bool,
     waits: bool,
-    /// How much the client had seen when the session got its connection.
+    /// The number of bytes that the client had received when the session acquired its connection.
     seen: usize,
 }
 
-/// Nobody is there.
+/// Returns a closed server, the placeholder for a session without a connection.
 fn nobody() -> Server {
     let mut server = Server::new(false);
     server.closed = true;
@@ -107,7 +108,7 @@ impl World {
         lease.shelf.borrow_mut().waiting += 1;
     }
 
-    /// Gives the session the connection that it waits for, where there is one.
+    /// Attaches a connection if the session is waiting and one is available.
     pub fn connect(&mut self, which: usize) {
         let Some(lease) = self.lease.as_mut().filter(|lease| lease.waits) else { return };
         let mut shelf = lease.shelf.borrow_mut();
@@ -122,7 +123,8 @@ impl World {
         self.with(|s, _| s.attach(backend, &SessionNames::default(), "UTF8"));
     }
 
-    /// Gives the connection back where the session does, and closes it where the session is over.
+    /// Returns the connection to the pool if the session detaches, or closes it if the session has
+    /// ended.
     pub(super) fn release(&mut self) {
         if self.session.ended().is_some() {
             self.stop_waiting();
