@@ -37,7 +37,7 @@ B62 = string.ascii_letters + string.digits
 
 
 class Maker:
-    """One seeded source of everything."""
+    """A seeded generator for all values."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -68,7 +68,7 @@ class Maker:
             value = draw()
             if valid(value):
                 return value
-        raise SystemExit("no valid value was drawn")
+        raise SystemExit("could not generate a valid value")
 
     def day(self, first, last, form):
         year = self.random.randrange(first, last + 1)
@@ -77,7 +77,7 @@ class Maker:
 
 
 def national_ids(m):
-    """(what, maker, column names): drawn until an independent implementation accepts them."""
+    """Returns (kind, generator, column names). Values are drawn until python-stdnum accepts them."""
 
     def stdnum(country, name, draw, write=None):
         module = get_cc_module(country, name)
@@ -195,7 +195,7 @@ def hashes(m):
 
 
 def look_alikes(m):
-    """(what, type, maker, column names): nothing here is personal."""
+    """Returns (kind, type, generator, column names) for data that is not personal."""
     us = m.fake("en_US")
     hexa = "0123456789abcdef"
     counter = iter(range(10_000_000, 99_999_999))
@@ -280,7 +280,7 @@ def look_alikes(m):
 
 
 def structured(m, locales, domains):
-    """(what, label, type, maker, column names)."""
+    """Returns (kind, label, type, generator, column names)."""
     us = m.fake("en_US")
     found = []
     for locale in locales:
@@ -321,7 +321,7 @@ def structured(m, locales, domains):
         ("nhs number", "health.record", "text", lambda: m.until(get_cc_module("gb", "nhs").is_valid, lambda: m.number(10)), ["nhs_number"]),
         ("emails in an array", "pii.email", "_text", lambda: "{" + us.email() + "," + us.email() + "}", ["emails"]),
     ]
-    # Only a name tells these: they are not asked for under neutral names.
+    # Only the column name identifies these kinds, so they are not tested under neutral names.
     named = [
         ("latitude", "pii.location", "float8", lambda: str(us.latitude()), ["latitude", "lat"]),
         ("longitude", "pii.location", "numeric", lambda: str(us.longitude()), ["longitude", "lng"]),
@@ -356,7 +356,7 @@ def people(m, locales):
 
 
 def texts(m):
-    """Texts with one find, and texts without: (text, what is in it or None)."""
+    """Generates texts with one sensitive value or none, as (text, kind or None)."""
     us = m.fake("en_US")
     keys = {what: make for what, make, _ in secrets(m)}
     ids = {what: make for what, _, make, _ in national_ids(m)}

@@ -1,7 +1,7 @@
 """Runs Presidio on the data of classify_data.py, for a comparison in one run.
 
-A column gets the tag of most of its values, where at least half of them have one: so Presidio's own tool for tables does
-it. Usage: classify_presidio.py DIRECTORY MODEL
+A column gets the most common tag of its values if at least half of them have a tag, as in Presidio's own tool for tables.
+Usage: classify_presidio.py DIRECTORY MODEL
 """
 
 import json
@@ -28,7 +28,7 @@ TAGS = {
 
 
 class Loaded(SpacyNlpEngine):
-    """A model that is loaded already."""
+    """An NLP engine for a model that is already loaded."""
 
     def __init__(self, model):
         super().__init__(ner_model_configuration=NerModelConfiguration())
@@ -37,7 +37,7 @@ class Loaded(SpacyNlpEngine):
 
 def main():
     directory, name = sys.argv[1], sys.argv[2]
-    # The list of top-level domains that comes with the package: no look-ups on the network while measuring.
+    # Use the bundled list of top-level domains, to avoid network requests during the measurement.
     tldextract.tldextract.TLD_EXTRACTOR = tldextract.TLDExtract(suffix_list_urls=())
     model = spacy.blank("en") if name == "blank" else __import__(name).load()
     analyzer = AnalyzerEngine(nlp_engine=Loaded(model), supported_languages=["en"])

@@ -1,6 +1,8 @@
-"""A connection for each query, as clients without a pool have it: logs in, asks, leaves, without TLS, with a full handshake each time,
-and with sessions resumed. Used by loadtest/connects: DATABASE SECONDS ROUNDS, and NAME PID PORT USER PASSWORD of each server, which
-are measured in turn; the last one's figures are compared with the first one's. Prints Markdown."""
+"""The client of loadtest/connects. Opens one connection per query: without TLS, with a full handshake, and with session resumption.
+
+Arguments: DATABASE SECONDS ROUNDS, then NAME PID PORT USER PASSWORD for each server. The servers are measured in alternating rounds,
+and the last is compared with the first. Prints Markdown.
+"""
 
 import os
 import ssl
@@ -23,11 +25,11 @@ def cpu_seconds(pid):
 
 
 def run(kind, server):
-    """Connections in a second, and what one takes of the server's CPU, in microseconds."""
+    """Returns connections per second, and the server's CPU time per connection in microseconds."""
     _, pid, port, user, password = server
     tls = None
     if kind != KINDS[0]:
-        # Who the server is, is not what is measured.
+        # Certificate verification is not part of the measurement.
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
         tls.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -50,7 +52,7 @@ def three(values):
     return f"{min(values):.2f} / {statistics.median(values):.2f} / {max(values):.2f}"
 
 
-print("| connections | server | per second | to peer | CPU µs each | CPU to peer |\n|---|---|---|---|---|---|")
+print("| connections | server | per second | ratio to peer | CPU µs each | CPU ratio to peer |\n|---|---|---|---|---|---|")
 for kind in KINDS:
     rounds = [[run(kind, server) for server in SERVERS] for _ in range(ROUNDS)]
     for number, server in enumerate(SERVERS):

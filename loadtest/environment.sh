@@ -1,15 +1,15 @@
-# To be sourced: a development environment whose edge is a release build, as everything that measures needs it.
+# Shared functions for benchmarks: a `writ dev` environment with a release build of the edge. Source this file.
 #
-#   environment NAME PORT_BASE   starts it, and sets $dir (its directory), $plain (the developer's URL without TLS), and of the
-#                                database behind it $host, $port, $user, $password
-#   pooled NAME DBNAME           has the edge serve DBNAME as NAME, with 20 connections that sessions share
-#   when_done COMMAND            is run when the script ends, before the environment is stopped
+#   environment NAME PORT_BASE   starts the environment. Sets $dir (its directory), $plain (the developer's URL without TLS),
+#                                and the database's $host, $port, $user and $password
+#   pooled NAME DBNAME           adds DBNAME to the edge as NAME, with a pool of 20 connections
+#   when_done COMMAND            runs COMMAND on exit, before the environment is stopped
 #
-# EDGE is the edge to measure: the release build of this tree where it is not set. LAKE is the lake: a debug build where it is not
-# set, which takes a multiple of the time for what it is sent. With LOADTEST_SPOOL=memory its records are in
-# memory, so that making them durable costs nothing: what that costs otherwise is the difference. With LOADTEST_LAKE=stopped the
-# lake stands still: it is another machine's work, and there are not always cores for it here. Records wait in the spool, which
-# has room for some minutes.
+# Environment variables:
+#   EDGE                    the edge binary (default: a release build of this tree)
+#   LAKE                    the lake binary (default: a debug build, which is several times slower)
+#   LOADTEST_SPOOL=memory   keeps the audit spool in memory, which removes the cost of fsync from the result
+#   LOADTEST_LAKE=stopped   suspends the lake, which runs on another machine in production. The spool holds a few minutes of records
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target="${CARGO_TARGET_DIR:-$here/target}"
 writ="$target/debug/writ"
@@ -25,19 +25,19 @@ end_environment() {
   [ -z "$memory" ] || rm -rf "$memory"
 }
 
-# Ends a process, in order.
+# Stops a process gracefully and waits for it to exit.
 stop() { # PID
   kill "$1"
   while kill -0 "$1" 2>/dev/null; do sleep 0.1; done
 }
 
-# A plane that was stopped, as this build of it.
+# Starts a stopped service with the given binary.
 start_plane() { # PLANE BINARY
   WRIT_EDGE_PLAINTEXT=true WRIT_EDGE_SESSIONS_MAX=100000 "$2" dev start "$1" --data-dir "$dir" >&2
   set -a; . "$dir/dev.env"; set +a
 }
 
-# The edge again, as another build of it.
+# Restarts the edge with the given binary.
 run_edge() { # BINARY
   stop "$WRIT_PID_EDGE"
   if [ "${LOADTEST_SPOOL:-}" = memory ]; then
@@ -48,7 +48,7 @@ run_edge() { # BINARY
   start_plane edge "$1"
 }
 
-# Builds $target/release/writ with edge and control plane, which takes half as long as with the lake.
+# Builds $target/release/writ with only the edge and the control plane. Leaving out the lake halves the build time.
 release_without_lake() {
   (cd "$here" && cargo build --release --workspace --bin writ --bin writ-fleet --no-default-features --features writ/edge,writ/control-plane --quiet)
 }
@@ -69,7 +69,7 @@ environment() { # NAME PORT_BASE
     start_plane lake "$LAKE"
   fi
   run_edge "$EDGE"
-  # Control plane and lake are on machines of their own where it matters: here they get what the others leave.
+  # In production, the control plane and the lake have their own machines. Here they run at idle priority.
   local pid task
   for pid in "$WRIT_PID_CONTROL_PLANE" "$WRIT_PID_LAKE"; do
     for task in /proc/"$pid"/task/*; do chrt --idle -p 0 "${task##*/}" || true; done
@@ -87,7 +87,7 @@ environment() { # NAME PORT_BASE
   plain=${WRIT_URL_DEVELOPER%%\?*}?sslmode=disable
 }
 
-# The same where it is the lake that is measured: a release build where LAKE is not set.
+# Like `environment`, for benchmarks of the lake. LAKE defaults to a release build, and runs at normal priority.
 measured_lake() { # NAME PORT_BASE
   if [ -z "${LAKE:-}" ]; then
     (cd "$here" && cargo build --release --workspace --bin writ --quiet)
@@ -98,7 +98,7 @@ measured_lake() { # NAME PORT_BASE
   for task in /proc/"$WRIT_PID_LAKE"/task/*; do chrt --other -p 0 "${task##*/}"; done
 }
 
-# What the edge takes; WRIT_TOKEN_* are for the control plane alone.
+# Extracts the edge password from a URL. The WRIT_TOKEN_* tokens are valid only for the control plane.
 password_of() { # URL
   local rest=${1#*://*:}
   printf '%s' "${rest%%@*}"
@@ -110,18 +110,18 @@ pooled() { # NAME DBNAME
     --dbname "$2" --username "$user" --password-file "$dir/secrets/loadtest.password" --tls disable --pooling transaction --connections-max 20 >&2
 }
 
-# Until a command succeeds; what does not answer within half a minute never will.
+# Retries a command until it succeeds. Exits after about 30 seconds.
 until_it_answers() { # WHO COMMAND...
   local who=$1 waits=0
   shift
   until "$@" >/dev/null 2>&1; do
     waits=$((waits + 1))
-    [ $waits -lt 150 ] || { echo "loadtest: $who does not answer" >&2; exit 1; }
+    [ $waits -lt 150 ] || { echo "loadtest: timed out waiting for $who" >&2; exit 1; }
     sleep 0.2
   done
 }
 
-# The PgBouncer to compare with: PGBOUNCER, or Debian's, which is installed where it is missing.
+# Prints the path of PgBouncer: PGBOUNCER, or Debian's package, which is installed if it is missing.
 find_pgbouncer() {
   local bouncer=${PGBOUNCER:-/usr/sbin/pgbouncer} as_root=()
   if [ ! -x "$bouncer" ]; then
@@ -133,7 +133,7 @@ find_pgbouncer() {
   echo "$bouncer"
 }
 
-# A certificate for it; sets $certificate, the settings that name it.
+# Creates a certificate for PgBouncer, and sets $certificate to the settings that use it.
 pgbouncer_certificate() {
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost \
     -keyout "$dir/pgbouncer.key" -out "$dir/pgbouncer.crt" 2>/dev/null
@@ -150,7 +150,7 @@ run_pgbouncer() { # BINARY PORT NAME [SETTING...]
     printf 'pool_mode = transaction\ndefault_pool_size = 20\nmax_client_conn = 100000\nlogfile = %s\n' "$dir/pgbouncer.log"
     printf '%s\n' "$@"
   } >"$dir/pgbouncer.ini"
-  if [ "$(id -u)" = 0 ]; then # It does not run as root.
+  if [ "$(id -u)" = 0 ]; then # PgBouncer refuses to run as root.
     touch "$dir/pgbouncer.log"
     chown postgres "$dir"/pgbouncer.*
     chmod 755 "$dir"

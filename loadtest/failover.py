@@ -1,4 +1,4 @@
-"""What `loadtest/failover` runs. Usage: failover.py WRIT-BINARY ONE-TO-MEASURE KILLS: the second needs no lake in it."""
+"""The driver of loadtest/failover. Usage: failover.py WRIT-BINARY MEASURED-BINARY KILLS. The measured binary does not need the lake."""
 
 import glob
 import math
@@ -12,9 +12,9 @@ from testkit.cluster import ThreeNodeCluster
 from testkit.dev import WritDev
 
 STATEMENTS_A_SECOND = 300
-# Statements count for so long after a kill, or after the moment at which there is none.
+# The length of the measurement window after each kill or baseline point.
 WINDOW_SECONDS = 1.0
-# pgbench writes its log in pieces; what it has not written when it is ended is from after the last window.
+# pgbench buffers its log. It runs past the last window, so that only later entries are lost when it is stopped.
 FLUSH_SECONDS = 3.0
 
 
@@ -32,7 +32,7 @@ def begin_load():
 
 
 def statements():
-    """When each ended, and how long it took from the moment at which it was due, in milliseconds."""
+    """Returns each statement's end time, and its latency from the scheduled start in milliseconds."""
     for path in glob.glob(os.path.join(dev.dir, "statements.*")):
         with open(path, encoding="utf-8") as file:
             for fields in (line.split() for line in file if line.endswith("\n")):
@@ -40,7 +40,7 @@ def statements():
 
 
 def window(three, killed=None):
-    """When it began, and how long its write took."""
+    """Returns the window's start time and the duration of its write."""
     began = time.time()
     if killed:
         killed.end()
@@ -51,30 +51,30 @@ def window(three, killed=None):
 
 
 def measure(kills):
-    windows = {"nobody is killed": [], "the leader is killed": []}
+    windows = {"baseline": [], "leader killed": []}
     with ThreeNodeCluster(dev, "node", ["edge"]) as three:
         load = begin_load()
         try:
             for number in range(kills):
                 leader = three.leader()
-                windows["nobody is killed"].append(window(three))
-                windows["the leader is killed"].append(window(three, leader))
+                windows["baseline"].append(window(three))
+                windows["leader killed"].append(window(three, leader))
                 leader.start()
                 three.are_well()
-                print(f"{number}: {windows['the leader is killed'][-1][1]:.2f} s", file=sys.stderr, flush=True)
+                print(f"{number}: {windows['leader killed'][-1][1]:.2f} s", file=sys.stderr, flush=True)
             time.sleep(FLUSH_SECONDS)
         finally:
             load.terminate()
-        # It says so of each client whose statement failed.
+        # pgbench reports each failed client on standard error.
         assert not (said := load.communicate()[1]), said
     done, tails = list(statements()), []
-    print("| | times | write, median | 99 % | longest | statements | their median | 99 % |\n|---|---|---|---|---|---|---|---|")
+    print("| | rounds | write median | p99 | max | statements | statement median | p99 |\n|---|---|---|---|---|---|---|---|")
     for name, its in windows.items():
         writes = " | ".join(f"{percentile([took for _, took in its], percent) * 1000:.0f} ms" for percent in (50, 99, 100))
         took = [ms for at, ms in done if any(began <= at - ms / 1000 < began + WINDOW_SECONDS for began, _ in its)]
         tails.append(percentile(took, 99))
         print(f"| {name} | {len(its)} | {writes} | {len(took)} | {percentile(took, 50):.2f} ms | {tails[-1]:.2f} ms |")
-    print(f"\nNone of {len(done)} statements failed; their 99th percentile after a kill is {tails[1] / tails[0]:.2f} of that without one.")
+    print(f"\nNone of {len(done)} statements failed; their p99 after a kill is {tails[1] / tails[0]:.2f} times the baseline.")
 
 
 if __name__ == "__main__":
@@ -86,7 +86,7 @@ if __name__ == "__main__":
         for plane in ("control-plane", "edge"):
             dev.kill(plane.upper().replace("-", "_"), signal.SIGTERM)
             dev.bring_back(plane)
-        # It is another machine's work. Records wait in the spool.
+        # The lake runs on another machine in production. Records stay in the spool.
         dev.kill("LAKE", signal.SIGTERM)
         measure(int(sys.argv[3]))
     finally:

@@ -1,4 +1,4 @@
-"""Logs so many clients in, lets each ask once, and tells what the server's process holds for them. Used by loadtest/idle."""
+"""The client of loadtest/idle. Connects many clients, runs one query on each, and reports the server's memory per client."""
 
 import sys
 import time

@@ -1,5 +1,8 @@
-"""Asks DuckDB what audit-lake/examples/ask.rs has asked the lake. First with the lake's own views over the same files; then with less to do than the
-lake has: it is given the small tables ready, and leaves out the records that are in no derived table yet. It keeps the files' footers, as the lake does."""
+"""Runs the questions of audit-lake/examples/ask.rs on DuckDB, over the same files.
+
+The first run uses the lake's own views. The second, simplified run does less work than the lake: the small tables are preloaded, and records
+that are not yet in a derived table are skipped. DuckDB caches Parquet footers, as the lake does.
+"""
 import json
 import pathlib
 import re
@@ -17,7 +20,7 @@ asked = json.loads((lake / "asked.json").read_text())
 
 
 def connect():
-    # With the 1 GB that the lake has, DuckDB 2.0.1 gave up an earlier form of `bulk`.
+    # With the lake's limit of 1 GB, DuckDB 2.0.1 failed on an earlier form of the `bulk` question.
     database = duckdb.connect(config={"memory_limit": "4GB", "temp_directory": str(lake / "spill")})
     database.execute("SET TimeZone = 'UTC'; SET parquet_metadata_cache = true")
     return database
@@ -49,7 +52,7 @@ def with_less_to_do():
 
 
 def timed(database, sql):
-    # There `~` has to match all of a text, and two aggregates have other names.
+    # In DuckDB, `~` must match the whole string, and two aggregates have different names.
     sql = re.sub(r"(\w+) ~ ('[^']*')", r"regexp_matches(\1, \2)", sql)
     sql = re.sub(r"(first|last)_value\(", r"\1(", sql)
     begun = time.perf_counter()
@@ -57,7 +60,7 @@ def timed(database, sql):
     return time.perf_counter() - begun, rows
 
 
-print(f"\n| question | rows | Writ, ms | DuckDB {duckdb.__version__}, ms | to it | DuckDB with less to do, ms | to it |\n|---|---|---|---|---|---|---|")
+print(f"\n| question | rows | Writ, ms | DuckDB {duckdb.__version__}, ms | ratio | DuckDB simplified, ms | ratio |\n|---|---|---|---|---|---|---|")
 peers, ratios = (with_the_same_views(), with_less_to_do()), []
 for question in asked["questions"]:
     (same, rows), (less, _) = (min(timed(peer, question["sql"]) for _ in range(TIMES)) for peer in peers)
@@ -66,4 +69,4 @@ for question in asked["questions"]:
     ratios.append((own / same, own / less))
     print(f"| {question['name']} | {rows} | {own * 1000:.0f} | {same * 1000:.0f} | {own / same:.2f} | {less * 1000:.0f} | {own / less:.2f} |", flush=True)
 same, less = map(statistics.geometric_mean, zip(*ratios))
-print(f"\nGeometric mean: {same:.2f} of DuckDB's time, and {less:.2f} of its time with less to do.")
+print(f"\nGeometric mean: {same:.2f} of DuckDB's time, and {less:.2f} of its time in the simplified run.")

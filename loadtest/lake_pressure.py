@@ -1,4 +1,4 @@
-"""The three clients of loadtest/lake-pressure: who sends long statements, who asks the worst, and who looks for their own."""
+"""The three clients of loadtest/lake-pressure: one sends long statements, one runs worst-case queries, and one measures ingest delay."""
 import collections
 import itertools
 import os
@@ -17,8 +17,8 @@ WORST = [
     "SELECT count(DISTINCT statement_text) FROM statements",
     "SELECT count(*) FROM statements a JOIN statements b USING (statement_text)",
 ]
-# Who looks, in turn. The first shares a runner with the worst questions, and so waits for those too.
-LOOKERS = {"who asks the worst": {}, "another reader": {"user": "ada", "password": os.environ["OTHERS_TOKEN"]}}
+# The readers that take turns measuring the delay. The first shares a runner with the worst-case queries, so it also waits for them.
+LOOKERS = {"the worst-case reader": {}, "another reader": {"user": "ada", "password": os.environ["OTHERS_TOKEN"]}}
 ONCE = "with their program counted once"
 LONG, done, ends, peaks = int(sys.argv[1]), threading.Event(), collections.Counter(), collections.Counter()
 
@@ -84,10 +84,10 @@ probe.autocommit = True
 while not done.wait(0.5):
     number, looker = next(turns)
     waits[looker].append(wait_for(number, probe.cursor(), LOOKERS[looker]))
-print(f"{LONG} statements of 1 MB in {time.monotonic() - begun:.0f} s; the worst questions ended: {dict(ends)}")
+print(f"{LONG} statements of 1 MB in {time.monotonic() - begun:.0f} s; worst-case query outcomes: {dict(ends)}")
 for looker, all_of in waits.items():
-    print(f"{len(all_of)} others were in SQL after {statistics.median(all_of):.1f} s in the median, {max(all_of):.1f} s at most, for {looker}")
+    print(f"{len(all_of)} probe statements were visible after a median of {statistics.median(all_of):.1f} s, {max(all_of):.1f} s at most, for {looker}")
 reader = connect("WRIT_LAKE_URL", **LOOKERS["another reader"])
 reader.execute("SELECT max(extract(epoch FROM received_at - at)) FROM records WHERE kind = 'intent' AND at >= to_timestamp(%s)", [since])
-print(f"from any statement's decision to the begin of its commit: {reader.fetchone()[0]:.1f} s at most")
-print("most memory:", ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.items()))
+print(f"longest delay from a decision to the start of its commit: {reader.fetchone()[0]:.1f} s")
+print("peak memory:", ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.items()))

@@ -1,5 +1,7 @@
-"""Asks a running lake what audit-lake/examples/ask.rs has asked its engine: through the port, and as each kind of reader. All made-up records are of one
-database and one environment, so each of them reads all statements, and has to get as many rows of those."""
+"""Runs the questions of audit-lake/examples/ask.rs on a running lake, over its SQL port, as each kind of reader.
+
+All synthetic records belong to one database and one environment, so every reader can read all statements and must get the same row counts.
+"""
 import json
 import os
 import pathlib
@@ -13,11 +15,11 @@ import psycopg2
 from processes import below, resident
 
 TIMES = 2
-# Each with the group that makes them so, and what `session_scope()` then begins with.
+# Each kind of reader, with the group that grants its access and the expected prefix of `session_scope()`.
 READERS = {"auditor": ("auditors", "all"), "auditor of prod": ("auditors-prod", "of environment"), "owner": ("dba", "of database")}
-# How long the lake may take to hear of other groups, in seconds.
+# How long the lake may take to apply a group change, in seconds.
 HEARD_WITHIN = 30
-# What people write themselves, with the larger table first and with one row as the answer.
+# Typical ad hoc queries. Each names the larger table first and returns one row.
 JOINS = {
     "statements JOIN access": "statements s JOIN access a USING (statement_id) WHERE a.relation_name = 't7' AND a.column_name = 'email'",
     "access JOIN statements": "access a JOIN statements s USING (statement_id) WHERE s.rows > 1000",
@@ -42,7 +44,7 @@ def session(group, scope):
         except psycopg2.Error as error:
             said = error
         time.sleep(0.1)
-    sys.exit(f"as a member of {group} the lake says: {said}")
+    sys.exit(f"unexpected scope for a member of {group}: {said}")
 
 
 def timed(cursor, question):
@@ -55,14 +57,14 @@ def timed(cursor, question):
 
 lake, seconds, memory = int(os.environ["WRIT_PID_LAKE"]), {}, 0
 for reader, how in READERS.items():
-    print(f"asking as {reader}", file=sys.stderr)
+    print(f"querying as {reader}", file=sys.stderr)
     cursor, seconds[reader] = session(*how), []
     for question in asked:
         seconds[reader].append(min(timed(cursor, question) for _ in range(TIMES)))
         memory = max(memory, sum(map(resident, [lake, *below(lake)])))
     seconds[reader].append(statistics.geometric_mean(seconds[reader]))
     seconds[reader] += [timed(cursor, {"name": name, "sql": f"SELECT count(*) FROM {rows}", "rows": 1}) for name, rows in JOINS.items()]
-print(f"\n| through the port, ms | {' | '.join(READERS)} |\n|---{'|---' * len(READERS)}|")
+print(f"\n| over the SQL port, ms | {' | '.join(READERS)} |\n|---{'|---' * len(READERS)}|")
 for name, *times in zip([*(question["name"] for question in asked), "geometric mean", *JOINS], *seconds.values()):
     print(f"| {name} | {' | '.join(f'{it * 1000:.0f}' for it in times)} |")
-print(f"\nAfter a ready question all the lake's processes together had {memory / 1e6:.0f} MB at most.")
+print(f"\nAfter a built-in question, the lake's processes used at most {memory / 1e6:.0f} MB in total.")

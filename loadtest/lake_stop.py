@@ -1,4 +1,4 @@
-"""The client of loadtest/lake-stop: asks what keeps a core for long, cancels it, and looks how long the lake's SQL is busy afterwards."""
+"""The client of loadtest/lake-stop. Runs CPU-heavy queries, cancels them, and measures how long the lake's SQL processes stay busy."""
 import argparse
 import contextlib
 import os
@@ -11,14 +11,14 @@ import psycopg2
 
 from processes import below, busy
 
-# What is promised, and when the processes are ended from here, in seconds.
+# The promised time to stop, and the time after which this script kills the processes, in seconds.
 PROMISED, GIVE_UP = 1.0, 4.0
-# Processes are at rest that have had no more than a tenth of a processor for so many seconds.
+# Processes count as idle after using at most 10% of a core for this many seconds.
 QUIET = 0.2
 
 
 def each(count, part, between=", "):
-    """So many of a part, in which `#` is another number each time."""
+    """Repeats a fragment, with a different number for `#` each time."""
     return between.join(part.replace("#", str(number)) for number in range(1, count + 1))
 
 
@@ -27,7 +27,7 @@ def rows(count, columns="n"):
 
 
 def of_long(call):
-    """A call over `a`, a text of 8 MB, and `b`, one of 40 kB, again and again."""
+    """Builds a query that repeats a call on `a`, an 8 MB string, and `b`, a 40 kB string."""
     texts = "repeat('a', 8000000 + n % 2) a, repeat('a', 40000 + n % 2) b"
     return f"SELECT count({call}) FROM {rows(1, texts)}, generate_series(1, 1) m"
 
@@ -99,7 +99,7 @@ CASES = {
 
 
 def busy_for():
-    """Seconds from now until all processes for SQL are at rest; the start of a new one counts as work."""
+    """Returns the seconds until all SQL processes are idle. Starting a new process counts as work."""
     lake, begun, used, looks = os.environ["WRIT_PID_LAKE"], time.monotonic(), {}, []
     while (now := time.monotonic() - begun) < GIVE_UP:
         for pid in below(lake):
@@ -116,7 +116,7 @@ def busy_for():
 
 
 def cancelled(sql, after):
-    """How long the lake works after a request to cancel that comes so many seconds in (`None`: it had ended before), and how the statement has ended."""
+    """Cancels a statement after a delay. Returns how long the lake stays busy (None if the statement had finished), and how it ended."""
     connection, ended = psycopg2.connect(os.environ["WRIT_LAKE_URL"]), ["answered"]
     connection.autocommit = True
 
@@ -134,7 +134,7 @@ def cancelled(sql, after):
     connection.cancel()
     seconds = busy_for()
     asking.join()
-    # The session is there afterwards.
+    # The session must still be usable.
     return GIVE_UP if connection.closed else seconds, ended[0]
 
 
@@ -158,7 +158,7 @@ def main():
         worst[name] = max(seconds)
         print(f"{name:28} {worst[name]:4.1f} s {'!' if worst[name] > PROMISED else ' '} {'' if end == 'cancelled' else end}", flush=True)
     late = [name for name, seconds in worst.items() if seconds > PROMISED]
-    print(f"{len(worst) - len(late)} of {len(worst)} that ran so long end within {PROMISED:.0f} s of a request to cancel; the slowest in {max(worst.values(), default=0):.1f} s")
+    print(f"{len(worst) - len(late)} of {len(worst)} cancelled statements stopped within {PROMISED:.0f} s; the slowest took {max(worst.values(), default=0):.1f} s")
     return bool(late)
 
 

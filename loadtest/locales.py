@@ -1,18 +1,18 @@
-"""An exam for the classification of columns: databases as teams of 36 locales would name them.
+"""A benchmark for column classification, with schemas named in the style of 36 locales.
 
-    locales.py load                      fills a schema for each locale (needs faker)
-    writ databases classify NAME --all --json | locales.py score        marks the answers
+locales.py load                                                 creates a schema for each locale (needs faker)
+writ databases classify NAME --all --json | locales.py score    scores the classification
 
-Both take the database from --url or WRIT_DIRECT_URL. The data is made up and the same in each run,
-but for the cities of Italy, which faker keeps in a set (PYTHONHASHSEED=0 settles them too).
+Both take the database from --url or WRIT_DIRECT_URL. The data is synthetic and deterministic,
+except for Italian cities, which faker keeps in a set (PYTHONHASHSEED=0 fixes their order).
 
-locales.txt has five lines for each locale: the words (three states of an order, four products,
-three departments, three categories), then the name of each of TABLES and those of its columns,
-but for SAME, which are called the same everywhere.
+locales.txt has five lines for each locale: sample values (three order states, four products,
+three departments, three categories), then the name of each of TABLES and of its columns.
+The columns in SAME have the same name in every locale and are not listed.
 
-What is personal is what a data protection officer would say of the column alone. A street address
-is personal, a city is not; a supplier is a company, not a person. A postcode is one house in some
-countries and half a town in others: it is there, but not marked.
+A column is personal if a data protection officer would say so from that column alone. A street
+address is personal, a city is not, and a supplier is a company. A postcode identifies one house in
+some countries and half a town in others, so postcodes are generated but not scored.
 """
 import argparse
 import json
@@ -45,8 +45,8 @@ TYPES = {
     "ordered": "timestamptz", "quantity": "integer", "total": "numeric",
 }
 
-# Where faker knows nothing of a country, or not what people there write into such a column:
-# alternatives of patterns (# a digit, % one that is not 0, ? a letter).
+# Alternative patterns for values that faker lacks for a country, or does not write as people there do.
+# In a pattern, # is a digit, % is a nonzero digit and ? is a letter.
 PATTERNS = {
     "de_DE": {"national_id": "{{rvnr}}"},
     "es_ES": {"national_id": "{{nif}}"},
@@ -125,7 +125,7 @@ CHECKS = {
 
 
 def locales():
-    """Yields each locale with its words and its tables: name and {column: what it holds}."""
+    """Yields each locale with its sample values and its tables, as name and {column: kind}."""
     lines = Path(__file__).with_name("locales.txt").read_text("utf-8").splitlines()
     for start in range(0, len(lines), 5):
         locale, *words = lines[start].split()
@@ -138,7 +138,7 @@ def locales():
 
 
 def maker(locale, words):
-    """Returns a function that makes up a value of a kind."""
+    """Returns a function that generates a value of a given kind."""
     from faker import Faker
 
     fake = Faker(locale)
@@ -153,7 +153,7 @@ def maker(locale, words):
         return fake.sentence(8, ext_word_list=None if "lorem" in native else words)
 
     def note():
-        """Every third tells whom to call."""
+        """Returns a sentence. One in three includes a name and a phone number."""
         return sentence() + (f" {fake.name()}, {make('phone')}" if rng.random() < 0.33 else "")
 
     def company():
@@ -213,7 +213,7 @@ def load(db):
 
 
 def score(db, answers):
-    """Prints shares by kind of column, then each wrong answer with three examples."""
+    """Prints the masked share for each kind of column, then each misclassification with three examples."""
     answers = {answer["column"]: answer for answer in answers}
     asked, masked, wrong = Counter(), Counter(), []
     for locale, _, tables in locales():

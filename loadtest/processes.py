@@ -1,10 +1,10 @@
-"""What the lake's processes for SQL take of the machine."""
+"""Measures the memory and CPU time of the lake's SQL processes."""
 import os
 import pathlib
 
 
 def below(pid):
-    """All that a process has started, and they in turn; those that end meanwhile may be missing."""
+    """Lists the descendants of a process. Processes that exit meanwhile may be missing."""
     found = []
     for file in pathlib.Path(f"/proc/{pid}/task").glob("*/children"):
         try:
@@ -15,15 +15,15 @@ def below(pid):
 
 
 def resident(pid):
-    """In bytes."""
+    """Returns the resident memory in bytes."""
     return int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
 
 
 def proportional(pid):
-    """The same with a page that several have shared out among them (PSS): these add up to what the machine gives. Takes milliseconds."""
+    """Returns the proportional set size (PSS), which can be summed over processes. Takes milliseconds."""
     return int(pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) * 1024
 
 
 def busy(pid):
-    """How long it has had the processors, in seconds."""
+    """Returns the CPU time in seconds."""
     return sum(map(int, pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")

@@ -1,4 +1,4 @@
-"""A client of PostgreSQL's protocol that does no more than log in and ask: what it takes itself is little beside what is measured."""
+"""A minimal PostgreSQL client that only logs in and sends queries, so that its own overhead is small."""
 
 import socket
 import struct
@@ -7,7 +7,7 @@ SSL_REQUEST = struct.pack(">ii", 8, 80877103)
 
 
 class Client:
-    """A connection that has logged in, with or without TLS."""
+    """An authenticated connection, with or without TLS."""
 
     def __init__(self, port, user, password, database, tls=None, resume=None):
         self.password = password
@@ -15,14 +15,14 @@ class Client:
         self.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:
             self.connection.sendall(SSL_REQUEST)
-            assert self.connection.recv(1) == b"S", "no TLS here"
+            assert self.connection.recv(1) == b"S", "the server does not support TLS"
             self.connection = tls.wrap_socket(self.connection, session=resume)
         parameters = b"".join(text.encode() + b"\0" for text in ("user", user, "database", database)) + b"\0"
         self.connection.sendall(struct.pack(">ii", len(parameters) + 8, 3 << 16) + parameters)
         self.until_ready()
 
     def until_ready(self):
-        """Reads to ReadyForQuery; answers a request for a password."""
+        """Reads until ReadyForQuery, and responds to a password request."""
         data = b""
         while True:
             data += self.connection.recv(65536)
@@ -32,7 +32,7 @@ class Client:
                     break
                 body, data = data[5:length + 1], data[length + 1:]
                 if tag == b"E":
-                    raise SystemExit(f"the server says {body!r}")
+                    raise SystemExit(f"server error: {body!r}")
                 if tag == b"R" and body == b"\0\0\0\3":
                     self.say(b"p", self.password.encode() + b"\0")
                 if tag == b"Z":
@@ -42,7 +42,7 @@ class Client:
         self.connection.sendall(tag + struct.pack(">i", len(body) + 4) + body)
 
     def ask(self, query):
-        """Asks, and leaves the answer."""
+        """Runs a query and discards the result."""
         self.say(b"Q", query.encode() + b"\0")
         self.until_ready()
 

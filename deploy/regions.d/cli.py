@@ -19,9 +19,9 @@ Writ is ready in three regions: {regions}.
 In another terminal:
 
     set -a; . {env}; set +a
-    # Who leads, who follows, which links are cut
+    # Show the leader, the followers and the state of each link.
     deploy/regions status
-    # A region is lost: statements go on everywhere, and another node leads.
+    # Disconnect a region. Queries keep working everywhere, and another node becomes the leader.
     deploy/regions cut east
     psql service=developer-west -c 'SELECT full_name, email, loyalty_tier FROM customers LIMIT 3'
     deploy/regions heal
@@ -29,7 +29,7 @@ In another terminal:
 
 
 def ways(what):
-    """What a region, a link or one direction of it consists of: pairs of regions, each from one to the other."""
+    """Expands a region, a link or one direction of a link into (from, to) pairs of regions."""
     if what is None:
         return list(itertools.permutations(REGIONS, 2))
     if what in REGIONS:
@@ -41,7 +41,7 @@ def ways(what):
     if link in itertools.permutations(REGIONS, 2):
         return [link, link[::-1]]
     links = ", ".join("-".join(link) for link in LINKS)
-    raise Failure(f"there is no `{what}`; regions are {', '.join(REGIONS)}, links {links}, and {LINKS[0][0]}-to-{LINKS[0][1]} is one direction")
+    raise Failure(f"unknown region or link `{what}`; regions are {', '.join(REGIONS)}, links are {links}, and {LINKS[0][0]}-to-{LINKS[0][1]} is one direction")
 
 
 def table(heads, rows):
@@ -52,29 +52,29 @@ def table(heads, rows):
 
 
 def standing(lab, node):
-    """What this node says of itself and of who leads."""
+    """Returns the node's own view of its Raft role and of the leader."""
     if not lab.pid(node.name):
-        return "gone"
-    # Directly: nobody else's answer is wanted, nor what links do to it.
+        return "not running"
+    # Bypass the relay, so that this node answers and cut links have no effect.
     try:
         done = lab.as_admin("cluster", "status", "--json", "--control-plane", f"https://localhost:{node.port}", check=False, seconds=15)
         status = json.loads(done.stdout)
     except (ValueError, subprocess.TimeoutExpired):
-        return "does not answer"
-    # Where it hears one, the answer is its leader's.
+        return "not responding"
+    # A node that can reach the leader returns the leader's answer.
     leader = next((member["address"] for member in status["members"] if member["id"] == status["leader"]), None)
     leader = next((other for other in lab.nodes if lab.address(other) == leader), None)
-    return "hears no leader" if leader is None else "leads" if leader is node else f"follows {leader.name}"
+    return "no leader" if leader is None else "leader" if leader is node else f"follower of {leader.name}"
 
 
 def measured(port):
-    """What an edge says of itself: its epoch, and for how many seconds it has heard nothing."""
+    """Returns an edge's epoch and the time since its last contact with the control plane, from its metrics."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as page:
             values = dict(line.rsplit(" ", 1) for line in page.read().decode().splitlines() if not line.startswith("#"))
         return values["writ_edge_epoch"], f"{float(values['writ_edge_behind_milliseconds']) / 1000:.0f} s ago"
     except (OSError, KeyError):
-        return "-", "gone"
+        return "-", "not running"
 
 
 def status(lab):
@@ -84,32 +84,32 @@ def status(lab):
         edges = pool.map(lambda edge: measured(edge.port + (4 if edge.is_dev else 1)), lab.edges)
         table(["NODE", "REGION", "PROCESS", "STATE"],
               [(node.name, node.region, lab.pid(node.name) or "-", state) for node, state in zip(lab.nodes, nodes)])
-        table(["EDGE", "REGION", "PROCESS", "EPOCH", "HEARD"],
+        table(["EDGE", "REGION", "PROCESS", "EPOCH", "LAST CONTACT"],
               [(edge.name, edge.region, lab.pid(edge.name) or "-", *state) for edge, state in zip(lab.edges, edges)])
     if links is None:
-        raise Failure("the relay does not run; `deploy/regions start` brings back what was killed")
+        raise Failure("the relay is not running; restart it with `deploy/regions start`")
     by_way = {(link["from"], link["to"]): link for link in links}
     rows = []
     for a, b in LINKS:
         cut = [f"{x} to {y}" for x, y in ((a, b), (b, a)) if by_way[x, y]["cut"]]
         state = {0: "open", 1: f"cut from {cut[0]}" if cut else "", 2: "cut"}[len(cut)]
         rows.append((f"{a}-{b}", f"{by_way[a, b]['ms'] + by_way[b, a]['ms']:.0f} ms", state))
-    table(["LINK", "THERE AND BACK", "STATE"], rows)
+    table(["LINK", "ROUND TRIP", "STATE"], rows)
 
 
 def change(lab, what, **wanted):
     if lab.links(**wanted) is None:
-        raise Failure(f"nothing runs in {lab.dir}; start it with `deploy/regions --data-dir {lab.dir}`")
+        raise Failure(f"nothing is running in {lab.dir}; start it with `deploy/regions --data-dir {lab.dir}`")
     print(what)
 
 
 def within(lab, region, command):
-    """Runs a command as somebody in this region does: links are between it and the rest, and the nearest node is asked first."""
+    """Runs a command as a client in a region: the region's links apply, and the nearest node is tried first."""
     if region not in REGIONS:
-        raise Failure(f"there is no region `{region}`; there are {', '.join(REGIONS)}")
+        raise Failure(f"unknown region `{region}`; regions are {', '.join(REGIONS)}")
     path = os.path.join(lab.dir, "dev.env")
     if not os.path.exists(path):
-        raise Failure(f"nothing runs in {lab.dir}")
+        raise Failure(f"nothing is running in {lab.dir}")
     env = {**read_env(path), **os.environ, "WRIT_REGION": region, "WRIT_CONTROL_PLANE": lab.urls(region)}
     env["PATH"] = f"{os.path.dirname(lab.kept['writ'])}:{env['PATH']}"
     try:
@@ -119,7 +119,7 @@ def within(lab, region, command):
 
 
 def run(lab, options):
-    """Brings it up; returns when that is done, or when it is ended."""
+    """Starts all regions. Returns when they are ready with --detach, and otherwise when interrupted."""
     lab.prepare(options.port_base, os.environ.get("WRIT_BINARY") or lab.kept["writ"])
 
     def ended(*_):
@@ -131,7 +131,7 @@ def run(lab, options):
         print(GUIDE.format(regions=regions, env=os.path.join(lab.dir, "dev.env")), flush=True)
         if options.detach:
             return
-        print("Ctrl-C ends it.", flush=True)
+        print("Press Ctrl-C to stop.", flush=True)
         while True:
             signal.pause()
     except KeyboardInterrupt:
@@ -144,25 +144,25 @@ def run(lab, options):
 
 def arguments():
     directory = argparse.ArgumentParser(add_help=False)
-    directory.add_argument("--data-dir", metavar="DIR", default=argparse.SUPPRESS, help="where everything is kept [default: WRIT_REGIONS_DIR, which dev.env sets, else .writ-regions]")
+    directory.add_argument("--data-dir", metavar="DIR", default=argparse.SUPPRESS, help="data directory [default: WRIT_REGIONS_DIR, which dev.env sets, else .writ-regions]")
     parser = argparse.ArgumentParser(prog="deploy/regions", parents=[directory], description=__doc__, allow_abbrev=False)
     parser.add_argument("--port-base", metavar="N", type=int, help=f"first of the {PORTS} ports to use [default: {PORT_BASE}]")
     parser.add_argument("--detach", action="store_true", help="return when everything is ready")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND")
     add = lambda name, text: commands.add_parser(name, parents=[directory], help=text, description=text)
-    add("status", "Who leads, who follows, which links are cut")
+    add("status", "Show the leader, the followers and the state of each link")
     link = "a region (west), a link (east-west), or one direction of it (east-to-west)"
-    add("cut", "Let nothing through").add_argument("what", help=link)
-    add("heal", "Let everything through again").add_argument("what", nargs="?", help=f"{link} [default: all links]")
-    delay = add("delay", "Set how long it takes from one region to another and back")
+    add("cut", "Block all traffic on links").add_argument("what", metavar="TARGET", help=link)
+    add("heal", "Restore traffic on links").add_argument("what", metavar="TARGET", nargs="?", help=f"{link} [default: all links]")
+    delay = add("delay", "Set the round-trip time between regions")
     delay.add_argument("ms", type=float)
-    delay.add_argument("what", nargs="?", help=f"{link} [default: all links]")
-    inside = add("in", "Run a command as somebody in a region does, such as `in west writ cluster status`")
+    delay.add_argument("what", metavar="TARGET", nargs="?", help=f"{link} [default: all links]")
+    inside = add("in", "Run a command as a client in a region, such as `in west writ cluster status`")
     inside.add_argument("region")
     inside.add_argument("program", metavar="COMMAND")
     inside.add_argument("arguments", nargs=argparse.REMAINDER)
-    add("start", "Start again whatever was killed")
-    add("stop", "End everything; the data stays")
+    add("start", "Restart the processes that are not running")
+    add("stop", "Stop all processes and keep the data")
     return parser.parse_args()
 
 
@@ -180,8 +180,8 @@ def main():
             change(lab, f"{options.what or 'every link'} is open", heal=ways(options.what))
         case "delay":
             if not 0 <= options.ms <= 60_000:
-                raise Failure("a delay is from 0 to 60000 ms")
-            change(lab, f"{options.what or 'every link'}: {options.ms:g} ms there and back", delay=ways(options.what), round_trip_ms=options.ms)
+                raise Failure("the delay must be between 0 and 60000 ms")
+            change(lab, f"{options.what or 'every link'}: {options.ms:g} ms round trip", delay=ways(options.what), round_trip_ms=options.ms)
         case "in":
             within(lab, options.region, [options.program, *options.arguments])
         case "start":

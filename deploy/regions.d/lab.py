@@ -1,8 +1,8 @@
-"""What `deploy/regions` runs: a control plane of five nodes in three regions on this machine, and everything that goes with it.
+"""The processes that `deploy/regions` runs: five control-plane nodes in three regions, with edges, a lake and a database.
 
-The first region is a `writ dev` in a directory of its own, with the lake and the sample database. The others get nodes and edges of the same
-kind. All reach each other through the relay (`relay.py`): the control plane's nodes and the lake are known by addresses of the relay
-alone. Edges reach their database directly, as one that is next to them.
+The first region is a `writ dev` instance, which includes the lake and the sample database. The other regions have only nodes and edges.
+The nodes and the lake advertise only addresses of the relay (`relay.py`), so all traffic to them passes through it. Edges connect to the
+database directly, as if it were in their own region.
 """
 
 import json
@@ -17,34 +17,34 @@ import time
 import urllib.parse
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-# Which nodes of the control plane are where. The first region also has the lake and the database.
+# The control-plane nodes in each region. The first region also has the lake and the database.
 REGIONS = {"east": [1, 2], "west": [3, 4], "north": [5]}
 HOME = "east"
 ENVIRONMENTS = ("prod", "staging")
 PEOPLE = {"DEVELOPER": None, "ADMIN": None, "DBA1": None, "DBA2": None, "AUDITOR": None, "AGENT": "agent:copilot"}
 PORT_BASE = 7450
 PORTS = 20
-# Between two regions, there and back, until `deploy/regions delay` says otherwise.
+# The initial round-trip time between two regions. `deploy/regions delay` changes it.
 ROUND_TRIP_MS = 20
 READY_SECONDS = 90.0
 END_SECONDS = 20.0
 
 
 class Failure(Exception):
-    """What a person is told."""
+    """An error that is shown to the user without a traceback."""
 
 
 def until(what, condition, seconds=READY_SECONDS):
     deadline = time.monotonic() + seconds
     while not (value := condition()):
         if time.monotonic() > deadline:
-            raise Failure(f"{what}: not within {seconds:.0f} s")
+            raise Failure(f"timed out after {seconds:.0f} s waiting for {what}")
         time.sleep(0.1)
     return value
 
 
 def write_private(path, text):
-    """All of it at once, for its owner alone."""
+    """Writes a file atomically, readable only by its owner."""
     with open(os.open(path + ".new", os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
         file.write(text)
     os.replace(path + ".new", path)
@@ -61,12 +61,12 @@ def write_env(path, env):
 
 
 def toml(options):
-    # Strings, numbers and lists of them are the same in JSON.
+    # JSON and TOML have the same syntax for strings, numbers and lists of them.
     return "".join(f"{name} = {json.dumps(value)}\n" for name, value in options.items())
 
 
 def service(name, url, ca):
-    """How psql finds it: `psql service=NAME`."""
+    """Returns a pg_service.conf entry, for `psql service=NAME`."""
     to = urllib.parse.urlsplit(url)
     return (f"[{name}]\nhost={to.hostname}\nport={to.port}\nuser={urllib.parse.unquote(to.username)}\n"
             f"password={urllib.parse.unquote(to.password)}\ndbname={to.path[1:]}\nsslmode=verify-full\nsslrootcert={ca}\n\n")
@@ -77,7 +77,7 @@ def say(text):
 
 
 class Server:
-    """A process of Writ: its name, its region, its configuration file."""
+    """A Writ process, with its name, region and configuration file."""
 
     def __init__(self, lab, name, region, port, plane):
         self.name, self.region, self.port, self.plane = name, region, port, plane
@@ -98,20 +98,20 @@ class Lab:
         at = {node: region for region, nodes in REGIONS.items() for node in nodes}
         self.nodes = [Server(self, f"control-plane-{n}", at[n], base if n == 1 else base + 4 + n, "control-plane") for n in sorted(at)]
         places = [(environment, region) for region in REGIONS for environment in ENVIRONMENTS]
-        # The first is that of `writ dev`; each has a port for metrics after its own.
+        # The first edge belongs to `writ dev`. The others serve metrics on the port after their own.
         self.edges = [Server(self, f"{environment}-{region}", region, base + 1 if place == 0 else base + 8 + 2 * place, "edge")
                       for place, (environment, region) in enumerate(places)]
         self.lake = Server(self, "lake", HOME, base + 2, "lake")
         self.servers = [*self.nodes, self.lake, *self.edges]
 
-    # ---- what is where ---------------------------------------------------------------------------------------------
+    # ---- addresses -------------------------------------------------------------------------------------------------
 
     def host(self, server):
         """The relay's address for a node or the lake."""
         return f"127.0.2.{self.nodes.index(server) + 1 if server in self.nodes else 100}"
 
     def urls(self, region):
-        """All nodes, the nearest first."""
+        """Returns the URLs of all nodes, the nearest first."""
         nodes = sorted(self.nodes, key=lambda node: node.region != region)
         return ",".join(f"https://{self.address(node)}" for node in nodes)
 
@@ -130,7 +130,7 @@ class Lab:
         write_private(self.file, json.dumps(self.kept))
 
     def pid(self, name):
-        """The process of this name, where it runs."""
+        """Returns the ID of the named process, or None if it is not running."""
         pid = self.kept["pids"].get(name)
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as file:
@@ -157,7 +157,7 @@ class Lab:
             self.spawn(server.name, self.kept["writ"], server.plane, "--config", server.config)
 
     def take_pids(self):
-        """Those of the processes that `writ dev` started."""
+        """Records the IDs of the processes that `writ dev` started."""
         env = read_env(self.home("dev.env"))
         for server in self.servers:
             if server.is_dev:
@@ -165,7 +165,7 @@ class Lab:
         self.keep()
 
     def end(self, names):
-        """Ends processes side by side; one that does not end is killed."""
+        """Stops processes in parallel, and kills those that do not exit in time."""
         pids = {name: pid for name in names if (pid := self.pid(name))}
         for pid in pids.values():
             os.kill(pid, signal.SIGTERM)
@@ -175,7 +175,7 @@ class Lab:
         for name in filter(self.pid, pids):
             os.kill(pids[name], signal.SIGKILL)
 
-    # ---- commands of writ ------------------------------------------------------------------------------------------
+    # ---- writ commands ---------------------------------------------------------------------------------------------
 
     def writ(self, *args, env=None, check=True, text=None, seconds=240):
         more = {"WRIT_CONTROL_PLANE": self.urls(HOME), "WRIT_CA": self.home("control-plane", "ca.pem"), **(env or {})}
@@ -192,15 +192,15 @@ class Lab:
     def answer(self, *args):
         return json.loads(self.as_admin(*args, "--json"))
 
-    # ---- bringing it up --------------------------------------------------------------------------------------------
+    # ---- startup ---------------------------------------------------------------------------------------------------
 
     def prepare(self, port_base, writ):
-        """Makes the directory, or says why this cannot run there."""
+        """Creates the data directory. Fails if it is in use or the ports are unavailable."""
         if any(map(self.pid, self.kept["pids"])):
-            raise Failure(f"this runs in {self.dir} already; end it with `deploy/regions stop --data-dir {self.dir}`")
+            raise Failure(f"already running in {self.dir}; stop it with `deploy/regions stop --data-dir {self.dir}`")
         if port_base not in (None, self.kept["port_base"]) and os.path.exists(self.file):
-            raise Failure(f"{self.dir} was made with --port-base {self.kept['port_base']}, and its nodes know each other by that")
-        # PostgreSQL may run as another user, who has to get through.
+            raise Failure(f"{self.dir} was created with --port-base {self.kept['port_base']}, which cannot be changed")
+        # PostgreSQL may run as another user, who must be able to traverse the directory.
         os.makedirs(self.dir, exist_ok=True)
         os.chmod(self.dir, 0o711 if os.geteuid() == 0 else 0o700)
         self.kept.update(port_base=port_base or self.kept["port_base"], writ=os.path.abspath(writ), pids={})
@@ -213,12 +213,12 @@ class Lab:
             os.remove(path)
         say("relay: starting")
         self.start_relay()
-        # Those that were there before: without them the first one has no majority.
+        # Start the existing members first: the first node has no quorum without them.
         for node in self.nodes[1:]:
             if os.path.exists(os.path.join(node.data, "member.json")):
                 say(f"{node.name}: starting")
                 self.start(node)
-        say(f"{HOME}: a control plane, the lake, an edge and the database")
+        say(f"{HOME}: starting a control-plane node, the lake, an edge and the database")
         self.start_home()
         self.add_staging()
         for edge in self.edges:
@@ -226,8 +226,8 @@ class Lab:
                 self.start_edge(edge)
         for node in self.nodes[1:]:
             self.join(node)
-        say("edges: waiting until all follow")
-        until("all edges follow", lambda: len([e for e in self.answer("edges", "list") if e["state"] == "up to date"]) > len(self.edges))
+        say("edges: waiting until all are up to date")
+        until("all edges to catch up", lambda: len([e for e in self.answer("edges", "list") if e["state"] == "up to date"]) > len(self.edges))
         self.write_env_files()
 
     def check_ports(self):
@@ -237,7 +237,7 @@ class Lab:
                 try:
                     probe.bind(("127.0.0.1", port))
                 except (OSError, OverflowError) as error:
-                    raise Failure(f"port {port} is taken ({error}); give another --port-base ({PORTS} ports from there on are used)") from None
+                    raise Failure(f"port {port} is taken ({error}); choose another --port-base ({PORTS} consecutive ports are needed)") from None
 
     def start_relay(self):
         places = [{"at": [self.host(server), server.port], "to": ["127.0.0.1", server.port], "region": server.region}
@@ -257,7 +257,7 @@ class Lab:
         env = {f"WRIT_{plane}_{name}".upper().replace("-", "_"): value if isinstance(value, str) else json.dumps(value)
                for plane, values in options.items() for name, value in values.items()}
         self.writ("dev", "--data-dir", self.home(), "--port-base", str(node.port), "--separate", "--detach", env=env)
-        # Whoever starts one of them again has no such variables.
+        # Save the options in the configuration files, because a restart does not have these environment variables.
         for plane, values in options.items():
             path = self.home(f"{plane}.toml")
             with open(path, encoding="utf-8") as file:
@@ -266,10 +266,10 @@ class Lab:
         self.take_pids()
 
     def add_staging(self):
-        """The second environment, with a sample database of its own."""
+        """Adds the staging environment, with its own sample database."""
         if any(database["name"] == "shop-staging" for database in self.answer("databases", "list")):
             return
-        say("staging: an environment with a database of its own")
+        say("staging: creating the environment and its database")
         owner = read_env(self.home("dev.env"))["WRIT_DIRECT_URL"]
         with open(self.home("secrets", "postgres.password"), encoding="utf-8") as file:
             password = file.read().strip()
@@ -280,7 +280,7 @@ class Lab:
             done = subprocess.run(["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", *args], capture_output=True, text=True, timeout=60,
                                   env={**os.environ, "PGSERVICEFILE": "/dev/null", "WRIT_URL": url}, stdin=subprocess.DEVNULL)
             if done.returncode != 0:
-                raise Failure(f"the database of staging: {done.stderr.strip()}")
+                raise Failure(f"could not set up the staging database: {done.stderr.strip()}")
         staging = lambda url: re.sub(r"/shop\b", "/shop_staging", url)
         psql(superuser, superuser, "-c", "DROP DATABASE IF EXISTS shop_staging", "-c", f"CREATE DATABASE shop_staging OWNER {role}")
         psql(superuser, staging(superuser), "-c", f"ALTER SCHEMA public OWNER TO {role}")
@@ -306,7 +306,7 @@ class Lab:
         self.start(edge)
 
     def join(self, node):
-        """Makes it a node that votes."""
+        """Adds a node to the cluster and promotes it to voter."""
         if not os.path.exists(os.path.join(node.data, "member.json")):
             say(f"{node.name}: joining")
             os.makedirs(os.path.dirname(node.config), exist_ok=True)
@@ -316,10 +316,10 @@ class Lab:
             self.writ("cluster", "join", "--config", node.config, text=token)
         self.start(node)
         number = next(m["id"] for m in self.answer("cluster", "status")["members"] if m["address"] == self.address(node))
-        until(f"{node.name} to have the log", lambda: self.as_admin("cluster", "promote", str(number), check=False).returncode == 0)
+        until(f"{node.name} to catch up", lambda: self.as_admin("cluster", "promote", str(number), check=False).returncode == 0)
 
     def write_env_files(self):
-        """`dev.env`, and a service file for psql with each principal at each edge."""
+        """Writes `dev.env`, and a psql service file with an entry for each principal at each edge."""
         env = read_env(self.home("dev.env"))
         with open(env["PGSERVICEFILE"], encoding="utf-8") as file:
             services = [file.read()]
@@ -343,7 +343,7 @@ class Lab:
         write_env(os.path.join(self.dir, "dev.env"), env)
 
     def start_again(self):
-        """Whatever was killed."""
+        """Restarts the processes that are not running."""
         if not self.pid("relay"):
             self.start_relay()
         gone = [server for server in self.servers if not self.pid(server.name)]
@@ -354,7 +354,7 @@ class Lab:
         env.update({name: value for name, value in read_env(self.home("dev.env")).items() if name.startswith("WRIT_PID_")})
         env.update({f"WRIT_PID_CONTROL_PLANE_{number + 1}": self.pid(node.name) for number, node in enumerate(self.nodes)})
         write_env(path, env)
-        print("started: " + ", ".join(server.name for server in gone) if gone else "everything runs")
+        print("started: " + ", ".join(server.name for server in gone) if gone else "all processes are running")
 
     def stop(self):
         was_up = any(map(self.pid, self.kept["pids"]))
@@ -365,12 +365,12 @@ class Lab:
         self.end(["relay"])
         if os.path.exists(path := os.path.join(self.dir, "dev.env")):
             os.remove(path)
-        print(f"Stopped. The data stays in {self.dir}." if was_up else "Nothing was running.")
+        print(f"Stopped. The data is kept in {self.dir}." if was_up else "Nothing was running.")
 
     # ---- links -----------------------------------------------------------------------------------------------------
 
     def links(self, **change):
-        """Tells the relay what to change; how the links are then, or None where it does not run."""
+        """Sends a change to the relay. Returns the state of the links, or None if the relay is not running."""
         here = os.getcwd()
         try:
             os.chdir(self.dir)

@@ -1,12 +1,12 @@
-"""The relay of `deploy/regions`: whatever goes from one region to another passes here, takes its time, and waits where a link is cut.
+"""The network relay of `deploy/regions`. All traffic between regions passes through it, so that it can be delayed or blocked.
 
-Each node of the control plane and the lake listens on 127.0.0.1, and tells the others an address of the relay. The kernel knows which process
-has the other end of a connection, and a process is in the region whose directory its command line names. One that is started with
-WRIT_REGION=NAME is in that region; all others are next to whatever they call.
+Each control-plane node and the lake listen on 127.0.0.1 and advertise an address of the relay. The relay looks up the process that opened a
+connection. That process is in the region named by WRIT_REGION, or else in the region whose directory appears in its command line. Any other
+process counts as local to the server that it connects to.
 
-What is sent into a cut link is not lost, since TCP would send it again: it arrives when the link is healed, if both ends still wait. A new
-connection needs both directions. It differs from a real one in that the caller sees it accepted at once, as by a machine that hangs. Where no
-process listens, the relay does not either, and the caller is refused.
+Data sent over a cut link is held, because TCP would retransmit it. It arrives when the link is healed, if both ends are still open. A new
+connection needs both directions. Unlike in a real partition, the client's connect succeeds at once and then hangs. If a server is not
+listening, the relay does not listen for it either, and the connection is refused.
 """
 
 import asyncio
@@ -19,13 +19,13 @@ import sys
 import time
 
 CHUNK_BYTES = 64 * 1024
-# So many chunks are on the way at one time, in each direction of a connection.
+# The maximum number of chunks in flight in each direction of a connection.
 CHUNKS_ON_THE_WAY = 256
 LOOK_EVERY_SECONDS = 0.1
 
 
 class Links:
-    """Between each two regions: how long a way takes, in seconds, and whether it is cut."""
+    """The state of each directed link between regions: its one-way delay in seconds, and whether it is cut."""
 
     def __init__(self, regions, round_trip_ms):
         self.cut = set()
@@ -48,7 +48,7 @@ class Links:
 
 
 def region_of_process(pid, lab, regions):
-    """The region of a process; None: none."""
+    """Returns the region of a process, or None if it is in no region."""
     def read(name):
         with open(f"/proc/{pid}/{name}", "rb") as file:
             return os.fsdecode(file.read()).split("\0")
@@ -58,7 +58,7 @@ def region_of_process(pid, lab, regions):
 
 
 def caller(peer, own):
-    """The process that has the other end of a connection; None: it is gone."""
+    """Returns the process that owns the other end of a connection, or None if it has exited."""
     def end(address):
         number = int.from_bytes(socket.inet_aton(address[0]), sys.byteorder)
         return f"{number:08X}:{address[1]:04X}"
@@ -69,13 +69,13 @@ def caller(peer, own):
         try:
             if any(os.readlink(file.path) == wanted for file in os.scandir(f"/proc/{pid}/fd")):
                 return int(pid)
-        except OSError:  # it ended, or is another user's
+        except OSError:  # the process exited, or belongs to another user
             continue
     return None
 
 
 async def take(links, way, reader, queue):
-    """Notes what is sent, and when it arrives. The last is empty."""
+    """Queues each chunk with its delivery time. An empty chunk marks the end of the stream."""
     chunk = b"first"
     while chunk:
         try:
@@ -86,7 +86,7 @@ async def take(links, way, reader, queue):
 
 
 async def deliver(links, way, queue, writer):
-    """Hands it over when it is time."""
+    """Delivers each queued chunk at its delivery time."""
     while True:
         arrival, chunk = await queue.get()
         await asyncio.sleep(max(0, arrival - time.monotonic()))
@@ -111,7 +111,7 @@ class Relay:
         self.lab, self.regions, self.links = lab, regions, Links(regions, round_trip_ms)
 
     async def serve(self, at, to, region):
-        """Listens at one place for as long as a process does at the other."""
+        """Listens on the relay address while the server is listening on its own address."""
         gone = asyncio.Event()
 
         async def accepted(reader, writer):
@@ -120,7 +120,7 @@ class Relay:
             except ConnectionRefusedError:
                 gone.set()
             except OSError:
-                pass  # whoever called tries again
+                pass  # the client retries
             finally:
                 writer.close()
         while True:
@@ -134,7 +134,7 @@ class Relay:
     def _region_of(self, writer):
         pid = caller(writer.get_extra_info("peername"), writer.get_extra_info("sockname"))
         if pid is None:
-            raise ConnectionError("whose link it is has to be known, or it would not be cut")
+            raise ConnectionError("could not determine the client's region, so the link cannot be simulated")
         return region_of_process(pid, self.lab, self.regions)
 
     async def pass_on(self, from_caller, to_caller, to, region):
@@ -162,7 +162,7 @@ class Relay:
             arriving = [asyncio.create_task(deliver(links, there, sent, to_node)),
                         asyncio.create_task(deliver(links, back, answered, to_caller))]
             tasks += [answering, *arriving]
-            # It is over when an end of it has arrived, or nobody waits for anything any more.
+            # Finish when the end of a stream has been delivered, or when neither side is waiting for data.
             over = asyncio.gather(taking, answering)
             tasks.append(over)
             await asyncio.wait([*arriving, over], return_when=asyncio.FIRST_COMPLETED)
@@ -174,7 +174,7 @@ class Relay:
                 to_node.close()
 
     async def told(self, reader, writer):
-        """What a command wants of the links; the answer is how they are."""
+        """Applies a command's link changes, and replies with the state of all links."""
         try:
             self.links.change(**json.loads(await reader.readline()))
             writer.write(json.dumps(self.links.state()).encode() + b"\n")
@@ -184,7 +184,7 @@ class Relay:
 
 
 async def main(lab):
-    # Whatever the directory is called, this path is short enough for a socket.
+    # A relative path always fits the length limit of a Unix socket address.
     os.chdir(lab)
     os.umask(0o077)
     with open("relay.json", encoding="utf-8") as file:
@@ -196,7 +196,7 @@ async def main(lab):
     await asyncio.start_unix_server(relay.told, "relay.sock")
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
-    # A place that cannot be served ends the relay, and its log says why.
+    # If an address cannot be served, the relay exits and logs the error.
     ended = asyncio.create_task(ended.wait())
     done, _ = await asyncio.wait([ended, *serving], return_when=asyncio.FIRST_COMPLETED)
     for task in done:

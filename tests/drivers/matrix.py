@@ -33,7 +33,7 @@ NAMED = [
     Named(".*", r"session: large objects", r"lo_creat is not known to be harmless", "Large objects go past tables and policies on them: their functions are opaque until a policy opens them"),
     Named("psycopg2|ODBC", r"large values: 5 MB of text(, in the text)?", r"longer than 1048576 bytes",
           "The driver puts the value into the text, and a text of more than 1 MiB is refused; as a parameter any size passes"),
-    Named("asyncpg", r"cursors: step by step", r"FETCH and MOVE of a portal", "Cursor.forward() sends MOVE for a portal that Bind made, which is not decided on; its other calls work"),
+    Named("asyncpg", r"cursors: step by step", r"FETCH and MOVE are not supported on a portal", "Cursor.forward() sends MOVE for a portal that Bind made, which is not decided on; its other calls work"),
 ]
 
 

@@ -192,7 +192,7 @@ def test_a_client_logs_in_by_its_certificate(dev):
         refusals = [
             (ours.issue("expired", uri, year=2020), "has expired"),
             (theirs.issue("foreign", uri), "is not from a CA that this environment trusts"),
-            (ours.issue("server", uri, usage="serverAuth"), "is not for clients"),
+            (ours.issue("server", uri, usage="serverAuth"), "is not valid for client authentication"),
             (ours.issue("nobody", "https://example.org"), "names no principal"),
             (ours.issue("other", "writ://principal/user:dana"), "is user:dana's, not"),
         ]

@@ -78,9 +78,9 @@ def test_a_lost_control_plane_comes_back_from_a_backup(dev):
     shutil.rmtree(data)
     go_on()
     refused = restore("writ-recovery-00000000-00")
-    assert refused.returncode == 2 and "no recovery key" in refused.stderr, refused
+    assert refused.returncode == 2 and "invalid recovery key" in refused.stderr, refused
     restored = restore(made["recovery_key"])
-    assert restored.returncode == 0 and "came from the lake" in restored.stdout, restored
+    assert restored.returncode == 0 and "were recovered from the lake" in restored.stdout, restored
     dev.bring_back("control-plane")
 
     def edge():

@@ -172,7 +172,7 @@ def test_a_drained_edge_ends_its_sessions_outside_of_transactions(dev):
     assert "draining" in readyz(dev)[1] and dev.edge_page("/livez") == "ok\n", readyz(dev)
     refused_kindly(dev)
     out, err = idle.communicate("SELECT 'still here';\n", timeout=10)
-    assert out == "" and "57P01: this edge ends its sessions: it is being drained" in err, (out, err)
+    assert out == "" and "57P01: terminating connection because this edge is being drained" in err, (out, err)
     busy.execute("SELECT count(*) FROM orders")
     assert busy.fetchone() == (2000,), "what is in a transaction is finished"
     state = until("the number", lambda: (lambda s: s if "1 sessions left" in s else None)(listed(dev)["state"]))
@@ -195,7 +195,7 @@ def test_a_drained_edge_ends_its_sessions_outside_of_transactions(dev):
 def test_a_drain_has_a_deadline(dev):
     _, busy = in_transaction(dev, "deadline")
     done = dev.writ("edges", "drain", "edge-1", "--deadline", "1s", "--wait", token="ADMIN")
-    assert "has no sessions left" in done.stdout, done.stdout
+    assert "is drained and has no sessions" in done.stdout, done.stdout
     assert ends(busy, "SELECT 1"), "it goes on behind its deadline"
     log = dev.writ("cluster", "events", "--json", token="ADMIN").stdout.splitlines()
     kinds = {json.loads(line)["kind"] for line in log}
@@ -209,7 +209,7 @@ def test_a_process_that_is_told_to_end_drains(dev):
     os.kill(int(dev.env["WRIT_PID_EDGE"]), signal.SIGTERM)
     until("the drain", lambda: readyz(dev)[0] == 503, 2.0)
     done = dev.psql("DEVELOPER", "SELECT 1", check=False)
-    assert done.returncode != 0 and "this edge shuts down" in done.stderr, done.stderr
+    assert done.returncode != 0 and "this edge is shutting down" in done.stderr, done.stderr
     busy.execute("SELECT count(*) FROM orders")
     assert busy.fetchone() == (2000,), "what is in a transaction is finished"
     busy.execute("COMMIT")

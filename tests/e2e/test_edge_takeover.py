@@ -150,7 +150,7 @@ def test_an_edge_is_replaced_and_nobody_notices(dev):
     cancel.join()
     out, err = idle.communicate("SELECT 'still here';\nCOMMIT;\nSELECT 'too late';\n", timeout=30)
     assert "still here" in out and "too late" not in out, (out, err)
-    assert "57P01: this edge ends its sessions" in err, err
+    assert "57P01: terminating connection because this edge is being drained or is shutting down" in err, err
     busy.execute("ROLLBACK")
     assert first.wait(40) == 0, "the old process ends in order"
     third = new_process(dev)

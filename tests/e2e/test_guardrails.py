@@ -125,10 +125,10 @@ def test_a_change_of_many_rows_is_undone_and_then_asks(dev):
     connection.close()
     # A person who runs it again in the same session asks a DBA.
     held = dev.hold(change, change)
-    assert held.request["reason"].startswith("it changes more rows"), held.request
+    assert held.request["reason"].startswith("the statement changes more rows"), held.request
     dev.writ("approvals", "approve", held.id, token="DBA1")
     out, err = held.end()
-    assert out.startswith("UPDATE ") and "run it again to ask for an approval" in err, (out, err)
+    assert out.startswith("UPDATE ") and "run it again to request approval" in err, (out, err)
 
 
 def test_rows_that_foreign_keys_delete_along_are_counted(dev):
@@ -138,7 +138,7 @@ def test_rows_that_foreign_keys_delete_along_are_counted(dev):
              "INSERT INTO smoke_files (tenant) SELECT 1 FROM generate_series(1, 4000)", "ANALYZE smoke_files")
     delete = "DELETE FROM smoke_tenants WHERE id = 1"
     tried = lambda: dev.psql("DEVELOPER", "BEGIN", delete, "ROLLBACK", check=False).stderr
-    until("the size of the tables", lambda: "foreign keys change up to 4000 others" in tried())
+    until("the size of the tables", lambda: "foreign keys can cascade to 4000 more rows" in tried())
     connection, cursor = dev.connect("AGENT")
     fails(cursor, delete, "54000", "more than 100 rows")
     connection.close()

@@ -67,7 +67,7 @@ def test_a_kept_checkpoint_shows_a_lake_that_was_rolled_back(dev):
     shutil.copy(newest(), kept)
     key = ["--key", f"{live}/keys/checkpoint.pub"]
     alone, with_key = verify(old), verify(old, *key, "--json")
-    assert alone.returncode == 0 and "The key is the one that lies in the lake" in alone.stdout, alone
+    assert alone.returncode == 0 and "The key was read from the lake itself" in alone.stdout, alone
     assert with_key.returncode == 0 and not json.loads(with_key.stdout)["key_of_the_lake"], with_key
     found = verify(old, *key, "--checkpoint", kept)
     assert found.returncode == 1 and "TAMPERED" in found.stdout, found
@@ -101,7 +101,7 @@ def test_who_leaves_the_auditors_reads_no_more(dev):
     try:
         until("the end of the session", lambda: reads() == "")
         said = session.stderr.read()
-        assert "you may read less" in said, said
+        assert "your access was reduced" in said, said
     finally:
         session.kill()
         dev.writ("identities", "groups", "user:audrey", "auditors", token="ADMIN")

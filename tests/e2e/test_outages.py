@@ -39,7 +39,7 @@ def test_logins_that_come_at_once_count_each_other(dev):
         try:
             return psycopg2.connect(dev.url("DEVELOPER"))
         except psycopg2.OperationalError as error:
-            assert "most sessions, 5" in str(error), error
+            assert "its limit of 5 sessions" in str(error), error
             return None
 
     with concurrent.futures.ThreadPoolExecutor(40) as pool:
@@ -62,7 +62,7 @@ def test_queries_go_on_without_the_lake(dev):
 def test_an_unreachable_database_is_told(dev):
     add = dev.writ("databases", "add", "gone", "--environment", "prod", "--owner", "nobody", "--host", "127.0.0.1",
                    "--port", "1", "--dbname", "x", "--username", "x", token="ADMIN", check=False)
-    assert add.returncode == 0, add.stderr
+    assert add.returncode == 1 and "NOT reached" in add.stdout + add.stderr, add
     done = dev.run(["psql", dev.url("DEVELOPER").replace("/shop?", "/gone?"), "-X", "-c", "SELECT 1"], check=False)
     assert done.returncode == 2 and "gone cannot be reached" in done.stderr, done.stderr
     dev.writ("databases", "remove", "gone", token="ADMIN")

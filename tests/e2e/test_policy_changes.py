@@ -72,4 +72,4 @@ def test_revoking_ends_what_runs(dev):
     fresh = runaway()
     until("the agent to be back", lambda: dev.run(["psql", fresh, "-X", "-c", "SELECT 1"], check=False).returncode == 0)
     over = dev.run(["psql", target, "-X", "-c", "SELECT 1"], check=False)
-    assert over.returncode == 2 and "the token was ended" in over.stderr, over
+    assert over.returncode == 2 and "the token is no longer valid" in over.stderr, over

@@ -26,6 +26,8 @@ NOT_RUN = re.compile(r"deploy/(quickstart|test)\b[^;&|]*")
 RUNNABLE = re.compile(r"(\w+=\S* +)*(psql|writ|deploy/regions|set|export|source|\.) ")
 SHELL_LANGUAGES = {"sh", "bash", "shell", "console"}
 BLOCK = re.compile(r"^ *```(?P<language>\w*)[^\n]*\n(?P<fenced>(?s:.*?))^ *```|(?<=\n\n)(?P<indented>(?: {4}.*\n|\n(?= {4}))+)", re.M)
+# The README gives the commands that set up the second terminal in running text.
+INLINE_SETUP = re.compile(r"`((?:export|set -a;) [^`\n]+)`")
 REQUEST_ID = r"apr-[0-9a-z….]+"
 # Parts of the output that differ from run to run. Each matches any other text of the same form.
 VARIABLE = [
@@ -48,7 +50,7 @@ class Command:
 
 
 def commands_in(markdown):
-    commands = []
+    commands = [Command(line, []) for line in INLINE_SETUP.findall(markdown)]
     for block in BLOCK.finditer(markdown):
         text = textwrap.dedent(block["fenced"] or block["indented"] or "").replace("\\\n", " ")
         lines = [line for line in text.splitlines() if line.strip()]

@@ -80,7 +80,7 @@ def test_people_read_their_own_and_owners_their_databases(dev):
     for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:anna", "user:dana"]}.items():
         login = {"WRIT_LAKE_URL": "", "WRIT_TOKEN": dev.env[f"WRIT_TOKEN_{who}"]}
         read = writ(dev, "--json", "audit", "sql", people, **login)
-        assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you read only" in read.stderr, (who, read)
+        assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you can read only" in read.stderr, (who, read)
         assert "members of `auditors` and `admins` may" in writ(dev, "evidence", "anchor", check=False, **login).stderr
 
 
@@ -90,7 +90,7 @@ def start_worker(dev, name, port):
                "control_plane": dev.env["WRIT_CONTROL_PLANE"], "ca_file": dev.env["WRIT_CA"]}
     (dev.work / f"{name}.toml").write_text('host_names = ["localhost"]\n' + "".join(f'{key} = "{value}"\n' for key, value in options.items()))
     worker = dev.spawn(name, dev.binary, "lake", "worker", "--config", dev.work / f"{name}.toml")
-    eventually(f"{name} serves", lambda: "the worker serves" in (dev.work / f"{name}.log").read_text())
+    eventually(f"{name} serves", lambda: "the worker is ready" in (dev.work / f"{name}.log").read_text())
     return worker
 
 
@@ -132,13 +132,13 @@ def test_workers_answer_as_the_lake_does(dev):
         # It stays a question that they have.
         beside.cursor().execute("DECLARE c CURSOR FOR SELECT repeat(a.source, 500), b.seq FROM records a, records b, records c; FETCH c")
         what_nobody_waits_for_ends_at(dev, workers, SEARCH)
-    assert "begins anew" in "".join(file.read_text() for file in dev.work.glob("worker-*.log")), "the control: it could not be interrupted"
+    assert "restarting the worker" in "".join(file.read_text() for file in dev.work.glob("worker-*.log")), "the control: it could not be interrupted"
     eventually("all three work again", lambda: answered_by(workers))
     workers.pop().kill()
     eventually("two work", lambda: answered_by(workers) and f"localhost:{ports[2]}" in log.read_text())
     writ(dev, "edges", "remove", "worker-2", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
     eventually("one that was removed gets no work", lambda: answered_by([]) and f"localhost:{ports[1]}" in log.read_text())
-    assert "could not answer" not in log.read_text(), log.read_text()
+    assert "workers could not run a query" not in log.read_text(), log.read_text()
     for worker in workers:
         worker.terminate()
         assert worker.wait() == 0

@@ -170,7 +170,7 @@ def test_a_service_in_admins_cannot_hand_out_credentials_or_deciding_groups(dev)
     for command in (["identities", "password", "set", "service:worker"], ["identities", "groups", "service:worker", "admins"],
                     ["identities", "add", "service:third", "--group", "admins"], ["join-token", "edge", "--environment", "prod"]):
         refused = dev.writ(*command, env={"WRIT_TOKEN": service}, check=False)
-        assert refused.returncode == 1 and "person" in refused.stderr, refused
+        assert refused.returncode == 1 and "as a user, not as a service or agent" in refused.stderr, refused
         dev.writ(*command, token="ADMIN")
     dev.writ("identities", "add", "service:plain", env={"WRIT_TOKEN": service})
 
