@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arrow::array::RecordBatch;
 use arrow::util::pretty::pretty_format_batches;
-use writ_audit::questions::{QuestionParameter, QUESTIONS};
+use writ_audit::questions::{QUESTIONS, QuestionParameter};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::Timestamp;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use writ_audit::{
-    BindValues, RecordBody, ChainState, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, StatementEffect,
-    ChainedRecord, Intent, Outcome, ProtocolKind, Record, RelationUse, SessionClosed, SessionOpened,
-    SessionProfile, StatementProfile, TextValue,
+    BindValues, ChainState, ChainedRecord, ColumnUse, ConnectionRefused, ControlEvent,
+    DecisionKind, Intent, Outcome, ProtocolKind, Record, RecordBody, RelationUse, SessionClosed,
+    SessionOpened, SessionProfile, StatementEffect, StatementProfile, TextValue,
 };
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::{IngestHandle, IngestPort};
@@ -174,8 +174,10 @@ fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     }
     let framed = (1..).zip(events).map(|(event_seq, (at, kind, payload))| {
         let (kind, actor, hash) = (kind.to_owned(), "user:u0".to_owned(), [7; 32]);
-        control
-            .frame(at, RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }))
+        control.frame(
+            at,
+            RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }),
+        )
     });
     framed.collect()
 }

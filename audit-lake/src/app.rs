@@ -9,27 +9,28 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_audit::PublicKey;
+use writ_lake_pg_server::recorder::{LakeRecorder, OwnChainEndFile};
+use writ_lake_pg_server::sql_host::{SessionConnector, SessionSupervisors, SqlHost};
+use writ_lake_pg_server::{PgPorts, PortUsage, listen};
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_query::workers::{WorkerPoolConfig, WorkerRoster};
+use writ_lake_store::bucket::Bucket;
+use writ_lake_store::error::StoreError;
+use writ_lake_store::ingest::CommitIntervals;
+use writ_lake_store::lake_state::{LakeState, LakeStatus};
+pub use writ_lake_store::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use writ_lake_store::retention::RetentionConfig;
 use writ_model::PrincipalId;
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, follow, private_directory};
-use writ_node::metrics_port;
+use writ_node::{
+    Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, follow,
+    metrics_port, private_directory,
+};
 use writ_proto::v1;
 
 use crate::auth::TokenAuthenticator;
-use writ_lake_store::bucket::Bucket;
-use writ_lake_store::error::StoreError;
-use writ_lake_query::lake_error::LakeError;
-use writ_lake_store::ingest::CommitIntervals;
-use writ_lake_store::lake_state::{LakeStatus, LakeState};
-use writ_lake_pg_server::recorder::{OwnChainEndFile, LakeRecorder};
-use writ_lake_pg_server::{PgPorts, PortUsage};
-use writ_lake_store::retention::RetentionConfig;
-pub use writ_lake_store::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
-use writ_lake_query::sql::SqlEngine;
-use writ_lake_pg_server::sql_host::{SessionConnector, SqlHost, SessionSupervisors};
 use crate::storage::{Lake, StorageConfig};
-use writ_lake_query::workers::{WorkerRoster, WorkerPoolConfig};
 use crate::{grpc, metrics, tls};
-use writ_lake_pg_server::listen;
 
 /// An error that prevents the lake from starting.
 pub type StartError = LakeError;
@@ -203,7 +204,12 @@ pub(crate) fn address(
 impl RunningLake {
     /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
     /// process runs SQL.
-    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<SessionSupervisors>, team: WorkerPoolConfig) {
+    fn run_sql(
+        &self,
+        engine: &SqlEngine,
+        supervisor: Option<SessionSupervisors>,
+        team: WorkerPoolConfig,
+    ) {
         let (rosters, roster) = watch::channel(WorkerRoster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers, the SQL process needs no private key.

@@ -4,13 +4,12 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use writ_lake_pg_server::{AuditorIdentity, AuthError, Authenticator};
+use writ_lake_query::scope::{OF_ENVIRONMENT, PrincipalReach, READER_GROUPS, ReadScope};
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, DurationMs, Timestamp};
-use writ_node::{FollowerHandle, LastContact, NodeRemoval};
 use writ_node::token::{Audience, TokenError, TokenVerifier};
-
-use writ_lake_pg_server::{AuthError, Authenticator, AuditorIdentity};
-use writ_lake_query::scope::{OF_ENVIRONMENT, READER_GROUPS, PrincipalReach, ReadScope};
+use writ_node::{FollowerHandle, LastContact, NodeRemoval};
 
 /// The maximum age of the configuration. Beyond it all reads are refused, because access may have
 /// been revoked in the meantime.
@@ -71,8 +70,10 @@ impl Authenticator for TokenAuthenticator {
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
             // Truncate the user name: it may be the token, passed in the wrong field.
-            let text =
-                format!("this token belongs to {id}; connect as {} or {id}, not `{user:.63}`", id.name());
+            let text = format!(
+                "this token belongs to {id}; connect as {} or {id}, not `{user:.63}`",
+                id.name()
+            );
             return Err(AuthError::BadToken(text));
         }
         let scope = scope(token.actor(), &config)?;
@@ -105,7 +106,8 @@ fn refused(error: TokenError) -> AuthError {
 /// chain may read.
 fn scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
-    let limited = all.filter_map(|principal| Some((principal, PrincipalReach::of(principal, config)?)));
+    let limited =
+        all.filter_map(|principal| Some((principal, PrincipalReach::of(principal, config)?)));
     let checked = limited.map(|(principal, reach)| match reach.is_empty() {
         false => Ok(reach),
         true => Err(AuthError::NotAllowed(format!(
@@ -119,11 +121,12 @@ fn scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::config::TokenKey;
     use writ_model::{Epoch, Principal, PrincipalId};
     use writ_node::token::{TokenClaims, issue};
+
+    use super::*;
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
@@ -161,7 +164,8 @@ mod tests {
                 ..EdgeConfig::default()
             };
             let actor = config.actor(&id).expect("an actor");
-            let claims = TokenClaims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
+            let claims =
+                TokenClaims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
             let pkcs8 = pair.to_pkcs8().expect("pkcs8");
             let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
             let (config, config_seen) = watch::channel(Arc::new(config));

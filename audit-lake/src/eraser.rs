@@ -7,23 +7,23 @@ use std::os::unix::fs::MetadataExt;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
-use writ_audit::{RecordBody, Record, detachable};
-use writ_model::Timestamp;
-
-use writ_lake_store::erasure::{ErasureOrder, ErasureFilter};
-use writ_lake_store::error::StoreError;
+use writ_audit::{Record, RecordBody, detachable};
 use writ_lake_query::lake_error::LakeError;
-use crate::legal_hold::until_lifted;
-use writ_lake_store::ingest::blocking;
-use writ_lake_store::lake_state::LakeState;
 use writ_lake_store::delta::log::{CommittedFile, sha256};
-use writ_lake_store::records::row::RecordRow;
-use crate::storage::{LockedStorage, StorageConfig};
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::{TableChange, file_error};
-use writ_lake_store::verify::ProgressCallback;
-use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::derived;
+use writ_lake_store::erasure::{ErasureFilter, ErasureOrder};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::ingest::blocking;
+use writ_lake_store::lake_state::LakeState;
+use writ_lake_store::records::row::RecordRow;
+use writ_lake_store::records::{columns, data_files};
+use writ_lake_store::verify::ProgressCallback;
+use writ_model::Timestamp;
+
+use crate::legal_hold::until_lifted;
+use crate::storage::{LockedStorage, StorageConfig};
 
 /// Counts of the selected records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -134,7 +134,8 @@ impl Eraser {
                     if !self.of.has(&record) || record.without_quotes() == record {
                         continue;
                     }
-                    let waited = matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
+                    let waited =
+                        matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.tally.approvals += u64::from(waited);
                     if detachable::bare(bytes).is_some() && listed.file.schema == columns::VERSION {
                         self.tally.erasable += 1;
@@ -172,9 +173,15 @@ impl Eraser {
         let (mut table, position) = (opened.table, opened.position);
         let Some(first) = first else { return Ok(()) };
         let (lake, records) = (table.id().to_owned(), position.frontier.size());
-        let erasure =
-            ErasureOrder { lake, records, of, found: tally.erasable, reason: reason.to_owned(), at: now }
-                .sign(&key);
+        let erasure = ErasureOrder {
+            lake,
+            records,
+            of,
+            found: tally.erasable,
+            reason: reason.to_owned(),
+            at: now,
+        }
+        .sign(&key);
         derived::cut(&directory, first, &key)?;
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.

@@ -15,20 +15,18 @@ use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 use writ_audit::record::RECORD_VERSION;
 use writ_audit::{ChainHash, ChainedRecord};
+use writ_lake_pg_server::listen;
+use writ_lake_store::error::IngestError;
+use writ_lake_store::ingest::peer::ShipRefusal;
+use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, peer};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
-use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_node::handshake_limit::HandshakeLimiter;
-use writ_node::peer::{PeerIdentity, PeerError, PeerRole, key_digest};
+use writ_node::peer::{PeerError, PeerIdentity, PeerRole, key_digest};
 use writ_node::preface_timeout::PrefaceTimeout;
-use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
-use writ_lake_store::error::IngestError;
-use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit};
-use writ_lake_pg_server::listen;
-use writ_lake_store::ingest::peer;
-use writ_lake_store::ingest::peer::ShipRefusal;
 use crate::read_back;
 
 /// The maximum number of uncommitted batches per source, before backpressure applies.
@@ -87,7 +85,8 @@ impl IngestPeer {
     ) -> Result<Self, Status> {
         let (peer, key) = peer_of(request)?;
         let source = peer::source_of(&peer).ok_or_else(|| {
-            let text = format!("{peer} may not ship records; only edges and control-plane nodes may");
+            let text =
+                format!("{peer} may not ship records; only edges and control-plane nodes may");
             Status::permission_denied(text)
         })?;
         let shipper = Self { peer, key, source, config: config.clone() };
@@ -285,7 +284,8 @@ async fn accept(
             match handshake.await {
                 Some(Ok(stream)) => {
                     // A server that stopped needs no more connections.
-                    let _stopped = accepted.send(Ok(PrefaceTimeout::new(stream).until(goodbye))).await;
+                    let _stopped =
+                        accepted.send(Ok(PrefaceTimeout::new(stream).until(goodbye))).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
                 None => tracing::info!(%peer, "TLS handshake timed out"),

@@ -7,14 +7,13 @@ use std::path::Path;
 
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
-use writ_audit::{RecordBody, Record};
-
-use writ_lake_store::error::StoreError;
+use writ_audit::{Record, RecordBody};
 use writ_lake_query::lake_error::LakeError;
-use writ_lake_store::atomic_file;
-use writ_lake_store::retention::RetentionConfig;
 use writ_lake_query::sql::SqlEngine;
+use writ_lake_store::atomic_file;
 use writ_lake_store::delta::table::file_error;
+use writ_lake_store::error::StoreError;
+use writ_lake_store::retention::RetentionConfig;
 
 /// The file, next to the keys, that stores the holds of the last start. They are also in the
 /// records, but startup does not scan those.

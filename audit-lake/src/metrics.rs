@@ -6,9 +6,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
-
-use writ_lake_store::lake_state::{LakeStatus, LakeState};
 use writ_lake_pg_server::PortUsage;
+use writ_lake_store::lake_state::{LakeState, LakeStatus};
 
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -67,7 +66,11 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
         ("duplicates", "Records that were shipped again and dropped", *duplicates),
-        ("written_records", "Records written to files, including rewrites by merges", *written_records),
+        (
+            "written_records",
+            "Records written to files, including rewrites by merges",
+            *written_records,
+        ),
         ("sql_questions", "SQL queries that were recorded", sql.questions()),
         ("sql_refused", "Refused SQL connections", sql.refused()),
     ];

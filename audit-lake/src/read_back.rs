@@ -16,20 +16,20 @@ use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use writ_lake_store::atomic_file;
+use writ_lake_store::delta::table;
+use writ_lake_store::delta::table::{DataFile, file_error};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::lake_state::LakeState;
+use writ_lake_store::layout::HEADS;
+use writ_lake_store::records::columns::RECORD_COLUMN;
+use writ_lake_store::records::data_files::part_records;
 use writ_model::config::EdgeConfig;
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
 
-use writ_lake_store::records::columns::RECORD_COLUMN;
-use writ_lake_store::records::data_files::part_records;
-use writ_lake_store::error::StoreError;
 use crate::grpc::{IngestPeer, check_source};
-use writ_lake_store::atomic_file;
-use writ_lake_store::lake_state::LakeState;
-use writ_lake_store::layout::HEADS;
-use writ_lake_store::delta::table;
-use writ_lake_store::delta::table::{DataFile, file_error};
 
 /// The maximum size of a stored log head, in bytes.
 const HEAD_BYTES_MAX: usize = 1_024;

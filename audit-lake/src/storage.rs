@@ -7,24 +7,23 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use writ_audit::{Checkpoint, PublicKey, SigningKey};
+use writ_lake_query::lake_error::LakeError;
+use writ_lake_query::sql::SqlEngine;
+use writ_lake_store::bucket::{Bucket, BucketMirror, claim};
+use writ_lake_store::checkpoints::checkpoint_bundles;
+use writ_lake_store::checkpoints::sealing::CheckpointWriter;
+use writ_lake_store::delta::table::{LakePosition, MERGED_KEPT, OpenedTable, RecordsTable};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::ingest::source_cache::SourceCache;
+use writ_lake_store::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
+use writ_lake_store::lake_state::{LakeState, LakeStatus};
+use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
+use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
+use writ_lake_store::{checkpoints, derived};
 use writ_model::Timestamp;
 use writ_node::Clock;
 
-use writ_lake_store::bucket::{Bucket, BucketMirror, claim};
-use writ_lake_store::checkpoints::checkpoint_bundles;
-use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
-use writ_lake_store::checkpoints;
-use writ_lake_store::derived;
-use writ_lake_store::error::StoreError;
-use writ_lake_query::lake_error::LakeError;
 use crate::legal_hold;
-use writ_lake_store::ingest::{CommitIntervals, IngestHandle, WriterParts, blocking, writer};
-use writ_lake_store::ingest::source_cache::SourceCache;
-use writ_lake_store::lake_state::{LakeStatus, LakeState};
-use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
-use writ_lake_store::checkpoints::sealing::CheckpointWriter;
-use writ_lake_query::sql::SqlEngine;
-use writ_lake_store::delta::table::{MERGED_KEPT, OpenedTable, LakePosition, RecordsTable};
 
 /// The lake's storage configuration.
 #[derive(Debug, Clone)]
@@ -86,8 +85,15 @@ impl BackgroundTasks {
         mirror: Option<Arc<BucketMirror>>,
     ) -> Self {
         let stop = CancellationToken::new();
-        let derive =
-            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, writ_lake_query::derive::derive, stop.clone()));
+        let derive = |clock| {
+            tokio::spawn(derived::keep_up(
+                Arc::clone(shared),
+                key,
+                clock,
+                writ_lake_query::derive::derive,
+                stop.clone(),
+            ))
+        };
         let deriving = clock.map(derive);
         let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
         Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }
@@ -119,7 +125,8 @@ impl LockedStorage {
         let lock = lock(&directory)?;
         let key =
             Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
-        let join = |bucket| blocking(|| BucketMirror::join(bucket, directory.clone(), Arc::clone(&key)));
+        let join =
+            |bucket| blocking(|| BucketMirror::join(bucket, directory.clone(), Arc::clone(&key)));
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
         let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
         opened.table.merged_kept = config.merged_kept;
@@ -172,12 +179,19 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
-        let retention =
-            legal_hold::in_force(&config.retention, private, (status.records > 0).then_some(&engine))
-                .await?;
+        let retention = legal_hold::in_force(
+            &config.retention,
+            private,
+            (status.records > 0).then_some(&engine),
+        )
+        .await?;
         let derive_clock = config.derives.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
-            sealing: CheckpointWriter::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
+            sealing: CheckpointWriter::new(
+                opened.table.id().to_owned(),
+                Arc::clone(&key),
+                mirror.clone(),
+            ),
             table: opened.table,
             position,
             shared: Arc::clone(&shared),

@@ -10,9 +10,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use writ_node::NodeIdentity;
-
 use writ_lake_query::lake_error::LakeError;
+use writ_node::NodeIdentity;
 
 /// The ALPN protocol of gRPC.
 const ALPN_H2: &[u8] = b"h2";

@@ -12,6 +12,10 @@ pub fn verify(lake: &Path, keys: &[PublicKey]) -> Result<VerifyReport, VerifyErr
 }
 
 /// Verifies the part of the lake that `extent` selects.
-pub fn verify_with(lake: &Path, keys: &[PublicKey], extent: VerifyOptions<'_>) -> Result<VerifyReport, VerifyError> {
+pub fn verify_with(
+    lake: &Path,
+    keys: &[PublicKey],
+    extent: VerifyOptions<'_>,
+) -> Result<VerifyReport, VerifyError> {
     verify_lake(lake, keys, extent, derive)
 }

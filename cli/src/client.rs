@@ -6,14 +6,13 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use writ_node::idempotent_retry::RetryingChannel;
-use writ_node::peer;
-use writ_node::peer::{ExpectedPeer, PeerRole};
 use writ_node::endpoints::KnownEndpoints;
+use writ_node::idempotent_retry::RetryingChannel;
+use writ_node::peer::{ExpectedPeer, PeerRole};
+use writ_node::{endpoints, peer};
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
-use writ_node::endpoints;
 
 use crate::failure::{Failure, Result, chain, file};
 use crate::settings::ClientSettings;
@@ -49,7 +48,8 @@ impl tonic::service::Interceptor for BearerInterceptor {
 }
 
 /// A connected admin client.
-pub(crate) type AdminClient = AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
+pub(crate) type AdminClient =
+    AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// Connects to the admin service. Logs in first if this machine has a login key and no valid token.
 pub(crate) async fn connect(settings: &ClientSettings) -> Result<AdminClient> {
@@ -60,7 +60,9 @@ pub(crate) async fn connect(settings: &ClientSettings) -> Result<AdminClient> {
 }
 
 /// Connects to the admin service without a token, in order to log in.
-pub(crate) async fn anonymous(settings: &ClientSettings) -> Result<AdminServiceClient<RetryingChannel>> {
+pub(crate) async fn anonymous(
+    settings: &ClientSettings,
+) -> Result<AdminServiceClient<RetryingChannel>> {
     Ok(AdminServiceClient::new(channel(settings).await?))
 }
 
@@ -91,7 +93,8 @@ fn endpoint(settings: &ClientSettings, url: &str) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
     // C6: the peer receives our token, so it must prove that it is the control plane.
-    let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(settings.control_plane()?));
+    let expected =
+        ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(settings.control_plane()?));
     let endpoint = peer::tls(endpoint, &ca, expected, None)
         .map_err(|error| Failure::usage(format!("{}: {}", ca_path.display(), chain(&error))))?;
     Ok(endpoint
@@ -110,7 +113,8 @@ async fn connected(url: &str, endpoint: &Endpoint) -> Result<Channel> {
 }
 
 /// A connected client of the cluster membership service.
-pub(crate) type ClusterClient = ClusterServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
+pub(crate) type ClusterClient =
+    ClusterServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// Connects to the cluster membership service.
 pub(crate) async fn cluster(settings: &ClientSettings) -> Result<ClusterClient> {
@@ -120,7 +124,9 @@ pub(crate) async fn cluster(settings: &ClientSettings) -> Result<ClusterClient> 
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn joining(settings: &ClientSettings) -> Result<ClusterServiceClient<RetryingChannel>> {
+pub(crate) async fn joining(
+    settings: &ClientSettings,
+) -> Result<ClusterServiceClient<RetryingChannel>> {
     Ok(ClusterServiceClient::new(channel(settings).await?))
 }
 

@@ -116,7 +116,9 @@ mod tests {
     fn a_full_disk_is_no_error_for_who_logs() {
         let mut full: &mut [u8] = &mut [];
         assert!(full.write_all(b"stopping\n").is_err(), "control");
-        SingleLineWriter { to: full, colours: false }.write_all(b"stopping\n").expect("passed over");
+        SingleLineWriter { to: full, colours: false }
+            .write_all(b"stopping\n")
+            .expect("passed over");
     }
 
     #[test]

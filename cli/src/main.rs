@@ -6,11 +6,11 @@ mod client;
 mod commands;
 mod dev;
 mod failure;
-mod pg_client;
 mod logging;
-mod output;
-mod planes;
 mod login_key;
+mod output;
+mod pg_client;
+mod planes;
 mod settings;
 mod token_exchange;
 

@@ -305,8 +305,9 @@ fn length(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_table_shows_the_chosen_columns_and_shortens_cells() {

@@ -171,7 +171,10 @@ impl MakeTlsConnect<Socket> for RustlsConnector {
     type Stream = RustlsStream;
     type TlsConnect = RustlsHandshake;
     type Error = rustls::pki_types::InvalidDnsNameError;
-    fn make_tls_connect(&mut self, host: &str) -> std::result::Result<RustlsHandshake, Self::Error> {
+    fn make_tls_connect(
+        &mut self,
+        host: &str,
+    ) -> std::result::Result<RustlsHandshake, Self::Error> {
         let name = ServerName::try_from(host)?.to_owned();
         Ok(RustlsHandshake { name, config: Arc::clone(&self.0) })
     }

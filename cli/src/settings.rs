@@ -1,19 +1,19 @@
 //! Client settings: the control plane's address and the user's credentials. Flags take precedence
 //! over `WRIT_*` variables, which take precedence over the saved login.
 
+use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use serde::{Deserialize, Serialize};
-use std::io::Write;
 use writ_node::token::Audience;
 
 use crate::args::GlobalOptions;
 use crate::failure::{Failure, Result, file};
-use crate::output::{OutputFormat, now_micros};
 use crate::login_key;
 use crate::login_key::LoginKey;
+use crate::output::{OutputFormat, now_micros};
 
 /// A saved token that expires sooner than this is renewed before use, in microseconds.
 const SESSION_LEFT_MICROS_MIN: i64 = 60 * 1_000_000;

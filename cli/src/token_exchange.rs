@@ -22,7 +22,10 @@ pub(crate) async fn for_lake(settings: &ClientSettings) -> Result<PgCredentials>
 }
 
 /// Returns credentials for the edges that serve `database`.
-pub(crate) async fn for_database(settings: &ClientSettings, database: &str) -> Result<PgCredentials> {
+pub(crate) async fn for_database(
+    settings: &ClientSettings,
+    database: &str,
+) -> Result<PgCredentials> {
     exchange(settings, async |admin| {
         let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
         let found = known.into_iter().find(|d| d.name == database).ok_or_else(|| {

@@ -1,14 +1,13 @@
 //! The composition root: the only place that opens listeners, files and clocks.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -21,33 +20,31 @@ use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::config::PolicyFile;
 use writ_model::ids::IdError;
 use writ_model::{DurationMs, EventSeq, Principal, PrincipalId, Timestamp};
-use writ_node::{Clock, private_directory};
 use writ_node::token::{Audience, TokenError};
+use writ_node::{Clock, private_directory};
 
+use crate::approval_expiry::expire;
+use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::fleet::{FleetTracker, revocations};
 use crate::grpc::admin_service::AdminHandler;
-use crate::pki::ca::{CaError, ServerCertificateResolver, CertificateSubject};
 use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_service::EdgeHandler;
-use crate::approval_expiry::expire;
-use crate::fleet::FleetTracker;
-use crate::pki::keys::{ControlPlaneKeys, write_private};
-use crate::leader::{LeaderHandle, PolicyPort, SubmitError};
-use crate::fleet::edge_connections::EdgeConnections;
-use crate::membership::member_identity::MemberIdentity;
-use crate::membership::peer_connector::PeerConnector;
-use crate::push::ConfigPublisher;
-use crate::raft::{Durability, Raft, ReplicationHandler, RaftStore, StoreError, RaftRuntime};
 use crate::grpc::leader_forwarding::LeaderForwarder;
-use crate::event_shipper::{ShippingStatus, EventShipper, ShippingCursor};
+pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::tokens::sign;
 use crate::grpc::visibility::DatabaseVisibility;
-use crate::{backup, raft};
+use crate::grpc::{listener, message_size};
+use crate::leader::{LeaderHandle, PolicyPort, SubmitError};
 use crate::membership::clone_detection;
-use crate::grpc::{message_size, listener};
-use crate::fleet::revocations;
-
+use crate::membership::member_identity::MemberIdentity;
+use crate::membership::peer_connector::PeerConnector;
+use crate::pki::ca::{CaError, CertificateSubject, ServerCertificateResolver};
 pub use crate::pki::keys::KeysError;
-pub use crate::grpc::tokens::TOKEN_VALID_MAX;
+use crate::pki::keys::{ControlPlaneKeys, write_private};
+use crate::push::ConfigPublisher;
+use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler, StoreError};
+use crate::{backup, raft};
 
 /// Default lifetime of a token.
 pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
@@ -254,7 +251,9 @@ pub struct RunningControlPlane {
 
 impl fmt::Debug for RunningControlPlane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RunningControlPlane").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("RunningControlPlane")
+            .field("address", &self.address)
+            .finish_non_exhaustive()
     }
 }
 
@@ -339,7 +338,10 @@ async fn bootstrap(
 }
 
 /// Starts the control plane and returns once it serves requests.
-pub async fn start(config: ControlPlaneConfig, ports: ControlPlanePorts) -> Result<RunningControlPlane, StartError> {
+pub async fn start(
+    config: ControlPlaneConfig,
+    ports: ControlPlanePorts,
+) -> Result<RunningControlPlane, StartError> {
     // Another part of this process may already have installed the same provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let dir = config.data_dir.clone();
@@ -353,7 +355,11 @@ pub async fn start(config: ControlPlaneConfig, ports: ControlPlanePorts) -> Resu
     let address = listener.local_addr().map_err(listen)?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let now = (ports.clock)();
-    let keys = Arc::new(ControlPlaneKeys::load_or_make(&config.data_dir.join("keys"), now, &ports.random)?);
+    let keys = Arc::new(ControlPlaneKeys::load_or_make(
+        &config.data_dir.join("keys"),
+        now,
+        &ports.random,
+    )?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
     let own = MemberIdentity::load_or_begin(&config.data_dir, &store, config.node_id, &ids)?;
     let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
@@ -382,7 +388,16 @@ pub async fn start(config: ControlPlaneConfig, ports: ControlPlanePorts) -> Resu
     tracing::info!(%address, "the control plane is serving requests");
     let AppComponents { store, stop, tasks, .. } = parts;
     let closed = store.closed();
-    Ok(RunningControlPlane { address, ca_file, admin_token_file, raft, closed, stop, tasks, _threads: threads })
+    Ok(RunningControlPlane {
+        address,
+        ca_file,
+        admin_token_file,
+        raft,
+        closed,
+        stop,
+        tasks,
+        _threads: threads,
+    })
 }
 
 struct AppComponents {

@@ -33,7 +33,10 @@ pub(crate) async fn expire(leader: Arc<LeaderHandle>) {
             }
             Some(at) if at <= now => {
                 if let Err(error) = leader
-                    .submit(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))
+                    .submit(
+                        ActorName::System,
+                        Command::Approvals(approvals::ApprovalCommand::ExpireDue),
+                    )
                     .await
                 {
                     tracing::warn!(%error, "approvals could not be expired; will try again");

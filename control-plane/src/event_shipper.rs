@@ -15,7 +15,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 use writ_audit::codec::RECORD_BYTES_MAX;
 use writ_audit::{
-    RecordBody, ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, STREAMS_MAX, stream_name,
+    ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, RecordBody, STREAMS_MAX,
+    stream_name,
 };
 use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
 use writ_model::EventSeq;
@@ -24,9 +25,9 @@ use writ_proto::v1;
 use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
-use crate::pki::log_head;
 use crate::leader::LeaderHandle;
 use crate::membership::peer_connector::PeerConnector;
+use crate::pki::log_head;
 use crate::raft::RaftStore;
 
 /// Maximum number of records in one message. [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds
@@ -290,7 +291,8 @@ impl EventShipper {
         }
         let v1::ResumeReply { seq, chain, record_version: _ } = there;
         if self.stream.source != source || *seq < self.stream.chain.seq {
-            self.stream = ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
+            self.stream =
+                ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
         let own = &mut self.stream.chain;
         while own.seq < *seq {

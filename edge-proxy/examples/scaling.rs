@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use writ_edge_testkit::workload::{Hot, MODES, Mode};
 use writ_edge_core::policy_gate::state::DatabaseState;
 use writ_edge_proxy::spool::journal::SpoolJournal;
-use writ_edge_proxy::telemetry::metrics::EdgeMetrics;
 use writ_edge_proxy::spool::{Spool, SpoolConfig};
+use writ_edge_proxy::telemetry::metrics::EdgeMetrics;
+use writ_edge_testkit::workload::{Hot, MODES, Mode};
 
 const USAGE: &str = "usage: scaling ROUNDS SECONDS";
 /// The number of sessions per thread.

@@ -15,44 +15,40 @@ use writ_audit::LONE_ID_BYTES;
 use writ_audit::record::RECORD_VERSION;
 use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
-use writ_node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow};
 use writ_node::usage::process_name;
-use writ_node::{metrics_port, peer};
+use writ_node::{
+    Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow, metrics_port,
+    peer,
+};
 use writ_proto::v1;
 
-use crate::control_plane::approvals::ApprovalClient;
-use crate::database::classifier;
 use crate::accept::acceptor::{ClientAcceptor, OPENINGS_MAX};
-use crate::session::task::SessionServices;
-use crate::database::CensusPorts;
-use crate::drain::DrainController;
-use crate::control_plane::commands::keep_following;
-use crate::telemetry::health::{EdgeHealth, behind_pooler, unreached};
-use crate::spool::journal::SpoolJournal;
-use crate::limits::{ResourceLimiter, LimitsConfig};
 use crate::accept::authentication::Authenticator;
-use crate::mask_key::{MaskKey, MaskKeyError};
-use crate::telemetry::metrics;
-use crate::telemetry::metrics::{HealthSource, EdgeMetrics};
-use crate::session::registry::SessionRegistry;
+use crate::control_plane::approvals::ApprovalClient;
+use crate::control_plane::commands::keep_following;
 use crate::control_plane::shared_usage::SharedUsage;
-use crate::spool::shipper;
-use crate::spool::shipper::{ShipPorts, ShipStatus};
-use crate::spool::{Spool, SpoolError};
-use crate::spool::directories;
-use crate::spool::directories::SpoolDirectories;
 use crate::database::registry::DatabaseRegistry;
+use crate::database::{CensusPorts, classifier};
+use crate::drain::DrainController;
+use crate::limits::{LimitsConfig, ResourceLimiter};
+use crate::mask_key::{MaskKey, MaskKeyError};
+use crate::session::registry::SessionRegistry;
+use crate::session::task::SessionServices;
+use crate::session::workers::SessionWorkers;
+use crate::spool::directories::SpoolDirectories;
+use crate::spool::journal::SpoolJournal;
+use crate::spool::shipper::{ShipPorts, ShipStatus};
+use crate::spool::{Spool, SpoolError, directories, shipper};
 use crate::takeover::cancel_router::CancelRouter;
-use crate::takeover::control_socket;
 use crate::takeover::control_socket::PendingControlSocket;
-use crate::takeover::successor;
-use crate::takeover::successor::TakeoverOffer;
 use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
 use crate::takeover::retire::RetirementTask;
-use crate::takeover::{ListenerRole, TakeOverError};
-use crate::telemetry::{self, SpanExporter, Telemetry};
-use crate::upstream::{CredentialSources, ConnectionCounters, VaultClient, VaultConfig};
-use crate::session::workers::SessionWorkers;
+use crate::takeover::successor::TakeoverOffer;
+use crate::takeover::{ListenerRole, TakeOverError, control_socket, successor};
+use crate::telemetry::health::{EdgeHealth, behind_pooler, unreached};
+use crate::telemetry::metrics::{EdgeMetrics, HealthSource};
+use crate::telemetry::{self, SpanExporter, Telemetry, metrics};
+use crate::upstream::{ConnectionCounters, CredentialSources, VaultClient, VaultConfig};
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
@@ -248,13 +244,16 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             .ok_or_else(|| StartError::Busy(config.data_dir.clone()))?,
     };
     let mut holdings = HandoverDescriptors::new(serving);
-    let listener = listen(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
+    let listener =
+        listen(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
     let metrics_listener = match config.metrics_listen {
-        Some(address) => Some(listen(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?),
+        Some(address) => {
+            Some(listen(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?)
+        }
         None => None,
     };
-    let control =
-        PendingControlSocket::new(&config.data_dir).map_err(|e| control_error(&config.data_dir, e))?;
+    let control = PendingControlSocket::new(&config.data_dir)
+        .map_err(|e| control_error(&config.data_dir, e))?;
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let mask_key =
@@ -333,7 +332,8 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let limits = Arc::new(ResourceLimiter::new(config.limits));
     let cancels = Arc::new(CancelRouter::new(Arc::clone(&sessions), Arc::clone(&clock)));
     let door = Arc::new(ClientAcceptor {
-        tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone()).map_err(StartError::Tls)?,
+        tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone())
+            .map_err(StartError::Tls)?,
         authenticator: Authenticator::new(clock.clone(), ports.random.clone(), metrics.clone()),
         plaintext: config.plaintext,
         databases: Arc::clone(&databases),
@@ -575,7 +575,9 @@ async fn accept(
                         }
                     });
                 }
-                Err(error) => tracing::warn!(%error, "could not pass a connection to a worker thread"),
+                Err(error) => {
+                    tracing::warn!(%error, "could not pass a connection to a worker thread")
+                }
             },
             Err(error) => {
                 // Out of file descriptors: wait for sessions to end rather than spin.

@@ -20,7 +20,7 @@ use writ_node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
 use writ_proto::v1;
 
 use crate::accept::acceptor::ClientRefusal;
-use crate::session::registry::{TerminationNotice, SessionEvent, SessionRegistry};
+use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice};
 
 /// The file in the data directory that marks the edge as drained.
 const FILE: &str = "drained.json";
@@ -60,7 +60,10 @@ pub struct DrainController {
 
 impl DrainController {
     /// Loads the persisted state, so that a drained edge stays drained after a restart.
-    pub fn open(data_dir: &std::path::Path, sessions: Arc<SessionRegistry>) -> Result<Self, NodeError> {
+    pub fn open(
+        data_dir: &std::path::Path,
+        sessions: Arc<SessionRegistry>,
+    ) -> Result<Self, NodeError> {
         let file = data_dir.join(FILE);
         // Only a drain writes this file, so an unparsable one counts as drained. The control plane
         // soon sends the real state.

@@ -3,13 +3,13 @@
 //! lake.
 
 pub mod accept;
-pub mod session;
-pub mod control_plane;
 pub mod app;
+pub mod control_plane;
 pub mod database;
 pub mod drain;
 pub mod limits;
 pub mod mask_key;
+pub mod session;
 pub mod spool;
 pub mod stream;
 pub mod takeover;

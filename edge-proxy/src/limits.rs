@@ -140,7 +140,10 @@ impl ResourceLimiter {
 
     /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
     /// buffer budget is exhausted.
-    pub fn enter(&self, principal: &PrincipalId) -> Result<SessionSlot, (LimitKind, ClientRefusal)> {
+    pub fn enter(
+        &self,
+        principal: &PrincipalId,
+    ) -> Result<SessionSlot, (LimitKind, ClientRefusal)> {
         if self.buffers.is_full() {
             return Err((LimitKind::Buffers, self.buffers.refusal()));
         }
@@ -159,7 +162,11 @@ impl ResourceLimiter {
         }
         let account = principals.entry(principal.clone()).or_insert_with(|| {
             let rate = (per_second > 0).then(|| Arc::new(TokenBucket::new(per_second)));
-            Arc::new(PrincipalCounters { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
+            Arc::new(PrincipalCounters {
+                sessions: AtomicUsize::new(0),
+                by_database: Mutex::default(),
+                rate,
+            })
         });
         // The count only increases while the map is locked, so this check cannot race.
         if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
@@ -264,10 +271,7 @@ impl BufferBudget {
     pub(crate) fn refusal(&self) -> ClientRefusal {
         ClientRefusal::new(
             SqlState("53200"),
-            format!(
-                "this edge's session buffers have reached their limit of {} bytes",
-                self.max
-            ),
+            format!("this edge's session buffers have reached their limit of {} bytes", self.max),
             "try again in a moment, or use another edge; an operator can raise buffer_bytes_max",
         )
     }
@@ -347,7 +351,8 @@ mod tests {
         assert_eq!(limit(limits.enter(&id("agent:a"))), (LimitKind::PrincipalSessions, "53300"));
         drop(first);
         let _third = limits.enter(&ada).expect("a place that became free");
-        let unlimited = ResourceLimiter::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
+        let unlimited =
+            ResourceLimiter::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
         let all: Vec<_> = (0..1_000).map(|_| unlimited.enter(&ada)).collect();
         assert!(all.iter().all(Result::is_ok), "control: no limit");
     }

@@ -24,7 +24,9 @@ const FILE: &str = "mask.key";
 #[derive(Debug, thiserror::Error)]
 pub enum MaskKeyError {
     /// The key file cannot be read or created.
-    #[error("could not access the mask key file {path}: {source}; check `mask_key_file` and its permissions")]
+    #[error(
+        "could not access the mask key file {path}: {source}; check `mask_key_file` and its permissions"
+    )]
     File {
         /// The file's path.
         path: PathBuf,

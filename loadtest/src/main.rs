@@ -10,7 +10,6 @@ mod target;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-
 use report::BenchmarkReport;
 use target::BenchmarkTarget;
 
@@ -91,7 +90,11 @@ fn measure(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
         }
     }
     if args.stream_rows > 0 {
-        for kind in [stream::StreamingMode::Select, stream::StreamingMode::CopyOut, stream::StreamingMode::CopyIn] {
+        for kind in [
+            stream::StreamingMode::Select,
+            stream::StreamingMode::CopyOut,
+            stream::StreamingMode::CopyIn,
+        ] {
             eprintln!("stream: {}", kind.name());
             for _ in 0..args.rounds {
                 for target in &args.targets {

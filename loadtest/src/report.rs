@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn ratios_are_of_rounds() {
-        let target = |name: &str| BenchmarkTarget { name: name.into(), url: String::new(), pid: None };
+        let target =
+            |name: &str| BenchmarkTarget { name: name.into(), url: String::new(), pid: None };
         let run = |per_second| RunResult {
             per_second,
             cpu_micros: Some(per_second),

@@ -51,7 +51,12 @@ impl StreamingMode {
 }
 
 /// Streams `rows` rows through psql and counts the bytes that it prints or reads.
-pub(crate) fn run(bin_dir: &Path, target: &BenchmarkTarget, kind: StreamingMode, rows: u64) -> Result<RunResult> {
+pub(crate) fn run(
+    bin_dir: &Path,
+    target: &BenchmarkTarget,
+    kind: StreamingMode,
+    rows: u64,
+) -> Result<RunResult> {
     let input = match kind {
         StreamingMode::CopyIn => copy_text(rows),
         StreamingMode::Select | StreamingMode::CopyOut => String::new(),
@@ -79,7 +84,12 @@ pub(crate) fn run(bin_dir: &Path, target: &BenchmarkTarget, kind: StreamingMode,
     let after = target.pid.map(cpu::micros).transpose()?;
     let megabytes = bytes as f64 / 1e6;
     let cpu_micros = before.zip(after).map(|(before, after)| (after - before) as f64 / megabytes);
-    Ok(RunResult { per_second: megabytes / seconds, cpu_micros, p50_micros: None, p99_micros: None })
+    Ok(RunResult {
+        per_second: megabytes / seconds,
+        cpu_micros,
+        p50_micros: None,
+        p99_micros: None,
+    })
 }
 
 /// Returns the rows that `Select` reads, in COPY text format.

@@ -10,20 +10,19 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use writ_model::config::EdgeConfig;
-use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
-
-use super::last_contact::LastContactFile;
-use super::identity::{chain, learn, renew};
-use super::{Backoff, Clock, LastContact, NodeConfig, NodeError, NodeIdentity, NodeRemoval, files};
-use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::chunking::ChunkAssembler;
-use crate::peer::PeerRole;
-use crate::config_store::{ConfigStore, StoreError};
-use writ_proto::v1;
-use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use v1::control_to_edge::Message as FromControl;
 use v1::edge_to_control::Message as ToControl;
+use writ_model::config::EdgeConfig;
+use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
+use writ_proto::chunking::ChunkAssembler;
+use writ_proto::v1::edge_service_client::EdgeServiceClient;
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+
+use super::identity::{chain, learn, renew};
+use super::last_contact::LastContactFile;
+use super::{Backoff, Clock, LastContact, NodeConfig, NodeError, NodeIdentity, NodeRemoval, files};
+use crate::config_store::{ConfigStore, StoreError};
+use crate::peer::PeerRole;
 
 /// The interval between heartbeats.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -300,7 +299,8 @@ impl ConfigFollower {
         if self.is_out() {
             return Ok(());
         }
-        let channel = self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
+        let channel =
+            self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
         let channel = channel.map_err(|e| e.to_string())?;
         let (send, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let hello = v1::EdgeHello {

@@ -12,7 +12,6 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{EnvironmentName, Epoch, EventSeq};
-
 use writ_proto::convert::ConvertError;
 use writ_proto::v1;
 
@@ -43,7 +42,9 @@ pub enum StoreError {
         held: u64,
     },
     /// The delta does not start from the current epoch.
-    #[error("the delta starts from epoch {from}, but the current epoch is {held}; a snapshot is needed")]
+    #[error(
+        "the delta starts from epoch {from}, but the current epoch is {held}; a snapshot is needed"
+    )]
     Gap {
         /// The epoch that the delta starts from.
         from: u64,
@@ -145,7 +146,11 @@ pub struct VerifiedEpoch {
 
 /// Verifies `signed` and returns the version that it proves. The control plane uses this to check
 /// its own signatures.
-pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<VerifiedEpoch, StoreError> {
+pub fn proven(
+    signed: &v1::SignedEpoch,
+    key_id: &str,
+    key: &[u8],
+) -> Result<VerifiedEpoch, StoreError> {
     let v1::EpochStatement { epoch, root, event, event_hash, .. } = statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
@@ -167,8 +172,13 @@ struct HashedResource {
 
 type ResourceMap = BTreeMap<Arc<str>, Arc<HashedResource>>;
 
-fn hashed(v1::KeyedResource { key, resource }: v1::KeyedResource) -> (Arc<str>, Arc<HashedResource>) {
-    (key.into(), Arc::new(HashedResource { digest: Sha256::digest(&resource).into(), bytes: resource }))
+fn hashed(
+    v1::KeyedResource { key, resource }: v1::KeyedResource,
+) -> (Arc<str>, Arc<HashedResource>) {
+    (
+        key.into(),
+        Arc::new(HashedResource { digest: Sha256::digest(&resource).into(), bytes: resource }),
+    )
 }
 
 /// A verified configuration. Its content comes only from [`ConfigStore::accept_snapshot`] and
@@ -383,8 +393,9 @@ fn node_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, ConvertError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use aws_lc_rs::signature::KeyPair;
+
+    use super::*;
 
     fn key() -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a seed")

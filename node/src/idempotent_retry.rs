@@ -40,7 +40,9 @@ pub struct RetryingChannel {
 
 impl std::fmt::Debug for RetryingChannel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RetryingChannel").field("has_others", &self.others.is_some()).finish_non_exhaustive()
+        f.debug_struct("RetryingChannel")
+            .field("has_others", &self.others.is_some())
+            .finish_non_exhaustive()
     }
 }
 

@@ -10,14 +10,14 @@ use rcgen::{CertificateParams, KeyPair};
 use sha2::{Digest, Sha256};
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_model::Timestamp;
-
-use super::{NodeConfig, NodeError, NodeRemoval, files};
-use crate::idempotent_retry::RetryingChannel;
-use crate::peer::{self, ExpectedPeer, PeerTlsError, PeerRole};
-use crate::endpoints;
-use crate::endpoints::KnownEndpoints;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
+
+use super::{NodeConfig, NodeError, NodeRemoval, files};
+use crate::endpoints;
+use crate::endpoints::KnownEndpoints;
+use crate::idempotent_retry::RetryingChannel;
+use crate::peer::{self, ExpectedPeer, PeerRole, PeerTlsError};
 
 /// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -132,7 +132,11 @@ impl NodeIdentity {
     }
 
     /// Returns a lazily connecting mTLS channel to `url`. The peer must match `expected`.
-    pub fn channel(&self, url: &str, expected: impl Into<ExpectedPeer>) -> Result<Channel, NodeError> {
+    pub fn channel(
+        &self,
+        url: &str,
+        expected: impl Into<ExpectedPeer>,
+    ) -> Result<Channel, NodeError> {
         let (expected, places) = (expected.into(), &self.places);
         let urls = match expected.role() {
             PeerRole::ControlPlane => places.beside(url),
@@ -255,8 +259,12 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
         config.join_token.clone().ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
-    let channel =
-        connect((&config.control_plane, &KnownEndpoints::default()), &ca_pem, PeerRole::ControlPlane, None)?;
+    let channel = connect(
+        (&config.control_plane, &KnownEndpoints::default()),
+        &ca_pem,
+        PeerRole::ControlPlane,
+        None,
+    )?;
     let request = v1::EnrollRequest {
         join_token,
         csr_pem: signing_request(config, key)?,

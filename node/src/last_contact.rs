@@ -146,7 +146,8 @@ mod tests {
     fn it_is_written_down_now_and_then() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut keeper = LastContactFile::new(dir.path().join("heard.pb"));
-        let heard = |keeper: &LastContactFile, epoch| keeper.since(epoch, Timestamp(0), NOW.plus(HOUR)).at;
+        let heard =
+            |keeper: &LastContactFile, epoch| keeper.since(epoch, Timestamp(0), NOW.plus(HOUR)).at;
         keeper.keep(Epoch(1), LastContact::at(NOW));
         keeper.keep(Epoch(1), LastContact::at(NOW.plus(HOUR)));
         assert_eq!(heard(&keeper, Epoch(1)), NOW, "a moment ago");

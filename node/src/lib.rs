@@ -4,38 +4,36 @@
 //! starts from the last known good configuration if the control plane is unreachable, and stops
 //! serving when it is removed.
 
-pub mod idempotent_retry;
-pub mod unauthenticated;
+mod backoff;
+pub mod config_follower;
+pub mod config_store;
+pub mod directory;
+pub mod endpoints;
+pub mod files;
 pub mod handshake_limit;
+pub mod idempotent_retry;
+pub mod identity;
+pub mod key_proof;
+mod last_contact;
 pub mod metrics_port;
 pub mod peer;
 pub mod preface_timeout;
-pub mod key_proof;
-pub mod endpoints;
-pub mod config_store;
-pub mod token;
-pub mod usage;
-mod backoff;
-pub mod directory;
-pub mod files;
-pub mod config_follower;
-mod last_contact;
-pub mod identity;
 mod removal;
-
-pub use backoff::Backoff;
-pub use directory::private_directory;
-pub use files::{read as read_file, remove as remove_file, write as write_file};
-pub use config_follower::{CommandReplies, FollowPorts, FollowerHandle, NodeCommand, follow};
-pub use last_contact::LastContact;
-pub use identity::{NodeIdentity, enroll_or_load};
-pub use removal::NodeRemoval;
+pub mod token;
+pub mod unauthenticated;
+pub mod usage;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use backoff::Backoff;
+pub use config_follower::{CommandReplies, FollowPorts, FollowerHandle, NodeCommand, follow};
+pub use directory::private_directory;
+pub use files::{read as read_file, remove as remove_file, write as write_file};
+pub use identity::{NodeIdentity, enroll_or_load};
+pub use last_contact::LastContact;
+pub use removal::NodeRemoval;
 use writ_model::{EnvironmentName, Timestamp};
-
 use writ_proto::v1;
 
 /// A source of the current time. Only composition roots create one that reads the system clock.

@@ -11,7 +11,7 @@ use axum::serve::Listener;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::unauthenticated::{EvictableConnection, UnauthenticatedConnections, TimeoutStart};
+use crate::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
 /// The maximum number of concurrent connections. A further connection evicts the oldest.
 const CONNECTIONS_MAX: usize = 64;
@@ -56,8 +56,14 @@ pub async fn serve(
     let until = async move {
         let _ = stopped.wait_for(|stopped| *stopped).await;
     };
-    let bounded =
-        BoundedListener { listener, guests: UnauthenticatedConnections::new(CONNECTIONS_MAX, REQUEST_MAX, TimeoutStart::LastAnswer) };
+    let bounded = BoundedListener {
+        listener,
+        guests: UnauthenticatedConnections::new(
+            CONNECTIONS_MAX,
+            REQUEST_MAX,
+            TimeoutStart::LastAnswer,
+        ),
+    };
     if let Err(error) = axum::serve(bounded, router).with_graceful_shutdown(until).await {
         tracing::error!(%error, "the metrics server failed");
     }

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
+use writ_proto::v1;
 
 use super::{NodeConfig, NodeError, files};
-use writ_proto::v1;
 
 /// The gRPC metadata key that carries a [`v1::NodeRemoved`].
 const METADATA_KEY: &str = "writ-removed-bin";

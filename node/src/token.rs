@@ -200,7 +200,11 @@ impl VerifiedToken {
 
     /// Checks that the token is still unexpired and not revoked. For work that continues after
     /// authentication.
-    pub fn holds(&self, principals: &dyn PrincipalLookup, now: Timestamp) -> Result<(), TokenError> {
+    pub fn holds(
+        &self,
+        principals: &dyn PrincipalLookup,
+        now: Timestamp,
+    ) -> Result<(), TokenError> {
         self.claims.actor(principals, now).map(drop)
     }
 
@@ -342,10 +346,10 @@ fn signed_claims<'k>(
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::Principal;
 
     use super::*;
-    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
@@ -388,7 +392,8 @@ mod tests {
             let actor = |who: &str| self.config.actor(&id(who)).expect("an actor");
             let times = (NOW, Timestamp(NOW.0 + lasts_seconds * 1_000_000));
             let by = by.map(actor);
-            let claims = TokenClaims::new(&actor(who), by.as_ref(), edge("prod"), times, "j".into());
+            let claims =
+                TokenClaims::new(&actor(who), by.as_ref(), edge("prod"), times, "j".into());
             issue(&claims, "t1", &self.pkcs8).expect("issued")
         }
 

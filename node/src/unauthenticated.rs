@@ -75,7 +75,11 @@ impl UnauthenticatedConnections {
         let until = Box::pin(tokio::time::sleep(self.lasts));
         let renewed = (self.since == TimeoutStart::LastAnswer).then_some(self.lasts);
         let place = RegistrationGuard { guests: Arc::clone(self), number };
-        EvictableConnection { stream, stay: ConnectionDeadline::Until { until, told, renewed }, _place: Some(place) }
+        EvictableConnection {
+            stream,
+            stay: ConnectionDeadline::Until { until, told, renewed },
+            _place: Some(place),
+        }
     }
 
     /// Returns true if the connection from `address` is registered as unauthenticated.
@@ -219,7 +223,10 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    fn came(guests: &Arc<UnauthenticatedConnections>, port: u16) -> (EvictableConnection<DuplexStream>, DuplexStream) {
+    fn came(
+        guests: &Arc<UnauthenticatedConnections>,
+        port: u16,
+    ) -> (EvictableConnection<DuplexStream>, DuplexStream) {
         let (ours, theirs) = duplex(8);
         (guests.enter(ours, address(port)), theirs)
     }
@@ -261,7 +268,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_gives_way_and_who_left_takes_no_place() {
-        let guests = UnauthenticatedConnections::new(2, Duration::from_secs(3_600), TimeoutStart::Arrival);
+        let guests =
+            UnauthenticatedConnections::new(2, Duration::from_secs(3_600), TimeoutStart::Arrival);
         let (mut first, _one) = came(&guests, 1);
         drop(came(&guests, 2));
         let (mut third, mut three) = came(&guests, 3);

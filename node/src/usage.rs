@@ -9,8 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use writ_model::{UsageCounter, PrincipalId, RuleId, BudgetWindow, Timestamp, Usage};
-
+use writ_model::{BudgetWindow, PrincipalId, RuleId, Timestamp, Usage, UsageCounter};
 use writ_proto::v1;
 
 /// The maximum number of minutes that a count may be in the future. A later count is ignored, and
@@ -225,7 +224,10 @@ impl UsageTable {
 
     /// Returns the summed usage of all processes except `process`.
     #[must_use]
-    pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> {
+    pub fn elsewhere(
+        &self,
+        process: &str,
+    ) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> {
         let mut all: BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> = BTreeMap::new();
         for (count, (usage, _)) in self.counts.iter().filter(|(count, _)| count.process != process)
         {

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use prost::Message;
+use v1::control_to_edge::Message as Said;
 
 use crate::v1;
-use v1::control_to_edge::Message as Said;
 
 /// The size of the largest message that is sent without chunking, in bytes. A larger message is
 /// encoded once for all recipients.

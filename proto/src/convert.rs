@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use writ_model::config::{
-    ClassificationSource, ColumnClassification, CredentialRef, Database, Environment, PolicyFile,
-    ConnectionPooling, RestrictedLogin, TokenKey, UpstreamTls, StaleConfigAction,
+    ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
+    Environment, PolicyFile, RestrictedLogin, StaleConfigAction, TokenKey, UpstreamTls,
 };
 use writ_model::credential::ClientCertificate;
 use writ_model::ids::IdError;

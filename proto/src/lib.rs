@@ -1,12 +1,12 @@
 //! The interfaces between planes: generated gRPC messages and services, and fail-closed conversions
 //! to the model.
 
-pub mod convert;
-pub mod session_credentials;
-pub mod logins;
 pub mod chunking;
+pub mod convert;
+pub mod logins;
 pub mod passwords;
 pub mod redaction;
+pub mod session_credentials;
 
 /// Generated from `writ/v1/*.proto`.
 #[allow(missing_docs, clippy::all, unreachable_pub, rust_2018_idioms)]

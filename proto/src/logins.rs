@@ -1,6 +1,6 @@
 //! Converts an environment's client authentication settings between protobuf and model types.
 
-use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions, OauthIssuer};
+use writ_model::login::{CertificateLogin, CertificateNames, LoginOptions, OauthIssuer};
 
 use crate::convert::ConvertError;
 use crate::v1;

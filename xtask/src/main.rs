@@ -46,7 +46,9 @@ fn main() -> ExitCode {
         ["test"] => run("deploy/test"),
         ["lane", names @ ..] if !names.is_empty() => named_lanes(names),
         ["ci"] => ci(&lanes::affected_since_last_green()),
-        ["long"] => ci(&Lane::ALL.into()).and_then(|()| LONG_SUITES.iter().try_for_each(|s| run(s))),
+        ["long"] => {
+            ci(&Lane::ALL.into()).and_then(|()| LONG_SUITES.iter().try_for_each(|s| run(s)))
+        }
         ["docs"] => run("deploy/build").and_then(|()| run("docs/build")),
         ["fuzz", rest @ ..] => run(&format!("fuzz/run {}", rest.join(" "))),
         _ => {

@@ -6,24 +6,25 @@
 //! is refused, so no result depends on DataFusion's behavior by accident. `tests/lake/test_sql_answers.py`
 //! compares the results with PostgreSQL's.
 
-pub mod passthrough_exec;
-pub mod materialize;
-pub mod semi_join_dedup;
-pub mod to_char;
+mod cancel;
 pub mod catalog;
 pub mod error;
 pub mod functions;
 mod grammar;
+pub mod materialize;
 pub mod optimizer;
-mod cancel;
+pub mod passthrough_exec;
+pub mod semi_join_dedup;
 mod subqueries;
 mod syntax;
+pub mod to_char;
 pub mod tokens;
 mod typing;
 pub mod values;
 
 use std::sync::Arc;
 
+pub use cancel::CancelFlag;
 use datafusion::error::Result;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::execution::context::SQLOptions;
@@ -32,13 +33,11 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser;
 use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
-
 pub use grammar::BoundedDialect;
-pub use cancel::CancelFlag;
+use serde::{Deserialize, Serialize};
 pub use syntax::read_only;
 use typing::TypeResolver;
-use values::{PgType, PgValue, PgTimeZone};
+use values::{PgTimeZone, PgType, PgValue};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::arrow::array::{BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use datafusion::common::{JoinSide, JoinType};
@@ -17,7 +18,6 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::future::ready;
 use futures::{StreamExt, TryStreamExt};
 
-use arrow::datatypes::{Schema, SchemaRef};
 use crate::passthrough_exec::ExecutionStrategy;
 
 /// The size of the set of seen rows at which it is reset, in bytes.

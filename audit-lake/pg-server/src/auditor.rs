@@ -5,9 +5,9 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use writ_lake_query::scope::ReadScope;
 
 use super::AuditorIdentity;
-use writ_lake_query::scope::ReadScope;
 
 /// The identity of a session's user. An empty identity marks a connection that only carries a
 /// cancel request.

@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
-use writ_lake_query::memory::resource_ledger::reach;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
@@ -18,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use writ_audit::keys::PublicKey;
-
+use writ_lake_query::memory::resource_ledger::reach;
 use writ_lake_query::workers::WorkerRoster;
 
 /// The temporary name of a socket while it is being bound.
@@ -76,7 +75,6 @@ impl UnlinkedSocket {
         UnixStream::connect(reach(&self.0)).await
     }
 }
-
 
 /// The settings shared by all SQL processes of a lake.
 #[derive(Debug, Clone)]

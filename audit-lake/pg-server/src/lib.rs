@@ -1,19 +1,19 @@
 //! The PostgreSQL-protocol port for auditors. It authenticates clients and relays messages between
 //! them and their SQL sessions, which run elsewhere.
 
+mod admission;
+mod auditor;
 pub mod launch;
 pub mod listen;
-pub mod runners;
-pub mod sql_host;
-pub mod sql_process;
-mod admission;
-mod query_report;
-mod auditor;
 mod login;
+mod query_report;
 pub mod recorder;
 mod refused_logins;
 mod relay;
+pub mod runners;
 pub(crate) mod session;
+pub mod sql_host;
+pub mod sql_process;
 mod watcher;
 mod wire;
 
@@ -23,27 +23,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
+use admission::{LoginSlot, SessionAdmission};
+use auditor::AuditorHeader;
+use login::{AuthenticatedClient, LoginResult};
+use recorder::LakeRecorder;
+pub use relay::MESSAGE_BYTES_MAX;
+pub use session::STATEMENT_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use watcher::SessionWatcher;
+use writ_lake_query::scope::ReadScope;
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
 use writ_node::token::VerifiedToken;
 
-use writ_lake_query::scope::ReadScope;
 use crate::sql_host::{SessionConnector, SessionEndpoint};
-use admission::{SessionAdmission, LoginSlot};
-use auditor::AuditorHeader;
-use login::{AuthenticatedClient, LoginResult};
-use recorder::LakeRecorder;
-use watcher::SessionWatcher;
-
-pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
-pub use relay::MESSAGE_BYTES_MAX;
-pub use session::STATEMENT_MAX;
 
 /// The time limit from connecting to sending the password.
 pub const LOGIN_MAX: Duration = Duration::from_secs(15);
@@ -229,7 +228,11 @@ async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
     heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 
-async fn session(logged_in: AuthenticatedClient, peer: SocketAddr, ports: &PgPorts) -> io::Result<()> {
+async fn session(
+    logged_in: AuthenticatedClient,
+    peer: SocketAddr,
+    ports: &PgPorts,
+) -> io::Result<()> {
     let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
     let responsible = identity.involved().last().unwrap_or(principal);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
-
 use writ_lake_query::lake_error::LakeError;
 
 /// The pause after a failed accept, such as when file descriptors run out. An immediate retry would
@@ -16,10 +15,7 @@ use writ_lake_query::lake_error::LakeError;
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on `address`. `option` is the configuration option to name in an error.
-pub async fn bind(
-    address: SocketAddr,
-    option: &'static str,
-) -> Result<TcpListener, LakeError> {
+pub async fn bind(address: SocketAddr, option: &'static str) -> Result<TcpListener, LakeError> {
     TcpListener::bind(address).await.map_err(|source| LakeError::Listen {
         address: address.to_string(),
         option,

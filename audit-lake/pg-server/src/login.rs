@@ -14,7 +14,7 @@ use writ_audit::record::ConnectionRefused;
 use writ_model::sqlstate::{AUTHENTICATION, BAD_PASSWORD, NOT_SUPPORTED, PROTOCOL_VIOLATION};
 
 use super::wire::{FatalError, message};
-use super::{AuthError, AuditorIdentity, PgPorts};
+use super::{AuditorIdentity, AuthError, PgPorts};
 
 /// The maximum size of a packet before the password, in bytes. This is PostgreSQL's own limit.
 const STARTUP_BYTES_MAX: usize = 10_000;
@@ -74,9 +74,10 @@ pub(super) async fn log_in(
             GSS_REQUEST => socket.write_all(b"N").await?,
             CANCEL_REQUEST => return Ok(LoginResult::Cancel(packet.bytes, None)),
             _ => {
-                let text =
-                    "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(refuse(&mut socket, &FatalError::new(AUTHENTICATION, text), ports).await);
+                let text = "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
+                return Err(
+                    refuse(&mut socket, &FatalError::new(AUTHENTICATION, text), ports).await
+                );
             }
         }
     }
@@ -110,7 +111,12 @@ async fn over_tls(
         Ok(identity) => {
             let application = startup.parameter("application_name").unwrap_or("").to_owned();
             let startup = startup.packet();
-            Ok(LoginResult::Session(Box::new(AuthenticatedClient { client, identity, startup, application })))
+            Ok(LoginResult::Session(Box::new(AuthenticatedClient {
+                client,
+                identity,
+                startup,
+                application,
+            })))
         }
         Err(error) => {
             let state = match &error {

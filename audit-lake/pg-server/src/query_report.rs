@@ -17,7 +17,6 @@ use pgwire::messages::response::NotificationResponse;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_audit::record::{BindValue, BindValues};
-
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 
 /// The interval after which an identical query is recorded again.
@@ -77,14 +76,22 @@ impl QueryReport {
     }
 
     /// Adds what planning found: the settings that the query reads, and its tail position.
-    pub(super) fn reads(&mut self, settings: Vec<(String, String)>, following: Option<TailPosition>) {
+    pub(super) fn reads(
+        &mut self,
+        settings: Vec<(String, String)>,
+        following: Option<TailPosition>,
+    ) {
         (self.settings, self.following) = (settings, following);
     }
 
     /// Returns the size in bytes.
     pub(super) fn bytes(&self) -> usize {
         let length = |bound: &ReportedValue| {
-            if let ReportedValue::Text(value) | ReportedValue::Binary(value) = bound { value.len() } else { 0 }
+            if let ReportedValue::Text(value) | ReportedValue::Binary(value) = bound {
+                value.len()
+            } else {
+                0
+            }
         };
         self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
     }
@@ -127,7 +134,9 @@ impl QueryReport {
         let value = |bound: &ReportedValue| match bound {
             ReportedValue::Null => BindValue::Null,
             ReportedValue::Text(text) => BindValue::Text(text.clone()),
-            ReportedValue::Binary(bytes) => BindValue::Binary(hex::decode(bytes).unwrap_or_default()),
+            ReportedValue::Binary(bytes) => {
+                BindValue::Binary(hex::decode(bytes).unwrap_or_default())
+            }
         };
         BindValues::Clear(self.binds.iter().map(value).collect())
     }
@@ -287,8 +296,12 @@ mod tests {
     fn the_same_question_is_new_once_an_hour() {
         let (mut state, begun) = (QueryReporterState::default(), Instant::now());
         let mut is_new = |text: &str, value: &str, after: u64| {
-            let mut asked = QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
-            asked.reads(Vec::new(), following(&writ_lake_pg_dialect::tokens::query(text).expect(text)));
+            let mut asked =
+                QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
+            asked.reads(
+                Vec::new(),
+                following(&writ_lake_pg_dialect::tokens::query(text).expect(text)),
+            );
             state.is_new(&asked, begun + Duration::from_secs(after))
         };
         assert!(is_new("SELECT * FROM access", "user:dana", 0));

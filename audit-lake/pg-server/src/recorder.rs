@@ -13,17 +13,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex as Lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use writ_audit::record::{RecordBody, ConnectionRefused, RecordGap, LakeQuery, Record, RetentionRule, SourceStarted};
 use writ_audit::chain::{ChainState, ChainedRecord};
+use writ_audit::record::{
+    ConnectionRefused, LakeQuery, Record, RecordBody, RecordGap, RetentionRule, SourceStarted,
+};
+use writ_lake_store::atomic_file;
+use writ_lake_store::error::IngestError;
+use writ_lake_store::ingest::peer::LAKE_PREFIX;
+use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
 
 use super::refused_logins::RefusalLimiter;
-use writ_lake_store::error::IngestError;
-use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
-use writ_lake_store::atomic_file;
-use writ_lake_store::ingest::peer::LAKE_PREFIX;
 
 /// The file that stores the end of the lake's own record chain.
 const FILE: &str = "own_records.json";
@@ -244,7 +246,8 @@ impl LakeRecorder {
         let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
         // A chain that was written on another machine is not known to have ended cleanly.
         let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
-        let mut bodies = vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
+        let mut bodies =
+            vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
         let mut end = self.ends.last.lock();
         if let Some(gap) = end.lost_in(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::net::UnixStream;
 use writ_model::sqlstate::{CANNOT_CONNECT_NOW, CONNECTION_FAILURE, TOO_LARGE};
 
-use super::wire::{ERROR, FrameTracker, FatalError, SessionOutput, TERMINATE};
+use super::wire::{ERROR, FatalError, FrameTracker, SessionOutput, TERMINATE};
 
 /// The size of the relay's buffer, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -211,11 +211,13 @@ impl ResponseForwarder {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::wire::{QUESTION, message};
     use std::cell::Cell;
+
     use tokio::io::duplex;
     use writ_model::sqlstate::AUTHENTICATION;
+
+    use super::*;
+    use crate::wire::{QUESTION, message};
 
     /// Asks only for the right to read.
     struct AuthorizationOnly<F>(F);

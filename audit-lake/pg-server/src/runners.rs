@@ -16,16 +16,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use writ_node::directory::private_directory;
-
-use writ_lake_store::disk_space::{SHORT_BYTES, has_free};
-use writ_lake_query::memory::resource_ledger::RUNNERS_MAX;
-use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
-use writ_lake_query::memory::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, ResourceLedger, OF_AUDITORS, SharedResource};
 use writ_lake_query::memory::resident_memory;
-use writ_lake_query::memory::resident_memory::{GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, ResidentSizes};
+use writ_lake_query::memory::resident_memory::{
+    GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, ResidentSizes,
+};
+use writ_lake_query::memory::resource_ledger::{
+    LEDGER_VARIABLE, LedgerSlot, OF_AUDITORS, RUNNERS_MAX, ResourceLedger, SharedResource,
+};
 use writ_lake_query::task_tracker::{GRACE, WORKED_MIN};
 use writ_lake_query::workers::WorkerRoster;
+use writ_lake_store::disk_space::{SHORT_BYTES, has_free};
+use writ_node::directory::private_directory;
+
+use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
 
 /// The total resident size at which the largest runner is killed at once, in bytes. Its statements
 /// are cancelled at a lower limit.
@@ -253,7 +256,11 @@ impl RunnerPool {
         account.set(SharedResource::Resident, here);
         let mut all = match account.place() {
             OF_AUDITORS => here,
-            _ => here + account.of_others(SharedResource::Resident).saturating_sub(BESIDE_AUDITORS_BYTES),
+            _ => {
+                here + account
+                    .of_others(SharedResource::Resident)
+                    .saturating_sub(BESIDE_AUDITORS_BYTES)
+            }
         };
         while all > RESIDENT_BYTES_MAX
             && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_free())
@@ -264,7 +271,8 @@ impl RunnerPool {
         }
         for (at, (own, place)) in sizes.iter().enumerate() {
             let is_largest = at + 1 == sizes.len();
-            *place.runner.sizes.lock() = ResidentSizes { own: *own, all: if is_largest { all } else { 0 } };
+            *place.runner.sizes.lock() =
+                ResidentSizes { own: *own, all: if is_largest { all } else { 0 } };
         }
         match sizes.last().filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > GROWN_BYTES_MIN)
         {
@@ -323,7 +331,8 @@ impl RunnerLease {
         let (ended, before) = (Instant::now(), resident_memory::busy(self.runner.id));
         tokio::time::sleep(GRACE).await;
         while ended.elapsed() < GRACE_WITHOUT_WORK {
-            let worked = resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
+            let worked =
+                resident_memory::busy(self.runner.id).zip(before).map(|(now, then)| now - then);
             let is_alone = self.in_place(|place| place.people.values().sum::<usize>() == 1);
             if worked.is_none_or(|worked| worked >= WORKED_MIN)
                 && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)

@@ -15,15 +15,15 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use writ_node::directory::private_directory;
-
 use writ_lake_query::lake_error::LakeError;
-use crate::launch::{ProcessLauncher, UnlinkedSocket, SqlProgram};
-use writ_lake_query::memory::resource_ledger::{ResourceLedger, OF_AUDITORS, SESSIONS_VARIABLE};
-use crate::session::{QueryExecutor, SqlSessions, RunnerLocation};
+use writ_lake_query::memory::resource_ledger::{OF_AUDITORS, ResourceLedger, SESSIONS_VARIABLE};
 use writ_lake_query::scope::ReadScope;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_query::workers::WorkerRoster;
+use writ_node::directory::private_directory;
+
+use crate::launch::{ProcessLauncher, SqlProgram, UnlinkedSocket};
+use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
 
 /// The minimum time between two starts, so that a crashing process does not spin.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -119,12 +119,17 @@ impl SqlHost {
     ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
         let others_came = CancellationToken::new();
         let Self::Process(program) = self else {
-            let here = || SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(engine.clone()))));
+            let here = || {
+                SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(
+                    engine.clone(),
+                ))))
+            };
             return Ok((SessionConnector { auditors: here(), others: here(), others_came }, None));
         };
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
         let [auditors, others] = [OF_AUDITORS, OF_AUDITORS + 1].map(|place| {
-            let (socket, listener) = UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
+            let (socket, listener) =
+                UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
             let launch = ProcessLauncher { program, tables, key: engine.key() };
             let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
@@ -132,7 +137,8 @@ impl SqlHost {
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
         let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
-        let supervisors = SessionSupervisors { of_auditors, of_others, others_came: others_came.clone() };
+        let supervisors =
+            SessionSupervisors { of_auditors, of_others, others_came: others_came.clone() };
         Ok((SessionConnector { auditors, others, others_came }, Some(supervisors)))
     }
 }

@@ -14,18 +14,20 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::watch;
 use writ_audit::keys::PublicKey;
-
 use writ_lake_query::lake_error::LakeError;
-use writ_lake_store::delta::log_follower::LogFollower;
-use crate::launch::{KEY_VARIABLE, ProcessLauncher, SqlProgram};
-use writ_lake_query::memory::resource_ledger::{LedgerSlot, LEDGER_VARIABLE, SESSIONS_VARIABLE, SharedResource};
-use crate::listen::ACCEPT_PAUSE;
-use crate::session::{QueryExecutor, SqlSessions, RunnerLocation};
-use writ_lake_query::memory::resident_memory;
-use crate::runners::RunnerPool;
 use writ_lake_query::memory::memory_pool::QueryMemoryPool;
+use writ_lake_query::memory::resident_memory;
+use writ_lake_query::memory::resource_ledger::{
+    LEDGER_VARIABLE, LedgerSlot, SESSIONS_VARIABLE, SharedResource,
+};
 use writ_lake_query::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
-use writ_lake_query::workers::{WorkerRoster, WorkerPool};
+use writ_lake_query::workers::{WorkerPool, WorkerRoster};
+use writ_lake_store::delta::log_follower::LogFollower;
+
+use crate::launch::{KEY_VARIABLE, ProcessLauncher, SqlProgram};
+use crate::listen::ACCEPT_PAUSE;
+use crate::runners::RunnerPool;
+use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
 
 /// The stack size of each thread, in bytes. Planning is recursive. Only the used part takes memory.
 const STACK_BYTES: usize = 256 * 1024 * 1024;
@@ -88,7 +90,8 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     call_this_process("writ-sessions");
-    let (pulse, (tell, roster)) = (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
+    let (pulse, (tell, roster)) =
+        (RuntimeHeartbeat::default(), watch::channel(WorkerRoster::default()));
     let looked_at = pulse.clone();
     watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;
     // Run this same executable, even if it was upgraded on disk. The last argument is the tables
@@ -121,8 +124,9 @@ async fn run_queries(
     let shares = QueryMemoryPool::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
     let engine = SqlEngine::sharing(Arc::<LogFollower>::clone(&follower), shares)?;
     let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
-    let share_the_disk =
-        move || account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)));
+    let share_the_disk = move || {
+        account.set(SharedResource::Disk, spill.beside(account.of_others(SharedResource::Disk)))
+    };
     watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
     // Warm up: the first session is slow to create.
     drop(engine.session().await?);
@@ -178,7 +182,8 @@ impl RuntimeHeartbeat {
 
     /// Exits if this process is too large, or has no thread left for other sessions.
     fn end_if_unwell(&self) {
-        if resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
+        if resident_memory::of(std::process::id())
+            .is_some_and(|bytes| bytes > resident_memory::PROCESS_BYTES_MAX)
         {
             tracing::error!("SQL sessions exceeded the memory limit; exiting");
             std::process::exit(1)

@@ -93,7 +93,8 @@ impl RelayHooks for SessionWatcher<'_> {
             );
             FatalError::new(UNAVAILABLE, text)
         };
-        let asked = QueryReport::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
+        let asked =
+            QueryReport::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
         let recorder = &self.ports.recorder;
         if !recorder.has_room(
             &self.identity.token.actor().principal.id,

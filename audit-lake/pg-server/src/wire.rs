@@ -134,8 +134,9 @@ impl FrameTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use writ_model::sqlstate::TOO_LARGE;
+
+    use super::*;
 
     #[test]
     fn messages_end_where_they_end_however_they_are_cut() {
@@ -167,7 +168,8 @@ mod tests {
         .concat();
         let answer = [message(b'Z', b"I"), message(b'D', &[7; 30]), message(b'C', b"x")].concat();
         for size in 1..=stream.len() {
-            let (mut frames, mut heard, mut asked) = (FrameTracker::default(), Vec::new(), Vec::new());
+            let (mut frames, mut heard, mut asked) =
+                (FrameTracker::default(), Vec::new(), Vec::new());
             for said in stream.chunks(size).flat_map(|chunk| frames.sift(chunk)) {
                 match said {
                     SessionOutput::Answer(bytes) => heard.extend(bytes),

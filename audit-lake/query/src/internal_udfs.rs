@@ -11,10 +11,9 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, create_udf};
 use datafusion::prelude::{Expr, SessionContext, cast, ident, left, lit, octet_length};
 use writ_audit::{merkle, ocsf};
-use writ_proto::redaction;
-
 use writ_lake_pg_dialect::functions::DispatchUdf;
 use writ_lake_pg_dialect::to_char::ToChar;
+use writ_proto::redaction;
 
 /// Registers the functions that are resolved by name.
 pub(crate) fn register(context: &SessionContext) {
@@ -26,7 +25,8 @@ pub(crate) fn register(context: &SessionContext) {
 pub fn all() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
     register(&context);
-    let of_plans = [leaf(), without_place(), ocsf()].map(Arc::new).into_iter().chain(DispatchUdf::both());
+    let of_plans =
+        [leaf(), without_place(), ocsf()].map(Arc::new).into_iter().chain(DispatchUdf::both());
     context.state().scalar_functions().values().cloned().chain(of_plans).collect()
 }
 
@@ -71,8 +71,15 @@ pub(crate) fn ocsf_event() -> Expr {
 /// Returns the named inputs of an OCSF event.
 fn of_an_event() -> impl Iterator<Item = (&'static str, Expr)> {
     let millis = cast(ident("time"), DataType::Int64) / lit(1_000_i64);
-    let cut =
-        |name| (name, left(ident(name), lit(writ_lake_store::records::row::bigint(ocsf::TEXT_CHARS_MAX as u64))));
+    let cut = |name| {
+        (
+            name,
+            left(
+                ident(name),
+                lit(writ_lake_store::records::row::bigint(ocsf::TEXT_CHARS_MAX as u64)),
+            ),
+        )
+    };
     [(ocsf::TIME, millis), (ocsf::BYTES, octet_length(ident(ocsf::TEXT)))]
         .into_iter()
         .chain(ocsf::whole_columns().map(|name| (name, ident(name))))

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use datafusion::error::DataFusionError;
-
 use writ_lake_store::error::StoreError;
 
 /// Wraps a storage error so that a query can return it.

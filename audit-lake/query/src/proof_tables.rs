@@ -3,7 +3,6 @@
 //! They let verifiers other than `writ audit verify` check the remaining records against the
 //! checkpoints. Both are empty until something is deleted.
 
-use crate::lake_error::from_store;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -19,13 +18,14 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
 use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::SignedRetirement;
-use writ_model::time::Timestamp;
-
 use writ_lake_store::erasure::SignedErasure;
 use writ_lake_store::error::StoreError;
-use crate::provider::ViewAsTable;
-use writ_lake_store::records::row::bigint;
 use writ_lake_store::lake_view::LakeView;
+use writ_lake_store::records::row::bigint;
+use writ_model::time::Timestamp;
+
+use crate::lake_error::from_store;
+use crate::provider::ViewAsTable;
 
 /// A row of either table.
 struct ProofRow {
@@ -81,7 +81,10 @@ pub(crate) fn tables(
         let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
         Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
     };
-    [("retirement", retirement as ProofLoader), ("erasures", erasures)].into_iter().map(table).collect()
+    [("retirement", retirement as ProofLoader), ("erasures", erasures)]
+        .into_iter()
+        .map(table)
+        .collect()
 }
 
 impl ProofsPartition {

@@ -1,6 +1,5 @@
 //! The lake's files as tables for DataFusion: plain Parquet scans, each over the files of one snapshot.
 
-use crate::lake_error::from_store;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
@@ -23,19 +22,20 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::prelude::{ident, lit};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
-
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
-use crate::plan::read_detection::LakeReadFlag;
-use crate::plan::batch_size::BatchSizeOverride;
-use writ_lake_store::records::columns;
-use writ_lake_store::derived;
-use writ_lake_store::derived::{DerivedManifest, DerivedFile, DerivedTable};
-use writ_lake_store::records::value_sizes::LongValueSizes;
-use writ_lake_store::records::row::bigint;
-use crate::scan::{ScanRequest, ScanFile, may_be_long};
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::DataFile;
+use writ_lake_store::derived;
+use writ_lake_store::derived::{DerivedFile, DerivedManifest, DerivedTable};
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
+use writ_lake_store::records::columns;
+use writ_lake_store::records::row::bigint;
+use writ_lake_store::records::value_sizes::LongValueSizes;
+
+use crate::lake_error::from_store;
+use crate::plan::batch_size::BatchSizeOverride;
+use crate::plan::read_detection::LakeReadFlag;
+use crate::scan::{ScanFile, ScanRequest, may_be_long};
 
 /// The object store URLs of the records directory and the derived tables directory.
 pub(crate) const RECORDS_URL: &str = "writ-lake://records";
@@ -251,8 +251,14 @@ impl TableProvider for LakeTableProvider {
         });
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
         let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
-        let scan =
-            ScanRequest { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
+        let scan = ScanRequest {
+            url,
+            is_newest_first,
+            schema: &self.schema,
+            columns: &wanted,
+            filter,
+            limit,
+        };
         // If some files force a small batch size, the others can still be read in large batches.
         let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.of(state, &files);

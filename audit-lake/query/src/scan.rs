@@ -22,8 +22,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExecBuilder;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::ident;
-
 use writ_lake_store::records::value_sizes::LongValueSizes;
+
 use crate::parquet_reader::ReadExec;
 
 /// Low-cardinality columns with short values. They are dictionary-encoded, so a filter is evaluated

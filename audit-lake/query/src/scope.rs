@@ -148,7 +148,10 @@ impl ReadScope {
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
     pub fn words(&self) -> Option<String> {
-        self.0.iter().map(PrincipalReach::words).reduce(|one, other| format!("{one}, and also {other}"))
+        self.0
+            .iter()
+            .map(PrincipalReach::words)
+            .reduce(|one, other| format!("{one}, and also {other}"))
     }
 
     /// Restricts a table to the rows and values in this scope.

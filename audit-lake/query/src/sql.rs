@@ -1,6 +1,5 @@
 //! SQL over the lake: one DataFusion session per connection, over a shared read-only catalog.
 
-use crate::lake_error::from_store;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,31 +23,30 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
 use writ_audit::keys::PublicKey;
+use writ_lake_pg_dialect::values::PgTimeZone;
+use writ_lake_pg_dialect::{DATABASE, SessionIdentity, StatementContext, catalog, tokens};
+use writ_lake_store::checkpoints::checkpoint_bundles;
+use writ_lake_store::delta::log::SourceEnvironments;
+use writ_lake_store::derived;
+use writ_lake_store::derived::DerivedTable;
+use writ_lake_store::lake_view::LakeView;
+use writ_lake_store::records::columns;
+use writ_lake_store::records::row::bigint;
+use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::time::Timestamp;
 use writ_proto::redaction::DATABASE_SET;
 
-use crate::plan::result_limits::{LimitResultSizes, ROWS_AT_ONCE};
-use writ_lake_store::derived;
-use writ_lake_store::derived::DerivedTable;
-use writ_lake_pg_dialect::values::PgTimeZone;
-use writ_lake_pg_dialect::{StatementContext, SessionIdentity, catalog, tokens};
-use crate::internal_udfs;
-use writ_lake_store::delta::log::SourceEnvironments;
-use crate::plan::pin_snapshot::PinSnapshot;
-use crate::plan::cooperative_join::CooperativeJoins;
-use crate::provider::{LakeTableProvider, ViewAsTable, RowSubset, register_stores};
-use writ_lake_pg_dialect::DATABASE;
-use writ_lake_store::records::row::bigint;
-use crate::scope::ReadScope;
+use crate::lake_error::from_store;
 use crate::memory::memory_pool::{MemoryShare, QueryMemoryPool};
 use crate::memory::spill::SpillManager;
-use writ_lake_store::views::{EVENTS, VIEWS};
-use writ_lake_store::lake_view::LakeView;
+use crate::plan::cooperative_join::CooperativeJoins;
+use crate::plan::pin_snapshot::PinSnapshot;
+use crate::plan::result_limits::{LimitResultSizes, ROWS_AT_ONCE};
 use crate::plan::window_memory::ReserveWindowMemory;
+use crate::provider::{LakeTableProvider, RowSubset, ViewAsTable, register_stores};
+use crate::scope::ReadScope;
 use crate::workers::{DistributingPlanner, WorkerPool};
-use writ_lake_store::checkpoints::checkpoint_bundles;
-use writ_lake_store::records::columns;
-use crate::{proof_tables, parquet_reader};
+use crate::{internal_udfs, parquet_reader, proof_tables};
 
 /// The memory that all queries together may reserve, in bytes. Beyond it they spill or fail. Real
 /// use is twice this, because sorts, joins and windows concatenate their buffers without reserving
@@ -87,7 +85,11 @@ impl std::fmt::Debug for SessionTemplate {
 }
 
 /// Creates the DataFusion runtime for queries over the lake in `lake`.
-pub fn runtime(lake: &Path, shares: &Arc<QueryMemoryPool>, spill: SpillManager) -> Result<Arc<RuntimeEnv>> {
+pub fn runtime(
+    lake: &Path,
+    shares: &Arc<QueryMemoryPool>,
+    spill: SpillManager,
+) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(shares.of(OURSELVES))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
@@ -190,9 +192,10 @@ impl SqlEngine {
                 "statements" => self.with_derived(DerivedTable::Statements, definition).await?,
                 "access" => self.with_derived(DerivedTable::Access, definition).await?,
                 "sessions" => self.with_derived(DerivedTable::Sessions, definition).await?,
-                "ocsf_datastore_activity" => {
-                    context.sql(definition).await?.with_column("event", internal_udfs::ocsf_event())?
-                }
+                "ocsf_datastore_activity" => context
+                    .sql(definition)
+                    .await?
+                    .with_column("event", internal_udfs::ocsf_event())?,
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");
@@ -276,10 +279,15 @@ impl SqlEngine {
     /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         let (session, now) = (self.session().await?, writ_lake_pg_dialect::now());
-        let scene =
-            StatementContext { zone: PgTimeZone::UTC, began: (now, now), settings: Vec::new(), who: SessionIdentity::default() };
+        let scene = StatementContext {
+            zone: PgTimeZone::UTC,
+            began: (now, now),
+            settings: Vec::new(),
+            who: SessionIdentity::default(),
+        };
         let planned =
-            writ_lake_pg_dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new()).await?;
+            writ_lake_pg_dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new())
+                .await?;
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
         let named = |batch: RecordBatch| {
             let columns = planned.columns().into_iter().zip(batch.columns());
@@ -423,12 +431,14 @@ impl PartitionStream for CheckpointsPartition {
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
         let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
         let read = move || -> Result<_> {
-            let mut all = checkpoint_bundles::all(this.lake.directory()).map_err(from_store)?.peekable();
+            let mut all =
+                checkpoint_bundles::all(this.lake.directory()).map_err(from_store)?.peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
                 let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
-                let shown =
-                    next.map(|signed| signed.map(CheckpointsTableRow::from)).collect::<Result<Vec<_>, _>>();
+                let shown = next
+                    .map(|signed| signed.map(CheckpointsTableRow::from))
+                    .collect::<Result<Vec<_>, _>>();
                 Some(shown.map_err(from_store).and_then(|shown| this.batch(&shown)))
             }))
         };
@@ -443,10 +453,11 @@ impl PartitionStream for CheckpointsPartition {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::*;
-    use writ_lake_store::error::StoreError;
-    use crate::memory::spill::SPILL_BYTES_MAX;
     use writ_lake_store::delta::table::DataFile;
+    use writ_lake_store::error::StoreError;
+
+    use super::*;
+    use crate::memory::spill::SPILL_BYTES_MAX;
 
     #[derive(Debug)]
     struct Empty;
@@ -461,10 +472,15 @@ pub(crate) mod tests {
         fn key(&self) -> PublicKey {
             PublicKey([0; 32])
         }
-        fn retired(&self) -> std::result::Result<Option<writ_audit::retirement::SignedRetirement>, StoreError> {
+        fn retired(
+            &self,
+        ) -> std::result::Result<Option<writ_audit::retirement::SignedRetirement>, StoreError>
+        {
             Ok(None)
         }
-        fn erased(&self) -> std::result::Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
+        fn erased(
+            &self,
+        ) -> std::result::Result<Vec<writ_lake_store::erasure::SignedErasure>, StoreError> {
             Ok(Vec::new())
         }
     }
@@ -515,7 +531,8 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn the_catalog_of_a_person_goes_with_their_sessions() {
         let engine = empty();
-        let session = engine.session_of(engine.share("dana"), &ReadScope::none()).await.expect("hers");
+        let session =
+            engine.session_of(engine.share("dana"), &ReadScope::none()).await.expect("hers");
         let left = Arc::downgrade(session.state().catalog_list());
         drop(engine.session().await.expect("another"));
         session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");

@@ -82,7 +82,10 @@ struct QueryTaskTracer;
 type TaskOutput = Box<dyn Any + Send>;
 
 impl JoinSetTracer for QueryTaskTracer {
-    fn trace_future(&self, mut task: BoxFuture<'static, TaskOutput>) -> BoxFuture<'static, TaskOutput> {
+    fn trace_future(
+        &self,
+        mut task: BoxFuture<'static, TaskOutput>,
+    ) -> BoxFuture<'static, TaskOutput> {
         let Ok(work) = CURRENT.try_get() else { return task };
         work.clone().of(poll_fn(move |cx| {
             if let Some(waiting) = &mut *work.0.paused.lock() {
@@ -104,8 +107,9 @@ impl JoinSetTracer for QueryTaskTracer {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use datafusion::common::runtime::SpawnedTask;
+
+    use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn it_ends_when_its_tasks_leave_their_threads_and_not_before() {

@@ -15,10 +15,10 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
-
-use super::watchdog::StuckWorkDetector;
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 use writ_lake_query::task_tracker::QueryTasks;
+
+use super::watchdog::StuckWorkDetector;
 
 tokio::task_local! {
     /// The task tracker of the request that this task serves.

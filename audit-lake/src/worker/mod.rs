@@ -18,26 +18,27 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
-use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, follow, private_directory};
-use writ_node::peer::PeerRole;
-
-use self::cancellation::{CancelOnRequestEnd, UntilEnded};
-use writ_lake_query::workers::plan_codec::PlanSettings;
-use self::watchdog::StuckWorkDetector;
-use writ_lake_query::workers::{WorkerChannelResolver, WorkerRoster, WorkerPoolConfig, VERSION, WorkerPool};
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
-use crate::auth::TokenAuthenticator;
+use writ_lake_pg_server::listen;
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::memory::memory_pool::QueryMemoryPool;
 use writ_lake_query::memory::spill::SpillManager;
-use writ_lake_query::sql;
 use writ_lake_query::sql::QUERY_MEMORY_BYTES_MAX;
+use writ_lake_query::workers::plan_codec::PlanSettings;
+use writ_lake_query::workers::{
+    VERSION, WorkerChannelResolver, WorkerPool, WorkerPoolConfig, WorkerRoster,
+};
+use writ_lake_query::{internal_udfs, sql};
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::file_error;
-use crate::{app, grpc, tls};
 use writ_lake_store::derived;
-use writ_lake_query::internal_udfs;
-use writ_lake_pg_server::listen;
+use writ_node::peer::PeerRole;
+use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, follow, private_directory};
+
+use self::cancellation::{CancelOnRequestEnd, UntilEnded};
+use self::watchdog::StuckWorkDetector;
+use crate::auth::TokenAuthenticator;
+use crate::{app, grpc, tls};
 
 /// The spill directory, relative to the worker's data directory.
 const SPILL: &str = "sql-spill";
@@ -110,7 +111,9 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
-    let roster = WorkerRoster::follow(WorkerPoolConfig::default(), &followed, move |roster| told.set(roster));
+    let roster = WorkerRoster::follow(WorkerPoolConfig::default(), &followed, move |roster| {
+        told.set(roster)
+    });
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
@@ -127,13 +130,17 @@ fn worker(
     spill: PathBuf,
     others: Arc<WorkerPool>,
 ) -> Result<Worker, LakeError> {
-    let runtime =
-        sql::runtime(tables, &QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX), SpillManager::new(Some(spill))?)?;
+    let runtime = sql::runtime(
+        tables,
+        &QueryMemoryPool::new(QUERY_MEMORY_BYTES_MAX),
+        SpillManager::new(Some(spill))?,
+    )?;
     // A plan chooses its own file paths, so allow only the lake's directories.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
     let functions = internal_udfs::all();
     let session = move |WorkerQueryContext { builder, headers }| {
-        let builder = builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
+        let builder =
+            builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
         let until = UntilEnded::of_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
@@ -156,7 +163,9 @@ fn admit(
 ) -> Result<Request<()>, Status> {
     let (peer, key) = grpc::peer_of(&request)?;
     let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
-    if peer.role != PeerRole::Lake || writ_lake_query::workers::keys(&config).get(&peer.name) != Some(&key) {
+    if peer.role != PeerRole::Lake
+        || writ_lake_query::workers::keys(&config).get(&peer.name) != Some(&key)
+    {
         return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }
     Ok(request)
@@ -176,7 +185,10 @@ async fn serve(
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
-        .add_service(InterceptedService::new(CancelOnRequestEnd(worker.into_worker_server(), leftovers), admit))
+        .add_service(InterceptedService::new(
+            CancelOnRequestEnd(worker.into_worker_server(), leftovers),
+            admit,
+        ))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");

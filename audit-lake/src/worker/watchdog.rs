@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-
 use writ_lake_query::memory::resident_memory;
 use writ_lake_query::memory::resident_memory::{LOOK_EVERY, PROCESS_BYTES_MAX};
-use writ_lake_query::task_tracker::{GRACE, WORKED_MIN, QueryTasks};
+use writ_lake_query::task_tracker::{GRACE, QueryTasks, WORKED_MIN};
 
 /// The longest that all threads may be too busy to notice even the end of a request.
 const DEAF_MAX: Duration = Duration::from_secs(30);
@@ -51,8 +50,9 @@ impl StuckWorkDetector {
     /// large.
     pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
         let mut asked = (runtime.spawn(async {}), Instant::now());
-        let is_too_large =
-            || resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > PROCESS_BYTES_MAX);
+        let is_too_large = || {
+            resident_memory::of(std::process::id()).is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
+        };
         while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX && !is_too_large() {
             std::thread::sleep(5 * LOOK_EVERY);
             if asked.0.is_finished() {

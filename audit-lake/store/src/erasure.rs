@@ -7,8 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use writ_audit::record::{RecordBody, Record};
 use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::record::{Record, RecordBody};
 use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
 use writ_model::time::Timestamp;
 
@@ -37,7 +37,9 @@ impl ErasureFilter {
                 let (session, id) = (&intent.session, Some(&intent.statement));
                 (&session.principal, &session.on_behalf_of, Some(&session.environment), id)
             }
-            RecordBody::Question(question) => (&question.principal, &question.on_behalf_of, None, None),
+            RecordBody::Question(question) => {
+                (&question.principal, &question.on_behalf_of, None, None)
+            }
             _ => return false,
         };
         self.principal.as_ref().is_none_or(|it| it == principal || on_behalf_of.contains(it))

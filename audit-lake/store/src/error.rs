@@ -181,5 +181,3 @@ impl From<StoreError> for IngestError {
         })
     }
 }
-
-

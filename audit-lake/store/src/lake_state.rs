@@ -10,8 +10,8 @@ use writ_audit::checkpoint::Checkpoint;
 use writ_audit::keys::PublicKey;
 use writ_audit::retirement::SignedRetirement;
 
+use crate::delta::table::{DataFile, LakePosition, TableChange};
 use crate::erasure::SignedErasure;
-use crate::delta::table::{TableChange, DataFile, LakePosition};
 
 /// The state shared by the writer, the SQL sessions and the metrics.
 #[derive(Debug)]

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use writ_audit::keys::PublicKey;
 use writ_audit::retirement::SignedRetirement;
 
+use crate::delta::table::DataFile;
 use crate::derived::{self, DerivedManifest};
 use crate::erasure::SignedErasure;
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
-use crate::delta::table::DataFile;
 
 /// The state of the lake at one point in time.
 #[derive(Debug, Default)]

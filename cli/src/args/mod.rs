@@ -22,14 +22,13 @@ mod tokens;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
-
 pub(crate) use approvals::ApprovalsCommand;
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
+use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, TlsMode};
 pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs, Plane};
-pub(crate) use edges::{EdgesCommand, JoinTokenArgs, JoinNodeKind};
+pub(crate) use edges::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
 pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
 pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
@@ -170,7 +169,9 @@ impl Command {
     pub(crate) fn keeps_data(&self) -> bool {
         let restores = matches!(
             self,
-            Self::Cluster { command: ClusterCommand::Backup { .. } | ClusterCommand::Restore { .. } }
+            Self::Cluster {
+                command: ClusterCommand::Backup { .. } | ClusterCommand::Restore { .. }
+            }
         );
         self.is_server() || restores || matches!(self, Self::Dev(_) | Self::Lake(_))
     }

@@ -5,14 +5,15 @@ use tokio_stream::StreamExt;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::script_approvals;
+use super::script_approvals::ScriptRequest;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{CELL_CHARS_MAX, OutputFormat, distance, moment, now_micros, object, rows, sentence};
+use crate::output::{
+    CELL_CHARS_MAX, OutputFormat, distance, moment, now_micros, object, rows, sentence,
+};
 use crate::settings::ClientSettings;
-
-use super::script_approvals;
-use super::script_approvals::ScriptRequest;
 
 /// Maximum number of consecutive empty lines in a statement that are shown verbatim.
 const GAP_LINES_MAX: usize = 3;
@@ -20,11 +21,20 @@ const GAP_LINES_MAX: usize = 3;
 const GAP_BLANKS_MAX: usize = 200;
 
 /// Runs a `writ approvals` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: ApprovalsCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: ApprovalsCommand,
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     match command {
         ApprovalsCommand::Request { file, database, edge, wait } => {
-            script_approvals::request(settings, &mut admin, &ScriptRequest { file, database, edge }, wait).await
+            script_approvals::request(
+                settings,
+                &mut admin,
+                &ScriptRequest { file, database, edge },
+                wait,
+            )
+            .await
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
         ApprovalsCommand::Show { id } => show(settings, &mut admin, id).await,
@@ -46,7 +56,11 @@ pub(crate) async fn run(settings: &ClientSettings, command: ApprovalsCommand) ->
     }
 }
 
-async fn list(settings: &ClientSettings, admin: &mut AdminClient, all: bool) -> Result<CommandOutcome> {
+async fn list(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    all: bool,
+) -> Result<CommandOutcome> {
     let reply = admin.list_approvals(v1::ListApprovalsRequest { all }).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
@@ -73,7 +87,11 @@ async fn list(settings: &ClientSettings, admin: &mut AdminClient, all: bool) -> 
     Ok(CommandOutcome::Done)
 }
 
-async fn show(settings: &ClientSettings, admin: &mut AdminClient, id: String) -> Result<CommandOutcome> {
+async fn show(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    id: String,
+) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let mut value = row(approval, now_micros());
     if settings.format == OutputFormat::Table {
@@ -170,14 +188,22 @@ fn session_line(session: &Value) -> Value {
     json!(format!("{at} {status:<9} {name}  {}", word("from")))
 }
 
-async fn vote(settings: &ClientSettings, admin: &mut AdminClient, vote: v1::VoteApproval) -> Result<CommandOutcome> {
+async fn vote(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    vote: v1::VoteApproval,
+) -> Result<CommandOutcome> {
     let id = vote.id.clone();
     client::submit(admin, Command::VoteApproval(vote)).await?;
     say(settings, admin, id).await
 }
 
 /// Prints the current status of a request.
-async fn say(settings: &ClientSettings, admin: &mut AdminClient, id: String) -> Result<CommandOutcome> {
+async fn say(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    id: String,
+) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let text = outcome(&approval);
     sentence(settings.format, &text, &row(approval, now_micros()));

@@ -10,11 +10,10 @@ use writ_node::peer::PeerRole;
 use super::questions::{self, PreparedQuestion};
 use crate::args::{AuditCommand, LakeAddress};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::pg_client;
-use crate::pg_client::PgTarget;
 use crate::output::{OutputFormat, grid, note};
+use crate::pg_client::PgTarget;
 use crate::settings::{ClientSettings, claims};
-use crate::token_exchange;
+use crate::{pg_client, token_exchange};
 
 /// The name of the lake's only database.
 const LAKE_DATABASE: &str = "lake";
@@ -40,7 +39,10 @@ const NOW_US: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
 pub(super) const BEFORE_ALL: i64 = -1;
 
 /// Runs a `writ audit` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: AuditCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: AuditCommand,
+) -> Result<CommandOutcome> {
     match command {
         AuditCommand::Sql { query, lake } => sql(settings, &query, &lake).await,
         AuditCommand::Ask { question: None, .. } => {

@@ -7,16 +7,13 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{ConnectArgs, LoginArgs, TokenCommand};
-use crate::client;
-use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{OutputFormat, distance, moment, now_micros, object, rows, sentence};
-use crate::login_key;
-use crate::login_key::LoginKey;
-use crate::settings::{ClientSettings, SavedLogin, stored_path};
-use crate::token_exchange;
-
 use super::databases::done;
+use crate::args::{ConnectArgs, LoginArgs, TokenCommand};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::login_key::LoginKey;
+use crate::output::{OutputFormat, distance, moment, now_micros, object, rows, sentence};
+use crate::settings::{ClientSettings, SavedLogin, stored_path};
+use crate::{client, login_key, token_exchange};
 
 /// Logs in with an invitation, with this machine's login key, or with a token that the control
 /// plane accepts, and saves the result.
@@ -27,7 +24,8 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     let ca = settings.ca()?;
     let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
     let control_plane = settings.control_plane()?.to_owned();
-    let place = SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
+    let place =
+        SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
     let (stored, name, ends) = if let Some(invitation) = &login.invitation {
         let invitation = match invitation.as_str() {
             "" => paste("invitation")?,
@@ -57,7 +55,8 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
 fn by_key(place: SavedLogin, key: String, reply: v1::LogInReply) -> (SavedLogin, String, i64) {
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let name = principal.clone();
-    let stored = SavedLogin { token: Some(token), principal: Some(principal), key: Some(key), ..place };
+    let stored =
+        SavedLogin { token: Some(token), principal: Some(principal), key: Some(key), ..place };
     (stored, name, expires_at_micros)
 }
 
@@ -112,7 +111,10 @@ pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> 
 }
 
 /// Replaces this process with psql, connected through the edge.
-pub(crate) async fn connect(settings: &ClientSettings, connect: &ConnectArgs) -> Result<CommandOutcome> {
+pub(crate) async fn connect(
+    settings: &ClientSettings,
+    connect: &ConnectArgs,
+) -> Result<CommandOutcome> {
     let (host, port) = edge_address(&connect.edge)?;
     let password = token_exchange::for_database(settings, &connect.database).await?;
     let error = std::process::Command::new("psql")
@@ -161,7 +163,10 @@ pub(super) fn name(principal: &str) -> &str {
 }
 
 /// Runs a `writ token` subcommand.
-pub(crate) async fn token(settings: &ClientSettings, command: TokenCommand) -> Result<CommandOutcome> {
+pub(crate) async fn token(
+    settings: &ClientSettings,
+    command: TokenCommand,
+) -> Result<CommandOutcome> {
     match command {
         TokenCommand::Issue { principal, audience, valid } => {
             let request = v1::IssueTokenRequest {
@@ -214,7 +219,10 @@ async fn revoke(settings: &ClientSettings, id: String, all: bool) -> Result<Comm
 }
 
 /// Issues a token and prints it alone on its line, so that it can be captured.
-async fn issue(settings: &ClientSettings, request: v1::IssueTokenRequest) -> Result<CommandOutcome> {
+async fn issue(
+    settings: &ClientSettings,
+    request: v1::IssueTokenRequest,
+) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.issue_token(request).await?.into_inner();
     let value = json!({ "token": reply.token, "expires_at": moment(reply.expires_at_micros) });
     sentence(settings.format, &reply.token, &value);

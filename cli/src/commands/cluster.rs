@@ -15,10 +15,15 @@ use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ cluster` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: ClusterCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: ClusterCommand,
+) -> Result<CommandOutcome> {
     match command {
         ClusterCommand::Status => status(settings).await,
-        ClusterCommand::Invite { config } => members::invite(settings, &planes::load(&config)?).await,
+        ClusterCommand::Invite { config } => {
+            members::invite(settings, &planes::load(&config)?).await
+        }
         ClusterCommand::Join { config } => members::join(settings, &planes::load(&config)?).await,
         ClusterCommand::Promote { node: id } => {
             client::cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;

@@ -23,7 +23,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
 /// steps.
-pub(crate) fn done(settings: &ClientSettings, what: &str, reply: v1::SubmitReply) -> Result<CommandOutcome> {
+pub(crate) fn done(
+    settings: &ClientSettings,
+    what: &str,
+    reply: v1::SubmitReply,
+) -> Result<CommandOutcome> {
     let v1::SubmitReply { first_event, last_event, epoch, waiting: _, left_to_do } = reply;
     let value = json!({
         "first_event": first_event, "last_event": last_event, "epoch": epoch, "left_to_do": left_to_do,
@@ -41,7 +45,10 @@ pub(crate) fn done(settings: &ClientSettings, what: &str, reply: v1::SubmitReply
 }
 
 /// Runs `writ databases …`.
-pub(crate) async fn run(settings: &ClientSettings, command: DatabasesCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: DatabasesCommand,
+) -> Result<CommandOutcome> {
     match command {
         DatabasesCommand::List => list(settings).await,
         DatabasesCommand::Add(add) => {
@@ -89,9 +96,13 @@ pub(crate) async fn run(settings: &ClientSettings, command: DatabasesCommand) ->
             let command = Command::ResetClassification(reset);
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
-        DatabasesCommand::Classify { name, column: Some(column), set: None, harmless: false, .. } => {
-            show(settings, name, Some(column), true).await
-        }
+        DatabasesCommand::Classify {
+            name,
+            column: Some(column),
+            set: None,
+            harmless: false,
+            ..
+        } => show(settings, name, Some(column), true).await,
         DatabasesCommand::Classify { name, column: Some(column), set, reason, ahead, .. } => {
             let tag = set.unwrap_or_default();
             let what = match tag.as_str() {
@@ -181,7 +192,12 @@ impl DatabaseReachability {
 }
 
 /// Polls until an edge has reached the database, for at most [`REACH_WITHIN`].
-async fn reach(admin: &mut AdminClient, name: &str, environment: &str, epoch: u64) -> Result<DatabaseReachability> {
+async fn reach(
+    admin: &mut AdminClient,
+    name: &str,
+    environment: &str,
+    epoch: u64,
+) -> Result<DatabaseReachability> {
     let began = Instant::now();
     loop {
         let edges = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
@@ -409,13 +425,21 @@ mod tests {
             unreached: unreached.iter().map(|name| (*name).to_owned()).collect(),
             ..v1::EdgeStatus::default()
         };
-        let of = |edges: &[v1::EdgeStatus]| DatabaseReachability::of(edges.to_vec(), "shop", "prod", 7);
+        let of =
+            |edges: &[v1::EdgeStatus]| DatabaseReachability::of(edges.to_vec(), "shop", "prod", 7);
         let elsewhere = edge("e-0", "staging", 7, &[]);
         assert_eq!(of(std::slice::from_ref(&elsewhere)), DatabaseReachability::NoEdge);
         let (cannot, old) = (edge("e-1", "prod", 7, &["shop"]), edge("e-2", "prod", 6, &[]));
         let not = of(&[elsewhere, cannot.clone(), old]);
-        assert_eq!(not, DatabaseReachability::Not(vec!["e-1".into(), "e-2".into()]), "one has not heard of it");
-        assert_eq!(of(&[cannot, edge("e-3", "prod", 8, &["other"])]), DatabaseReachability::By("e-3".into()));
+        assert_eq!(
+            not,
+            DatabaseReachability::Not(vec!["e-1".into(), "e-2".into()]),
+            "one has not heard of it"
+        );
+        assert_eq!(
+            of(&[cannot, edge("e-3", "prod", 8, &["other"])]),
+            DatabaseReachability::By("e-3".into())
+        );
     }
 
     #[test]

@@ -7,14 +7,17 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::sessions;
-use crate::args::{EdgesCommand, JoinTokenArgs, JoinNodeKind};
+use crate::args::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ago, moment, now_micros, rows, sentence};
 use crate::settings::ClientSettings;
 
 /// Runs `writ edges …`.
-pub(crate) async fn run(settings: &ClientSettings, command: EdgesCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: EdgesCommand,
+) -> Result<CommandOutcome> {
     match command {
         EdgesCommand::List => list(settings).await,
         EdgesCommand::Top { edge } => sessions::top(settings, edge).await,
@@ -125,7 +128,10 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the name and state of each node that has not applied `epoch` within [`TAKEN_WITHIN`].
 /// Revoked access may still work on those nodes.
-pub(crate) async fn not_obeying(admin: &mut client::AdminClient, epoch: u64) -> Result<Vec<String>> {
+pub(crate) async fn not_obeying(
+    admin: &mut client::AdminClient,
+    epoch: u64,
+) -> Result<Vec<String>> {
     let until = tokio::time::Instant::now() + TAKEN_WITHIN;
     loop {
         let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
@@ -199,7 +205,10 @@ fn row(edge: v1::EdgeStatus, epoch: u64, now: i64) -> Value {
 }
 
 /// Prints a join token alone on its line.
-pub(crate) async fn join_token(settings: &ClientSettings, join: &JoinTokenArgs) -> Result<CommandOutcome> {
+pub(crate) async fn join_token(
+    settings: &ClientSettings,
+    join: &JoinTokenArgs,
+) -> Result<CommandOutcome> {
     let kind = match join.kind {
         JoinNodeKind::Edge => v1::NodeKind::Edge,
         JoinNodeKind::Lake => v1::NodeKind::Lake,

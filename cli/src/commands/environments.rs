@@ -7,16 +7,18 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::databases::done;
 use crate::args::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 use crate::client;
 use crate::failure::{CommandOutcome, Result, file};
 use crate::output::{OutputFormat, moment, rows, span};
 use crate::settings::ClientSettings;
 
-use super::databases::done;
-
 /// Runs a `writ environments` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: EnvironmentsCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: EnvironmentsCommand,
+) -> Result<CommandOutcome> {
     match command {
         EnvironmentsCommand::List => list(settings).await,
         EnvironmentsCommand::Add(add) => set(settings, add).await,

@@ -4,14 +4,13 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::databases::done;
+use super::{edges, passwords};
 use crate::args::IdentitiesCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
 use crate::output::{moment, rows, sentence};
 use crate::settings::ClientSettings;
-
-use super::databases::done;
-use super::{edges, passwords};
 
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
@@ -31,7 +30,10 @@ pub(crate) fn invited(settings: &ClientSettings, reply: &v1::InviteReply) {
 }
 
 /// Runs a `writ identities` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: IdentitiesCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: IdentitiesCommand,
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let (what, command) = match command {
         IdentitiesCommand::List => {
@@ -87,7 +89,11 @@ pub(crate) async fn run(settings: &ClientSettings, command: IdentitiesCommand) -
 
 /// Disables a principal, and reports the nodes that have not applied the change, because disabling
 /// is usually urgent.
-async fn disable(settings: &ClientSettings, admin: &mut client::AdminClient, id: String) -> Result<CommandOutcome> {
+async fn disable(
+    settings: &ClientSettings,
+    admin: &mut client::AdminClient,
+    id: String,
+) -> Result<CommandOutcome> {
     let what = format!("{id} is disabled; its sessions and those of its agents are ended");
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;

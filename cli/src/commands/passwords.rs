@@ -15,13 +15,12 @@ use writ_model::password::{ITERATIONS, KEY_BYTES, PasswordKeys, SALT_BYTES};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::databases::done;
 use crate::args::PasswordCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, moment, rows, sentence};
 use crate::settings::ClientSettings;
-
-use super::databases::done;
 
 /// Number of random bytes in a generated password.
 const MADE_BYTES: usize = 24;
@@ -31,10 +30,15 @@ const CHARS_MIN: usize = 16;
 const BYTES_MAX: usize = 900;
 
 /// Runs a `writ identities password` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: PasswordCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: PasswordCommand,
+) -> Result<CommandOutcome> {
     match command {
         PasswordCommand::List { id } => list(settings, id).await,
-        PasswordCommand::Set { id, environments, stdin } => set(settings, id, environments, stdin).await,
+        PasswordCommand::Set { id, environments, stdin } => {
+            set(settings, id, environments, stdin).await
+        }
         PasswordCommand::Remove { id, number } => {
             let mut admin = client::connect(settings).await?;
             let what =

@@ -6,17 +6,19 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::databases::done;
+use super::{policy_names, policy_visibility};
 use crate::args::PolicyCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::{OutputFormat, sentence};
 use crate::settings::ClientSettings;
 
-use super::databases::done;
-use super::{policy_names, policy_visibility};
-
 /// Runs a `writ policy` subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: PolicyCommand) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: PolicyCommand,
+) -> Result<CommandOutcome> {
     match command {
         PolicyCommand::Check { paths } => check(settings, &read(&paths)?),
         PolicyCommand::Apply { paths } => {
@@ -37,7 +39,11 @@ pub(crate) async fn run(settings: &ClientSettings, command: PolicyCommand) -> Re
         }
         PolicyCommand::Sees { who, database, column, policies } => {
             let policies = (!policies.is_empty()).then(|| read(&policies)).transpose()?;
-            policy_visibility::run(settings, policy_visibility::VisibilityQuery { who, database, column, policies }).await
+            policy_visibility::run(
+                settings,
+                policy_visibility::VisibilityQuery { who, database, column, policies },
+            )
+            .await
         }
         PolicyCommand::Show { default_pack } => show(settings, default_pack).await,
     }

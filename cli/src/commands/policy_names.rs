@@ -59,7 +59,10 @@ fn slip(there: &KnownTables, (kind, parts, name): &(&str, usize, String)) -> Opt
 }
 
 /// Returns a warning for each unknown name in `files`.
-pub(super) async fn slips(admin: &mut AdminClient, files: &[v1::PolicyFile]) -> Result<Vec<String>> {
+pub(super) async fn slips(
+    admin: &mut AdminClient,
+    files: &[v1::PolicyFile],
+) -> Result<Vec<String>> {
     let named: BTreeSet<_> = files.iter().flat_map(|file| named(&file.text)).collect();
     if named.is_empty() {
         return Ok(Vec::new());
@@ -88,8 +91,10 @@ mod tests {
     #[test]
     fn names_that_nothing_has_are_told_with_the_nearest() {
         let tables = ["public/customers", "public/orders", "hr/pay"].map(str::to_owned);
-        let there =
-            KnownTables::from([("shop".to_owned(), tables.into()), ("new".to_owned(), BTreeSet::new())]);
+        let there = KnownTables::from([
+            ("shop".to_owned(), tables.into()),
+            ("new".to_owned(), BTreeSet::new()),
+        ]);
         let told = |text: &str| -> Vec<String> {
             named(text).iter().filter_map(|one| slip(&there, one)).collect()
         };

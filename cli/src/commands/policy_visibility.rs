@@ -11,7 +11,7 @@ use writ_model::{
     Actor, ColumnMasks, Decision, Denial, MaskKind, Principal, PrincipalId, RelationUse,
     StatementFacts, StatementKind, Timestamp, Usage, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
+use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 use writ_proto::v1;
 
 use crate::client::{self, AdminClient};
@@ -36,7 +36,10 @@ pub(crate) struct VisibilityQuery {
 
 /// Prints the principal's view of the columns. Returns `CommandOutcome::No` if a single column was
 /// requested and it is not readable unmasked.
-pub(crate) async fn run(settings: &ClientSettings, asked: VisibilityQuery) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    asked: VisibilityQuery,
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let VisibilityQuery { who, database, column, policies } = asked;
     let request = v1::ShowClassificationRequest { database: database.clone() };
@@ -96,8 +99,11 @@ impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
     fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
-        let subject =
-            PolicySubject { actor: &self.actor, database: &self.database, epoch: writ_model::Epoch(0) };
+        let subject = PolicySubject {
+            actor: &self.actor,
+            database: &self.database,
+            epoch: writ_model::Epoch(0),
+        };
         let context = RequestContext {
             now: Timestamp(now_micros()),
             client_address: None,

@@ -1,7 +1,7 @@
 //! `writ audit ask`: the predefined audit questions.
 
 use serde_json::{Value, json};
-use writ_audit::questions::{self, LIMIT, QuestionParameter, QUESTIONS, AuditQuestion};
+use writ_audit::questions::{self, AuditQuestion, LIMIT, QUESTIONS, QuestionParameter};
 
 use crate::failure::{Failure, Result};
 use crate::output::{OutputFormat, document, say};
@@ -44,12 +44,22 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<PreparedQuestion> {
     }
     let query = question.sql(&pairs).map_err(usage)?;
     let Some(limit) = question.limit(&pairs) else {
-        return Ok(PreparedQuestion { question, one_more: query.clone(), query, limit: usize::MAX });
+        return Ok(PreparedQuestion {
+            question,
+            one_more: query.clone(),
+            query,
+            limit: usize::MAX,
+        });
     };
     let more = limit.saturating_add(1).to_string();
     pairs.push((LIMIT, &more));
     let one_more = question.sql(&pairs).map_err(usage)?;
-    Ok(PreparedQuestion { question, query, one_more, limit: usize::try_from(limit).unwrap_or(usize::MAX) })
+    Ok(PreparedQuestion {
+        question,
+        query,
+        one_more,
+        limit: usize::try_from(limit).unwrap_or(usize::MAX),
+    })
 }
 
 /// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
@@ -109,7 +119,8 @@ fn text() -> String {
 /// Formats a question's parameters, except the common ones: `table=… [column, schema, database]`.
 fn written(parameters: &[QuestionParameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
-    let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) = own.partition(|one| one.is_needed);
+    let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) =
+        own.partition(|one| one.is_needed);
     let mut words: Vec<String> = needed.iter().map(|one| format!("{}=…", one.name)).collect();
     let other = |one: &&QuestionParameter| match one.default {
         "" => one.name.to_owned(),

@@ -12,8 +12,8 @@ use super::approvals::status_word;
 use super::auth::connect_to_edge;
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::pg_client;
 use crate::output::sentence;
+use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// Interval at which `--wait` polls for the decision.

@@ -49,7 +49,11 @@ pub(crate) async fn top(settings: &ClientSettings, edge: Option<String>) -> Resu
 }
 
 /// Terminates one session.
-pub(crate) async fn kill(settings: &ClientSettings, session: &str, reason: &str) -> Result<CommandOutcome> {
+pub(crate) async fn kill(
+    settings: &ClientSettings,
+    session: &str,
+    reason: &str,
+) -> Result<CommandOutcome> {
     let request = v1::KillSessionRequest { session: session.to_owned(), reason: reason.to_owned() };
     let reply = client::connect(settings).await?.kill_session(request).await?.into_inner();
     let live = reply.session.unwrap_or_default();

@@ -17,11 +17,12 @@ pub(crate) fn run(
     key: Option<&Path>,
     (kept, days): (&[PathBuf], Option<u32>),
 ) -> Result<CommandOutcome> {
-    use crate::output::{ProgressReporter, now_micros, sentence};
     use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
-    use writ_lake_store::{checkpoints, verify};
     use writ_lake_store::checkpoints::keys;
+    use writ_lake_store::{checkpoints, verify};
     use writ_model::Timestamp;
+
+    use crate::output::{ProgressReporter, now_micros, sentence};
 
     let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
     let kept = kept.iter().map(read).collect::<Result<Vec<_>>>()?;
@@ -36,8 +37,8 @@ pub(crate) fn run(
     let progress = |done, all| said.say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent = verify::VerifyOptions { kept: &kept, since: days.map(ago), progress: &progress };
-    let mut report =
-        writ_audit_lake::verify::verify_with(&tables, &[key], extent).map_err(|e| Failure::no(e.to_string()))?;
+    let mut report = writ_audit_lake::verify::verify_with(&tables, &[key], extent)
+        .map_err(|e| Failure::no(e.to_string()))?;
     report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));
     let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     let json = serde_json::json!({
@@ -74,6 +75,7 @@ fn copy_of_bucket(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Option<(tempfile::TempDir, Vec<writ_audit_lake::verify::Finding>)>> {
     use std::os::unix::fs::PermissionsExt;
+
     use writ_lake_store::bucket::{Bucket, fetch};
     let Some(address) = dir.to_str().filter(|dir| dir.contains("://")) else { return Ok(None) };
     let bucket = Bucket::at(address).map_err(|error| Failure::usage(error.to_string()))?;

@@ -7,8 +7,8 @@ use std::path::Path;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::state_files::{DevSettings, SECRETS};
 use super::postgres::{PrivatePostgres, RESTRICTED_ROLE};
+use super::state_files::{DevSettings, SECRETS};
 use crate::args::StaleBehavior;
 use crate::client::{AdminClient, submit};
 use crate::commands::environments::environment;
@@ -56,7 +56,11 @@ const fn sample(
 }
 
 /// Registers whatever is missing, and returns the database's name.
-pub(super) async fn run(admin: &mut AdminClient, dir: &Path, choices: &DevSettings) -> Result<String> {
+pub(super) async fn run(
+    admin: &mut AdminClient,
+    dir: &Path,
+    choices: &DevSettings,
+) -> Result<String> {
     let database = database(dir, choices)?;
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;

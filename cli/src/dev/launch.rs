@@ -5,10 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::state_files;
-use super::state_files::{RunFile, choices};
 use super::postgres::PrivatePostgres;
-use super::{env, process, progress};
+use super::state_files::{RunFile, choices};
+use super::{env, process, progress, state_files};
 use crate::args::Plane;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::planes::{self, RunningPlane};

@@ -3,13 +3,13 @@
 
 mod bootstrap;
 mod env;
-mod state_files;
 mod launch;
-mod sample_logins;
 mod postgres;
 mod process;
 mod ready;
+mod sample_logins;
 mod start;
+mod state_files;
 
 use std::path::{Path, PathBuf};
 

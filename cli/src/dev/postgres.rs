@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::state_files::{DevSettings, SECRETS, check_port, secret};
 use super::progress;
+use super::state_files::{DevSettings, SECRETS, check_port, secret};
 use crate::failure::{Failure, Result, file};
 use crate::pg_client;
 use crate::pg_client::PgTarget;

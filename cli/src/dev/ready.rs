@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
-use super::state_files::DevSettings;
 use super::sample_logins;
+use super::state_files::DevSettings;
 use crate::args::Plane;
 use crate::client::AdminClient;
 use crate::failure::{Failure, Result};
@@ -110,7 +110,9 @@ pub(super) async fn restarted(
     };
     until(super::launch::name(plane), &mut alive, listens).await?;
     match kind {
-        None => until("the control plane", &mut alive, || sample_logins::admin(dir)).await.map(drop),
+        None => {
+            until("the control plane", &mut alive, || sample_logins::admin(dir)).await.map(drop)
+        }
         // An edge serves without its control plane, so do not wait if the control plane is down.
         Some(kind) => match sample_logins::admin(dir).await {
             Ok(admin) => {

@@ -12,9 +12,9 @@ use super::launch::config_path;
 use crate::args::Plane;
 use crate::client::{self, AdminClient};
 use crate::failure::{Failure, Result};
-use crate::planes::{self, ControlPlaneFile};
 use crate::login_key;
 use crate::login_key::LoginKey;
+use crate::planes::{self, ControlPlaneFile};
 use crate::settings::{ClientSettings, write_private};
 
 /// The built-in administrator.
@@ -87,7 +87,11 @@ async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens>
     Ok(SampleTokens { control_plane, edge, lake })
 }
 
-async fn issue(client: &mut AdminClient, sample: &SamplePrincipal, audience: &Audience) -> Result<String> {
+async fn issue(
+    client: &mut AdminClient,
+    sample: &SamplePrincipal,
+    audience: &Audience,
+) -> Result<String> {
     let (principal, audience) = (sample.id.to_owned(), audience.to_string());
     let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
     Ok(client.issue_token(request).await?.into_inner().token)

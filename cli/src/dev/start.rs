@@ -8,20 +8,17 @@ use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};
 use super::env::{self, EnvFile, pid_name};
-use super::state_files;
-use super::state_files::{DevSettings, RunFile, SECRETS, choose};
 use super::launch::{self, StartedPlanes, config_path};
-use super::sample_logins;
-use super::sample_logins::SampleTokens;
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
-use super::{process, progress, ready};
+use super::sample_logins::SampleTokens;
+use super::state_files::{DevSettings, RunFile, SECRETS, choose};
+use super::{process, progress, ready, sample_logins, state_files};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::pg_client;
 use crate::pg_client::PgTarget;
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
-use crate::{commands, logging};
+use crate::{commands, logging, pg_client};
 
 /// The host names and addresses in each plane's certificate.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -108,7 +105,12 @@ async fn detach(dir: &Path) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-async fn bring_up(planes: &mut StartedPlanes, dir: &Path, choices: &DevSettings, detach: bool) -> Result<()> {
+async fn bring_up(
+    planes: &mut StartedPlanes,
+    dir: &Path,
+    choices: &DevSettings,
+    detach: bool,
+) -> Result<()> {
     if choices.database_url.is_none() {
         PrivatePostgres::new(dir, choices).start().await?;
     }
@@ -162,14 +164,22 @@ async fn bring_up(planes: &mut StartedPlanes, dir: &Path, choices: &DevSettings,
 }
 
 /// Sets up the restricted role of the sample shop.
-async fn harden(postgres: &PrivatePostgres<'_>, developer: &PgTarget, analyst: &PgTarget) -> Result<()> {
+async fn harden(
+    postgres: &PrivatePostgres<'_>,
+    developer: &PgTarget,
+    analyst: &PgTarget,
+) -> Result<()> {
     progress("PostgreSQL: granting the unmasked columns to the restricted role");
     let session = pg_client::connect(developer, PeerRole::Edge).await?;
     postgres.harden(&commands::harden::script(&session, RESTRICTED_ROLE).await?).await?;
     ready::until("the restricted role", || Ok(()), || ready::reads_keys(analyst)).await
 }
 
-async fn start_control_plane(planes: &mut StartedPlanes, dir: &Path, choices: &DevSettings) -> Result<AdminClient> {
+async fn start_control_plane(
+    planes: &mut StartedPlanes,
+    dir: &Path,
+    choices: &DevSettings,
+) -> Result<AdminClient> {
     let config = ControlPlaneFile {
         node_id: 1,
         data_dir: dir.join("control-plane"),
@@ -278,7 +288,13 @@ impl SampleTargets<'_> {
         found.ok_or_else(|| Failure::no(format!("no sample principal {role}")))
     }
 
-    fn target(&self, sample: &SamplePrincipal, password: &str, port: u16, dbname: &str) -> PgTarget {
+    fn target(
+        &self,
+        sample: &SamplePrincipal,
+        password: &str,
+        port: u16,
+        dbname: &str,
+    ) -> PgTarget {
         PgTarget {
             host: HOST.to_owned(),
             port,
@@ -305,7 +321,8 @@ impl SampleTargets<'_> {
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
     fn services(&self) -> Result<Vec<(String, PgTarget)>> {
-        let edge = |sample: &SamplePrincipal| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
+        let edge =
+            |sample: &SamplePrincipal| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
         let mut services = SAMPLES.iter().map(edge).collect::<Result<Vec<_>>>()?;
         services.push(("lake".to_owned(), self.lake("AUDITOR")?));
         Ok(services)

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use super::ControlPlaneFile;
 use crate::failure::{CommandOutcome, Result};
 #[cfg(feature = "control-plane")]
 use crate::output::OutputFormat;
 use crate::settings::ClientSettings;
-
-use super::ControlPlaneFile;
 
 /// Backs up the control plane that runs on this machine.
 #[cfg(feature = "control-plane")]
@@ -21,7 +20,8 @@ pub(crate) async fn make(
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
-    let mut backup = BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
+    let mut backup =
+        BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
     let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());
     let machine = super::with_proof(config, proof.map_err(|e| failed(&e))?);
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
@@ -59,18 +59,20 @@ pub(crate) async fn restore(
     file: &Path,
     without_lake: bool,
 ) -> Result<CommandOutcome> {
-    use crate::failure::Failure;
-    use crate::output::moment;
     use writ_control_plane::app::ControlPlanePorts;
     use writ_control_plane::backup::{LakeEndpoint, RestoreSummary, UnprovenEvents, restore};
 
+    use crate::failure::Failure;
+    use crate::output::moment;
+
     let key = crate::commands::auth::paste("recovery key")?;
-    let key = key
-        .parse()
-        .map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| Failure::usage(e.to_string()))?;
+    let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
+        Failure::usage(e.to_string())
+    })?;
     let (address, node_id) = (config.lake_ingest.clone().filter(|_| !without_lake), config.node_id);
     let lake = address.map(|address| LakeEndpoint { address, node_id });
-    let restored = restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
+    let restored =
+        restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
     let restored = restored.map_err(|e| Failure::no(e.to_string()))?;
     let RestoreSummary { cluster, last, at, epoch, later, unproven } = restored;
     let (at, dir) = (moment(at.0), config.data_dir.display());

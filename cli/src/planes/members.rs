@@ -1,16 +1,19 @@
 //! `writ cluster invite` and `writ cluster join`, which add a machine to the control plane.
 
+use super::ControlPlaneFile;
 use crate::failure::{CommandOutcome, Result};
 use crate::settings::ClientSettings;
 
-use super::ControlPlaneFile;
-
 /// Issues a join token for a new node. Runs on an existing node.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn invite(settings: &ClientSettings, config: &ControlPlaneFile) -> Result<CommandOutcome> {
+pub(crate) async fn invite(
+    settings: &ClientSettings,
+    config: &ControlPlaneFile,
+) -> Result<CommandOutcome> {
+    use writ_proto::v1;
+
     use crate::failure::Failure;
     use crate::output::moment;
-    use writ_proto::v1;
 
     let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
     let machine = super::with_proof(config, proof.map_err(|e| Failure::no(e.to_string()))?);
@@ -28,9 +31,13 @@ pub(crate) async fn invite(settings: &ClientSettings, config: &ControlPlaneFile)
 
 /// Joins this machine to the cluster.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn join(settings: &ClientSettings, config: &ControlPlaneFile) -> Result<CommandOutcome> {
-    use crate::failure::Failure;
+pub(crate) async fn join(
+    settings: &ClientSettings,
+    config: &ControlPlaneFile,
+) -> Result<CommandOutcome> {
     use writ_control_plane::PendingJoin;
+
+    use crate::failure::Failure;
 
     let failed = |error: writ_control_plane::JoinError| Failure::no(error.to_string());
     let host = config.host_names.first().ok_or_else(|| {
@@ -51,12 +58,18 @@ pub(crate) async fn join(settings: &ClientSettings, config: &ControlPlaneFile) -
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn invite(_settings: &ClientSettings, _config: &ControlPlaneFile) -> Result<CommandOutcome> {
+pub(crate) async fn invite(
+    _settings: &ClientSettings,
+    _config: &ControlPlaneFile,
+) -> Result<CommandOutcome> {
     Err(super::startup::absent("control-plane"))
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn join(_settings: &ClientSettings, _config: &ControlPlaneFile) -> Result<CommandOutcome> {
+pub(crate) async fn join(
+    _settings: &ClientSettings,
+    _config: &ControlPlaneFile,
+) -> Result<CommandOutcome> {
     Err(super::startup::absent("control-plane"))
 }

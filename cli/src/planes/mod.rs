@@ -14,11 +14,11 @@ use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::settings::ClientSettings;
 
 pub(crate) mod backups;
-mod startup;
 #[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
 mod sd_notify;
+mod startup;
 
 pub(crate) use startup::{RunningPlane, compile_policies, default_pack};
 

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use writ_model::config::PolicyFile;
 use writ_model::{PrincipalId, Timestamp};
 
-use crate::failure::{Failure, Result};
-
 use super::{ControlPlaneFile, EdgeFile};
+use crate::failure::{Failure, Result};
 
 /// A plane that runs in this process.
 pub(crate) enum RunningPlane {
@@ -114,7 +113,7 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 /// Starts an edge.
 #[cfg(feature = "edge")]
 pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
-    use writ_edge_proxy::app::{EdgeProcessConfig, CredentialsConfig, EdgePorts, start};
+    use writ_edge_proxy::app::{CredentialsConfig, EdgePorts, EdgeProcessConfig, start};
     use writ_edge_proxy::telemetry::TracingSettings;
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();

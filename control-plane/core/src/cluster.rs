@@ -12,9 +12,9 @@ use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, level_raised, needs, needs_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LEVEL};
+use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::persistent_map::PersistentMap;
 
 /// The maximum lifetime of a node's invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
@@ -79,7 +79,9 @@ pub(crate) fn decide(
         ClusterCommand::InviteNode { hash, expires_at } => {
             needs_system(actor)?;
             if *expires_at > at.plus(INVITATION_VALID_MAX) {
-                return Err(Refusal::Invalid("a node's invitation is valid for at most 24 hours".to_owned()));
+                return Err(Refusal::Invalid(
+                    "a node's invitation is valid for at most 24 hours".to_owned(),
+                ));
             }
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
@@ -96,7 +98,9 @@ pub(crate) fn decide(
             }
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
-                return Err(Refusal::Invalid(format!("invalid address `{address}`; expected host:port")));
+                return Err(Refusal::Invalid(format!(
+                    "invalid address `{address}`; expected host:port"
+                )));
             }
             let id = nodes.last.max(*above).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])

@@ -9,8 +9,8 @@ use crate::databases::classifications::ClassifiedColumns;
 use crate::event::NodeKind;
 use crate::fleet::FleetNode;
 use crate::fleet::departure::DepartedNodes;
-use crate::state::ControlState;
 use crate::persistent_map::PersistentMap;
+use crate::state::ControlState;
 
 /// The maximum number of departed nodes listed in a configuration.
 const DEPARTURES_TOLD_MAX: usize = 256;

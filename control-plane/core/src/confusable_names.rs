@@ -2,9 +2,8 @@
 //!
 //! Only commands are checked. Names that are already in a log stay valid (C1).
 
-use unicode_security::{
-    RestrictionLevel, RestrictionLevelDetection, confusable_detection::skeleton,
-};
+use unicode_security::confusable_detection::skeleton;
+use unicode_security::{RestrictionLevel, RestrictionLevelDetection};
 
 use crate::refusal::Refusal;
 

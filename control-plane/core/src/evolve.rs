@@ -2,15 +2,12 @@
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::evolve as approvals;
-use crate::cluster;
-use crate::databases;
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
-use crate::fleet;
 use crate::identity::{invitation, password, principals, tokens};
-use crate::restore;
 use crate::state::ControlState;
+use crate::{cluster, databases, fleet, restore};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten.
@@ -31,7 +28,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::enabled(state, id),
-        Event::PrincipalGroupsSet { id, groups } => principals::groups_changed(state, at, id, groups),
+        Event::PrincipalGroupsSet { id, groups } => {
+            principals::groups_changed(state, at, id, groups)
+        }
         Event::TokensEnded { id } => principals::tokens_ended(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::token_key_added(state, key),

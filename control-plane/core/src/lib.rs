@@ -8,6 +8,7 @@ pub mod approvals;
 pub mod cluster;
 pub mod command;
 mod config;
+mod confusable_names;
 pub mod databases;
 pub mod decide;
 pub mod envelope;
@@ -15,12 +16,11 @@ pub mod event;
 mod evolve;
 pub mod fleet;
 pub mod identity;
-mod confusable_names;
+pub mod persistent_map;
 pub mod policy;
 pub mod refusal;
 pub mod restore;
 pub mod state;
-pub mod persistent_map;
 
 pub use approvals::approval::{Approval, ApprovalRequest, ApprovalStatus, TouchedColumn, Vote};
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
@@ -30,19 +30,19 @@ pub use databases::classifications::ClassifiedColumns;
 pub use databases::login_methods::PendingLoginChange;
 pub use decide::{decide, seal};
 pub use envelope::{
-    ChainError, EVENT_BYTES_MAX, EventBody, EventEnvelope, ChainLinks, NewerLogError, EventReadError, RecordedEvent,
+    ChainError, ChainLinks, EVENT_BYTES_MAX, EventBody, EventEnvelope, EventReadError,
+    NewerLogError, RecordedEvent,
 };
 pub use event::{ActorName, Event, EventHash, LEVEL, NodeKind};
 pub use fleet::departure::{DepartedNode, DepartedNodes};
-pub use fleet::host_names;
 pub use fleet::operations::SessionToEnd;
-pub use fleet::{JoinToken, FleetNode, NodeDrain};
+pub use fleet::{FleetNode, JoinToken, NodeDrain, host_names};
 pub use identity::invitation::{CredentialRegistry, IssuedToken, invitation_name};
+pub use persistent_map::PersistentMap;
 pub use policy::PolicyCheck;
 pub use refusal::{Refusal, RefusalKind};
 pub use restore::HeldConfigVersion;
-pub use state::{LogStatus, STATE_FORMAT, ControlState};
-pub use persistent_map::PersistentMap;
+pub use state::{ControlState, LogStatus, STATE_FORMAT};
 
 /// May change everything in the control plane.
 pub const GROUP_ADMINS: &str = "admins";

@@ -27,7 +27,8 @@ type KeyPosition = (usize, Result<usize, usize>);
 
 impl<K: Ord, V> PersistentMap<K, V> {
     fn place(&self, key: &K) -> KeyPosition {
-        let is_before = |piece: &Arc<MapChunk<K, V>>| piece.last().is_some_and(|(last, _)| last < key);
+        let is_before =
+            |piece: &Arc<MapChunk<K, V>>| piece.last().is_some_and(|(last, _)| last < key);
         let number = self.0.partition_point(is_before);
         let found = self.0.get(number).map(|piece| piece.binary_search_by(|(k, _)| k.cmp(key)));
         (number, found.unwrap_or(Err(0)))

@@ -52,9 +52,7 @@ pub enum Refusal {
         near: String,
     },
     /// The tag is unknown, but close to a known one.
-    #[error(
-        "unknown tag {tag}; did you mean {near}? To use it anyway, add --ahead"
-    )]
+    #[error("unknown tag {tag}; did you mean {near}? To use it anyway, add --ahead")]
     NoTag {
         /// The tag as given.
         tag: String,
@@ -96,7 +94,9 @@ pub enum Refusal {
     #[error("the join token {0}; get a new one with `writ join-token`")]
     JoinToken(&'static str),
     /// The invitation is not valid.
-    #[error("the invitation {0}; an administrator can issue a new one with `writ identities invite`")]
+    #[error(
+        "the invitation {0}; an administrator can issue a new one with `writ identities invite`"
+    )]
     Invitation(&'static str),
     /// C6: the invitation needs confirmation. A single administrator can neither create an approver
     /// nor impersonate an existing user.

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
 
 use crate::event::Event;
-use crate::state::ControlState;
 use crate::persistent_map::PersistentMap;
+use crate::state::ControlState;
 
 /// How long after a restore is first detected nodes may still report newer events. A node that
 /// reports later may be months out of date.

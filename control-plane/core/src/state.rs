@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use writ_model::config::{Database, Environment, PolicyFile, PrincipalLookup, TokenKey, resolve_actor};
+use writ_model::config::{
+    Database, Environment, PolicyFile, PrincipalLookup, TokenKey, resolve_actor,
+};
 use writ_model::{
     Actor, ApprovalId, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
     Principal, PrincipalId, Timestamp,
@@ -18,12 +20,12 @@ use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
 use crate::event::{Event, EventHash, LEVEL};
 use crate::evolve::evolve;
 use crate::fleet::departure::DepartedNodes;
-use crate::fleet::{JoinToken, FleetNode};
+use crate::fleet::{FleetNode, JoinToken};
 use crate::identity::administrators::UserHistory;
 use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
-use crate::restore::LostEvents;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
+use crate::restore::LostEvents;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.

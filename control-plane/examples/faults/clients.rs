@@ -8,11 +8,10 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
-use writ_node::idempotent_retry::RetryingChannel;
-use writ_node::peer;
-use writ_node::peer::{ExpectedPeer, PeerRole};
-use writ_node::endpoints;
 use writ_node::endpoints::KnownEndpoints;
+use writ_node::idempotent_retry::RetryingChannel;
+use writ_node::peer::{ExpectedPeer, PeerRole};
+use writ_node::{endpoints, peer};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
@@ -35,7 +34,8 @@ impl tonic::service::Interceptor for BearerInterceptor {
     }
 }
 
-pub(crate) type AuthenticatedAdminClient = AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
+pub(crate) type AuthenticatedAdminClient =
+    AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// The credentials and node URLs from which clients are created.
 pub(crate) struct ClientFactory {
@@ -159,7 +159,10 @@ impl ClientFactory {
 }
 
 /// Adds a user. Returns the event number and the epoch from the reply.
-pub(crate) async fn add(admin: &mut AuthenticatedAdminClient, id: &str) -> std::result::Result<(u64, u64), Status> {
+pub(crate) async fn add(
+    admin: &mut AuthenticatedAdminClient,
+    id: &str,
+) -> std::result::Result<(u64, u64), Status> {
     let principal = v1::Principal { id: id.to_owned(), ..v1::Principal::default() };
     let add = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
     let done = admin.submit(v1::Command { command: Some(add) }).await?.into_inner();
@@ -167,7 +170,9 @@ pub(crate) async fn add(admin: &mut AuthenticatedAdminClient, id: &str) -> std::
 }
 
 /// Reads the last event number and the epoch.
-pub(crate) async fn look(admin: &mut AuthenticatedAdminClient) -> std::result::Result<(u64, u64), Status> {
+pub(crate) async fn look(
+    admin: &mut AuthenticatedAdminClient,
+) -> std::result::Result<(u64, u64), Status> {
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
     match status.leader {
         // Without a leader, the node's answer may be stale.

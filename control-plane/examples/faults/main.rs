@@ -209,7 +209,9 @@ impl ClusterUnderTest {
                 self.nodes[place].go_on()?;
                 Some(answered)
             }
-            InjectedFault::CutOff | InjectedFault::NothingArrives | InjectedFault::NothingLeaves => {
+            InjectedFault::CutOff
+            | InjectedFault::NothingArrives
+            | InjectedFault::NothingLeaves => {
                 match fault {
                     InjectedFault::NothingArrives => links.set(arrives),
                     InjectedFault::NothingLeaves => links.set(leaves),
@@ -337,7 +339,8 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     let root = tempfile::tempdir()?;
     eprintln!("{}", root.path().display());
     let small_disks = rounds.contains(&InjectedFault::FullDisk);
-    let mut cluster = ClusterUnderTest::new(root.path(), durability, Duration::ZERO, small_disks).await?;
+    let mut cluster =
+        ClusterUnderTest::new(root.path(), durability, Duration::ZERO, small_disks).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut work = cluster.load(CLIENTS, &stop);
     cluster.next_answer().await?;
@@ -436,7 +439,7 @@ async fn main() -> Result<()> {
             Some(fault) => {
                 println!("control: {fault}");
                 Ok(())
-            },
+            }
             None => Err("nothing is lost without fsync: the check is blind".into()),
         },
         ["apart", takes_ms, clients, seconds] => {
@@ -448,7 +451,8 @@ async fn main() -> Result<()> {
                 |fault: &InjectedFault| only.is_empty() || only.contains(&&*format!("{fault:?}"));
             let mut wanted: Vec<InjectedFault> = FAULTS.into_iter().filter(is_wanted).collect();
             wanted.extend(only.contains(&"FullDisk").then_some(InjectedFault::FullDisk));
-            let rounds: Vec<InjectedFault> = wanted.into_iter().cycle().take(rounds.parse()?).collect();
+            let rounds: Vec<InjectedFault> =
+                wanted.into_iter().cycle().take(rounds.parse()?).collect();
             match &run(&rounds, Durability::Synced).await?[..] {
                 [] => Ok(()),
                 found => Err(found[..found.len().min(20)].join("\n").into()),

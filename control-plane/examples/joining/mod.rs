@@ -23,7 +23,12 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
 
 /// Initializes `dir` for a new node at `address`, and returns the node's id. `first` is the data
 /// directory of an existing node.
-pub(crate) async fn join(channel: RetryingChannel, first: &Path, dir: &Path, address: String) -> Result<u64> {
+pub(crate) async fn join(
+    channel: RetryingChannel,
+    first: &Path,
+    dir: &Path,
+    address: String,
+) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
     let proof = node_proof(first, (ControlPlanePorts::standard().clock)())?;
     let invited =

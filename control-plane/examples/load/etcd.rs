@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use crate::{LoadClient, PRINCIPALS, ControlPlaneProcess, Result, fill, groups, joining};
+use crate::{ControlPlaneProcess, LoadClient, PRINCIPALS, Result, fill, groups, joining};
 
 const ROUNDS: u64 = 7;
 /// The number of writes per system and round.

@@ -15,19 +15,21 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use writ_control_core::{ActorName, Command, Event, Submission, approvals, seal};
 use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
-use writ_control_plane::raft::{EventBatch, Durability, LogStore, EventStateMachine, Raft, RaftStore};
+use writ_control_plane::raft::{
+    Durability, EventBatch, EventStateMachine, LogStore, Raft, RaftStore,
+};
 use writ_model::Timestamp;
-use writ_node::{NodeConfig, enroll_or_load};
 use writ_node::peer::PeerRole;
+use writ_node::{NodeConfig, enroll_or_load};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command as Order;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
-mod single_node;
 mod etcd;
 #[path = "../joining/mod.rs"]
 mod joining;
+mod single_node;
 
 use single_node::SingleNodeNetwork;
 
@@ -93,7 +95,9 @@ impl ControlPlaneProcess {
 }
 
 async fn serve(dir: &Path, port: u16) -> Result<()> {
-    let running = start(ControlPlaneConfig::loopback(dir.to_owned(), port), ControlPlanePorts::standard()).await?;
+    let running =
+        start(ControlPlaneConfig::loopback(dir.to_owned(), port), ControlPlanePorts::standard())
+            .await?;
     println!("{}", running.url("localhost"));
     let ended = || std::io::stdin().lines().for_each(drop);
     tokio::task::spawn_blocking(ended).await?;

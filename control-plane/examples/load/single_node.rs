@@ -8,7 +8,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, BasicNode, OptionalSend};
-
 use writ_control_plane::raft::{SnapshotRef, Types};
 
 /// A Raft network in which every other node is unreachable.

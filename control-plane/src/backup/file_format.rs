@@ -279,7 +279,8 @@ mod tests {
                 assert!(opened(&key, &altered, 3).is_err(), "byte {place}, bit {bit}");
             }
             let cut = opened(&key, &file[..place], 3).expect_err("cut");
-            let expected = if place < MAGIC.len() { "not a control plane backup" } else { "truncated" };
+            let expected =
+                if place < MAGIC.len() { "not a control plane backup" } else { "truncated" };
             assert!(cut.to_string().contains(expected), "cut at {place}: {cut}");
         }
         let longer = [&file[..], &[0]].concat();

@@ -6,19 +6,18 @@ use std::time::Duration;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
-use writ_audit::{RecordBody, Record, STREAMS_MAX, stream_name};
-use writ_control_core::{EventHash, ChainLinks, RecordedEvent};
+use writ_audit::{Record, RecordBody, STREAMS_MAX, stream_name};
+use writ_control_core::{ChainLinks, EventHash, RecordedEvent};
 use writ_model::{Epoch, EventSeq};
-use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::v1;
 use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
-use crate::pki::keys::ControlPlaneKeys;
-use crate::membership::peer_connector::PeerConnector;
-use crate::raft::RaftStore;
-use crate::pki::log_head;
 use crate::event_shipper;
+use crate::membership::peer_connector::PeerConnector;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::log_head;
+use crate::raft::RaftStore;
 
 /// Timeout for a reply from the lake. It is long because the lake scans its newest files to find
 /// the first events.
@@ -66,7 +65,9 @@ enum RecoveryStop {
 impl From<Status> for RecoveryStop {
     fn from(status: Status) -> Self {
         Self::Lake(match status.code() {
-            Code::Unimplemented => "this version of the lake does not support reading events back".to_owned(),
+            Code::Unimplemented => {
+                "this version of the lake does not support reading events back".to_owned()
+            }
             _ => status.message().to_owned(),
         })
     }
@@ -114,8 +115,10 @@ impl LakeEventReader {
     async fn next(&mut self) -> Result<Vec<String>, RecoveryStop> {
         while self.end.links.seq() < self.head.0 {
             let reply = tokio::time::timeout(ANSWER_TIMEOUT, self.replies.next()).await;
-            let reply = reply.map_err(|_| RecoveryStop::Lake("the lake did not respond".to_owned()))?;
-            let lost = || RecoveryStop::Lake("the lake has fewer events than it acknowledged".to_owned());
+            let reply =
+                reply.map_err(|_| RecoveryStop::Lake("the lake did not respond".to_owned()))?;
+            let lost =
+                || RecoveryStop::Lake("the lake has fewer events than it acknowledged".to_owned());
             let records = reply.ok_or_else(lost)??.records;
             if !records.is_empty() {
                 return records.iter().map_while(|record| self.event(record).transpose()).collect();
@@ -140,7 +143,8 @@ impl LakeEventReader {
         if self.end.links.seq() >= self.head.0 {
             return Ok(None);
         }
-        let (stored, next) = following(self.end, record).ok_or(RecoveryStop::Foreign(record.seq))?;
+        let (stored, next) =
+            following(self.end, record).ok_or(RecoveryStop::Foreign(record.seq))?;
         // The lake is not trusted: the chain must end in the hash that this control plane signed.
         if next.links.seq() == self.head.0 && next.links.hash() != self.head.1 {
             return Err(RecoveryStop::Foreign(record.seq));

@@ -16,15 +16,15 @@ use writ_model::EventSeq;
 use crate::pki::keys::{KeysError, write_private};
 use crate::raft::StoreError;
 
+mod file_format;
 mod lake_recovery;
 mod restore;
-mod file_format;
 
+pub use file_format::{InvalidRecoveryKey, RecoveryKey, RecoveryKeyName, SealError};
+use file_format::{PartOpener, PartSealer, RecoveryPublicKey};
 pub use lake_recovery::{LakeEndpoint, UnprovenEvents};
-pub use restore::{RestoreSummary, restore};
 pub(crate) use restore::{ClaimedDataDir, is_unfinished};
-pub use file_format::{RecoveryKeyName, InvalidRecoveryKey, RecoveryKey, SealError};
-use file_format::{PartOpener, RecoveryPublicKey, PartSealer};
+pub use restore::{RestoreSummary, restore};
 
 /// The key directory, relative to the data directory.
 const KEYS: &str = "keys";
@@ -122,7 +122,8 @@ pub(crate) struct KeyFile {
 /// Returns all keys under `data_dir`, encrypted to `recipient`, for a node that joins the control
 /// plane.
 pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
-    let recipient = RecoveryPublicKey::read(recipient).ok_or("the public key to encrypt the keys to is invalid")?;
+    let recipient = RecoveryPublicKey::read(recipient)
+        .ok_or("the public key to encrypt the keys to is invalid")?;
     // The new node's backups use the same recovery key.
     let known = known_recipient(data_dir);
     let mut keys = key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;

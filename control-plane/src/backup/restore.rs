@@ -5,18 +5,22 @@ use std::io::{self, BufReader, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use writ_control_core::{ActorName, Command, ChainLinks, ControlState, Submission, decide, fleet, seal};
+use writ_control_core::{
+    ActorName, ChainLinks, Command, ControlState, Submission, decide, fleet, seal,
+};
 use writ_model::{Epoch, EventSeq, Timestamp};
 use writ_node::private_directory;
 
-use super::lake_recovery::{LogEnd, take_back};
 use super::file_format::PartOpener;
-use super::{BackupError, KEYS, KeyFile, LakeEndpoint, BackupPart, RecoveryKey, SealError, UnprovenEvents};
+use super::lake_recovery::{LogEnd, take_back};
+use super::{
+    BackupError, BackupPart, KEYS, KeyFile, LakeEndpoint, RecoveryKey, SealError, UnprovenEvents,
+};
 use crate::app::ControlPlanePorts;
-use crate::pki::keys::{ControlPlaneKeys, known_token_key, write_private};
 use crate::membership::member_identity;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
+use crate::pki::keys::{ControlPlaneKeys, known_token_key, write_private};
 use crate::raft::{Durability, EventStateMachine, RaftStore};
 
 /// The log directory, relative to the data directory.
@@ -150,10 +154,11 @@ impl Drop for ClaimedDataDir {
 
 /// Replays the log as startup would, so that errors surface during the restore.
 fn fold(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
-    let machine = EventStateMachine::open(Arc::clone(store)).map_err(|error| match error.kind() {
-        ErrorKind::Unsupported => BackupError::TooOld(error),
-        _ => failed(log)(error),
-    })?;
+    let machine =
+        EventStateMachine::open(Arc::clone(store)).map_err(|error| match error.kind() {
+            ErrorKind::Unsupported => BackupError::TooOld(error),
+            _ => failed(log)(error),
+        })?;
     let state = Arc::clone(&machine.watch().borrow());
     Ok(state)
 }
@@ -212,7 +217,8 @@ pub async fn restore(
     if let Some(lake) = lake {
         let keys = ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?;
         let end = LogEnd { links: last, epoch: state.epoch };
-        let own = MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
+        let own =
+            MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
         let nodes = PeerConnector { keys: Arc::new(keys), clock: ports.clock.clone(), own };
         let taken = take_back(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };

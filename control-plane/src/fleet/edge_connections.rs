@@ -93,7 +93,10 @@ impl EdgeConnections {
 
     /// Registers a connection of `edge` and returns the receiver of its outgoing messages. The
     /// messages are boxed because a channel preallocates 32 slots.
-    pub(crate) fn open(self: &Arc<Self>, edge: &EdgeId) -> (EdgeConnectionGuard, mpsc::Receiver<Box<ToEdge>>) {
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        edge: &EdgeId,
+    ) -> (EdgeConnectionGuard, mpsc::Receiver<Box<ToEdge>>) {
         let (sender, messages) = mpsc::channel(WAITING_MAX);
         let number = self.next();
         self.open.lock().lines.entry(edge.clone()).or_default().insert(number, sender);

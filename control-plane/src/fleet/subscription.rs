@@ -12,7 +12,8 @@ use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
 use writ_control_core::fleet::reconcile::missing;
 use writ_control_core::{
-    ActorName, Command, EventHash, HeldConfigVersion, FleetNode, NodeDrain, NodeKind, ControlState, fleet,
+    ActorName, Command, ControlState, EventHash, FleetNode, HeldConfigVersion, NodeDrain, NodeKind,
+    fleet,
 };
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
@@ -21,12 +22,12 @@ use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
-use crate::grpc::edge_service::{EdgeHandler, not_enrolled};
-use crate::fleet::{NodeReporter, FleetTracker, shortened};
-use crate::pki::keys::ControlPlaneKeys;
-use crate::leader::LeaderHandle;
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::push::{ConfigFeed, ConfigSetVersion, ConfigPublisher, frames};
+use crate::fleet::{FleetTracker, NodeReporter, shortened};
+use crate::grpc::edge_service::{EdgeHandler, not_enrolled};
+use crate::leader::LeaderHandle;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
 use crate::raft::RaftStore;
 
 /// Interval between `Alive` messages to a subscriber. The contract is 5 seconds. The message is
@@ -218,7 +219,9 @@ impl Subscription {
             Ok(Err(error)) => {
                 return tracing::error!(%node, %error, "a node claims to be ahead of this control plane, but its configuration failed verification");
             }
-            Err(error) => return tracing::error!(%node, %error, "could not read the configuration uploaded by a node"),
+            Err(error) => {
+                return tracing::error!(%node, %error, "could not read the configuration uploaded by a node");
+            }
         };
         let state = self.leader.state();
         // The upload must be the epoch that the node proved in its hello.

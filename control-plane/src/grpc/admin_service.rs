@@ -12,8 +12,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, ApprovalStatus, Command, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, ControlState,
-    PendingLoginChange, databases, fleet, identity,
+    Approval, ApprovalStatus, Command, ControlState, EventHash, GROUP_ADMINS, GROUP_AUDITORS,
+    GROUP_DBA, PendingLoginChange, databases, fleet, identity,
 };
 use writ_model::config::Environment;
 use writ_model::{Actor, ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
@@ -21,22 +21,21 @@ use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
 use crate::app::IdGenerator;
-use crate::grpc::convert;
-use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
-use crate::fleet::FleetTracker;
-use crate::pki::keys::ControlPlaneKeys;
-use crate::leader::LeaderHandle;
-use crate::membership::cluster_view::{ReplicationProgress, progress};
-use crate::fleet::edge_connections::EdgeConnections;
-use crate::grpc::login::makes_backup;
-use crate::raft::RaftStore;
-use crate::grpc::stream_limits::EventStreamLimiter;
-use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::event_shipper::ShippingStatus;
+use crate::fleet::FleetTracker;
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
+use crate::grpc::leader_forwarding::NoLeaderMarker;
+use crate::grpc::login::makes_backup;
+use crate::grpc::stream_limits::EventStreamLimiter;
 use crate::grpc::tokens::Caller;
 use crate::grpc::visibility::DatabaseVisibility;
-use crate::grpc::watch_streams;
 use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
+use crate::grpc::{convert, watch_streams};
+use crate::leader::LeaderHandle;
+use crate::membership::cluster_view::{ReplicationProgress, progress};
+use crate::pki::keys::ControlPlaneKeys;
+use crate::raft::RaftStore;
 
 /// Default lifetime of a join token.
 const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -79,7 +78,9 @@ fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<
         return Ok(());
     }
     let needs = groups.join(" or ");
-    Err(Status::permission_denied(format!("{id} may not do this; it requires membership in {needs}")))
+    Err(Status::permission_denied(format!(
+        "{id} may not do this; it requires membership in {needs}"
+    )))
 }
 
 impl AdminHandler {
@@ -302,7 +303,13 @@ impl AdminService for AdminHandler {
         let right = self.right(caller, &READERS);
         let v1::ListEventsRequest { from, follow } = request.into_inner();
         let store = Arc::clone(&self.store);
-        let log = watch_streams::EventStreamParams { store, from: EventSeq(from), follow, reader, reading };
+        let log = watch_streams::EventStreamParams {
+            store,
+            from: EventSeq(from),
+            follow,
+            reader,
+            reading,
+        };
         let stop = self.stop.clone();
         Ok(Response::new(watch_streams::events(log, self.leader.watch(), right, stop)))
     }
@@ -431,7 +438,8 @@ impl AdminService for AdminHandler {
         let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
         let state = self.leader.state();
         let metrics = self.leader.raft().metrics().borrow_watched().clone();
-        let ShippingStatus { event: recorded, trouble: unrecorded } = self.recording.borrow().clone();
+        let ShippingStatus { event: recorded, trouble: unrecorded } =
+            self.recording.borrow().clone();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let members = metrics.membership_config.nodes().map(|(id, node)| {
             let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), *id);

@@ -17,13 +17,13 @@ use writ_proto::v1::cluster_service_server::ClusterService;
 use crate::app::IdGenerator;
 use crate::backup;
 use crate::grpc::convert::{invalid, status};
-use crate::pki::keys::ControlPlaneKeys;
-use crate::leader::{LeaderHandle, CommandOutcome};
+use crate::grpc::login::invites_node;
+use crate::grpc::tokens::Caller;
+use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::membership::cluster_view::{ReplicationProgress, progress};
 use crate::membership::member_identity::MemberIdentity;
-use crate::grpc::login::invites_node;
+use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::{self, Types};
-use crate::grpc::tokens::Caller;
 
 /// Default lifetime of a node's invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -174,7 +174,8 @@ impl ClusterService for ClusterHandler {
             Some(joined) => joined,
             None => join().await.map_err(|e| status(&e))?,
         };
-        let id = number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
+        let id =
+            number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         changed(self.leader.raft().add_learner(id, node, false).await)?;
         let (log, recorded_as) = (self.own.log.clone(), self.own.recorded_as);

@@ -9,23 +9,22 @@ use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ChainError, Command, EventEnvelope, NodeKind,
-    RefusalKind, Waiter, TouchedColumn, Vote, PendingLoginChange, approvals, databases, fleet, identity,
-    policy,
+    PendingLoginChange, RefusalKind, TouchedColumn, Vote, Waiter, approvals, databases, fleet,
+    identity, policy,
 };
-use writ_model::pre_approval::{PreApproval, DigestList};
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
 use writ_model::password::PasswordKeys;
+use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{
     ApprovalId, BindingDigest, ColumnRef, DurationMs, EnvironmentName, Epoch, GroupName,
     JointDigest, PrincipalId,
 };
 use writ_proto::convert::ConvertError;
-use writ_proto::passwords;
-use writ_proto::v1;
+use writ_proto::{passwords, v1};
 
-use crate::pki::client_ca;
 use crate::leader::SubmitError;
+use crate::pki::client_ca;
 
 /// Default time that the sessions of a draining edge may continue.
 const DRAIN_DEADLINE: DurationMs = DurationMs::from_seconds(5 * 60);
@@ -130,18 +129,27 @@ pub(crate) fn command(
             })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
-            Command::Databases(databases::DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
+            Command::Databases(databases::DatabaseCommand::RemoveDatabase {
+                name: id("name", &name)?,
+            })
         }
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::VoteApproval(wire) => vote(wire, fresh)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
-            Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
+            Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
+                id: id("id", &text)?,
+                reason,
+            })
         }
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
-            Command::Fleet(fleet::FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
+            Command::Fleet(fleet::FleetCommand::DrainEdge {
+                name: id("id", &text)?,
+                deadline,
+                reason,
+            })
         }
         Wire::ConfirmInvitation(v1::ConfirmInvitation { invitation }) => {
             Command::Identity(identity::IdentityCommand::ConfirmInvitation { invitation })
@@ -153,7 +161,9 @@ pub(crate) fn command(
             Command::Identity(identity::IdentityCommand::RevokeToken { id })
         }
         Wire::EndTokens(v1::EndTokens { principal }) => {
-            Command::Identity(identity::IdentityCommand::EndTokens { id: id("principal", &principal)? })
+            Command::Identity(identity::IdentityCommand::EndTokens {
+                id: id("principal", &principal)?,
+            })
         }
         Wire::ReviewAccess(wire) => review(wire)?,
         Wire::ResumeEdge(v1::ResumeEdge { id: text }) => {
@@ -161,7 +171,10 @@ pub(crate) fn command(
         }
         Wire::SetPassword(wire) => set_password(wire, seal)?,
         Wire::RemovePassword(v1::RemovePassword { id: text, number }) => {
-            Command::Identity(identity::IdentityCommand::RemovePassword { id: id("id", &text)?, number })
+            Command::Identity(identity::IdentityCommand::RemovePassword {
+                id: id("id", &text)?,
+                number,
+            })
         }
         Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
             Command::Fleet(fleet::FleetCommand::RemoveNode { name: id("id", &text)? })
@@ -255,7 +268,8 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
 /// held until it is approved.
 fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<PreApproval>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
-        DigestList::from_bytes(bytes).ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
+        DigestList::from_bytes(bytes)
+            .ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
     };
     if statements.is_empty() {
         return Ok(None);

@@ -10,28 +10,26 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{
-    ActorName, Command, EventHash, FleetNode, NodeKind, ControlState, approvals, fleet, host_names,
+    ActorName, Command, ControlState, EventHash, FleetNode, NodeKind, approvals, fleet, host_names,
 };
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
-use writ_node::NodeRemoval;
-use writ_proto::v1::edge_service_server::EdgeService;
-use writ_node::peer;
+use writ_node::{NodeRemoval, peer};
 use writ_proto::v1;
+use writ_proto::v1::edge_service_server::EdgeService;
 
 use crate::app::IdGenerator;
-use crate::pki::ca::{CaError, SigningRequest, CertificateSubject};
-use crate::grpc::convert;
-use crate::grpc::convert::{id, invalid, status};
 use crate::fleet::FleetTracker;
-use crate::pki::keys::ControlPlaneKeys;
-use crate::leader::LeaderHandle;
 use crate::fleet::edge_connections::EdgeConnections;
+use crate::fleet::subscription::{Subscriber, Subscription};
+use crate::grpc::convert::{id, invalid, status};
+use crate::grpc::leader_forwarding::OriginalClient;
+use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
+use crate::grpc::{convert, watch_streams};
+use crate::leader::LeaderHandle;
+use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
+use crate::pki::keys::ControlPlaneKeys;
 use crate::push::{ConfigPublisher, frames};
 use crate::raft::RaftStore;
-use crate::grpc::leader_forwarding::OriginalClient;
-use crate::fleet::subscription::{Subscriber, Subscription};
-use crate::grpc::watch_streams;
-use crate::grpc::watch_streams::{WatchStream, WAITING_MESSAGES_MAX};
 
 /// The implementation of `EdgeService`.
 pub(crate) struct EdgeHandler {
@@ -54,10 +52,13 @@ fn shown<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
 /// Returns the subject of the request's client certificate and the SHA-256 of its public key.
 fn certified<T>(request: &Request<T>) -> Result<(CertificateSubject, EventHash), Status> {
     let certificate = shown(request).ok_or_else(|| {
-        Status::unauthenticated("this call requires a node certificate; enrol with a join token first")
+        Status::unauthenticated(
+            "this call requires a node certificate; enrol with a join token first",
+        )
     })?;
     let subject = CertificateSubject::of(certificate);
-    let subject = subject.ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
+    let subject = subject
+        .ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
     Ok((subject, EventHash(peer::key_digest(certificate).map_err(invalid)?)))
 }
 
@@ -89,7 +90,9 @@ impl EdgeHandler {
     fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, FleetNode), Status> {
         let (subject, key) = certified(request)?;
         let CertificateSubject::Node(kind, name) = subject else {
-            return Err(Status::unauthenticated("the certificate does not belong to an edge or a lake"));
+            return Err(Status::unauthenticated(
+                "the certificate does not belong to an edge or a lake",
+            ));
         };
         let state = self.leader.state();
         match state.nodes.get(&name) {
@@ -128,9 +131,9 @@ impl EdgeHandler {
         let (name, node) = self.node(request)?;
         match node.kind {
             NodeKind::Edge => Ok(name),
-            NodeKind::Lake => {
-                Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call")))
-            }
+            NodeKind::Lake => Err(Status::permission_denied(format!(
+                "{name} is a lake, but only edges may make this call"
+            ))),
         }
     }
 
@@ -298,7 +301,10 @@ impl EdgeService for EdgeHandler {
         let request = Box::new(convert::approval_request(wire)?);
         let command = if change.is_empty() {
             let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
-            Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: request.clone() })
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval {
+                id,
+                request: request.clone(),
+            })
         } else {
             let change = convert::id("change", &change)?;
             Command::Approvals(approvals::ApprovalCommand::RunOfChange {
@@ -311,9 +317,10 @@ impl EdgeService for EdgeHandler {
         self.submit(name.clone(), command).await?;
         let state = self.leader.state();
         let seated = state.seat(&name, &request.idempotency_key, None).map(|(of, _)| of);
-        let approval = seated
-            .or_else(|| state.same_change(self.leader.log_time(), &request))
-            .ok_or_else(|| Status::internal("the approval request was not found after it was submitted"))?;
+        let approval =
+            seated.or_else(|| state.same_change(self.leader.log_time(), &request)).ok_or_else(
+                || Status::internal("the approval request was not found after it was submitted"),
+            )?;
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
@@ -380,8 +387,10 @@ impl EdgeService for EdgeHandler {
         let name = self.edge(&request)?;
         let v1::FinishApprovalRequest { id, idempotency_key: key } = request.into_inner();
         let one = (!id.is_empty()).then(|| self.own_approval(&name, &id, &key));
-        let command =
-            Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: one.transpose()?, key });
+        let command = Command::Approvals(approvals::ApprovalCommand::FinishApproval {
+            id: one.transpose()?,
+            key,
+        });
         self.submit(name, command).await?;
         Ok(Response::new(v1::FinishApprovalReply {}))
     }

@@ -25,13 +25,15 @@ use tonic::codegen::{Body as _, BoxFuture, Service, http};
 use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::ControlState;
-use writ_node::idempotent_retry::{RetryOutcome, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
+use writ_node::idempotent_retry::{
+    REQUEST_BYTES_MAX, REQUEST_HEADER, RetryOutcome, is_lost, no_answer, unknown,
+};
 
 use crate::app::IdGenerator;
-use crate::pki::ca::CertificateSubject;
 use crate::leader::{REQUEST, RequestId};
 use crate::membership::cluster_view::{ClusterView, majority_heard, until};
 use crate::membership::peer_connector::{CHANNEL_LASTS, PeerConnector, REQUESTS_PER_CONNECTION};
+use crate::pki::ca::CertificateSubject;
 use crate::raft::Raft;
 
 /// Time that a request waits for a leader to be elected.
@@ -280,7 +282,10 @@ impl LeaderForwarder {
         let give_up = Instant::now() + give_up;
         if request_id(&parts.headers).is_none() {
             let id = http::HeaderValue::from_str(&self.ids.secret("req"));
-            parts.headers.insert(REQUEST_HEADER, id.map_err(|_| Status::internal("could not create a request id"))?);
+            parts.headers.insert(
+                REQUEST_HEADER,
+                id.map_err(|_| Status::internal("could not create a request id"))?,
+            );
         }
         let id = match &asked {
             ForwardedBody::Whole(body) => known_by(&parts, &client, body),
@@ -332,7 +337,10 @@ impl LeaderForwarder {
                 return ended_by(answer, ends, Arc::default());
             }
             fate.note(&answer);
-            if client.relayed || matches!(asked, ForwardedBody::Stream(_)) || Instant::now() >= give_up {
+            if client.relayed
+                || matches!(asked, ForwardedBody::Stream(_))
+                || Instant::now() >= give_up
+            {
                 return fate.tell(answer);
             }
             tokio::time::sleep(AGAIN_AFTER).await;
@@ -477,7 +485,13 @@ impl LeaderForwarder {
         let channel = self.nodes.channel(id, &address).map_err(Status::unavailable)?;
         let requests = Arc::new(());
         let place = Arc::clone(&requests);
-        open.push(ForwardingChannel { to: id, address, channel: channel.clone(), at: Instant::now(), requests });
+        open.push(ForwardingChannel {
+            to: id,
+            address,
+            channel: channel.clone(),
+            at: Instant::now(),
+            requests,
+        });
         Ok((channel, place))
     }
 }

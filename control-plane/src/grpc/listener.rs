@@ -13,9 +13,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use writ_node::unauthenticated::{EvictableConnection, UnauthenticatedConnections, TimeoutStart};
 use writ_node::handshake_limit::HandshakeLimiter;
 use writ_node::preface_timeout::PrefaceTimeout;
+use writ_node::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
 use crate::pki::ca::{CaError, CertificateAuthority, ServerCertificateResolver};
 

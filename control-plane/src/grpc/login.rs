@@ -14,11 +14,11 @@ use writ_node::key_proof::ProofPurpose;
 use writ_node::token::Audience;
 use writ_proto::v1;
 
-use crate::grpc::admin_service::AdminHandler;
 use crate::app::StartError;
+use crate::grpc::admin_service::AdminHandler;
 use crate::grpc::convert::{id, status};
-use crate::pki::keys::{ControlPlaneKeys, known_token_key};
 use crate::grpc::tokens::{Caller, TOKEN_VALID_MAX, bearer, sign};
+use crate::pki::keys::{ControlPlaneKeys, known_token_key};
 
 /// Default lifetime of an invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
@@ -56,11 +56,20 @@ pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError>
 }
 
 /// Returns true if the request carries a valid [`node_proof`].
-pub(crate) fn invites_node(metadata: &MetadataMap, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+pub(crate) fn invites_node(
+    metadata: &MetadataMap,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
     proves(metadata, ProofPurpose::NodeInvitation, keys, now)
 }
 
-fn proves(metadata: &MetadataMap, purpose: ProofPurpose, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+fn proves(
+    metadata: &MetadataMap,
+    purpose: ProofPurpose,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
     let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
     let keys = [keys.token.token_key()];
     let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
@@ -68,7 +77,11 @@ fn proves(metadata: &MetadataMap, purpose: ProofPurpose, keys: &ControlPlaneKeys
 }
 
 /// Returns true if the request carries a valid [`backup_proof`].
-pub(crate) fn makes_backup(metadata: &MetadataMap, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+pub(crate) fn makes_backup(
+    metadata: &MetadataMap,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
     proves(metadata, ProofPurpose::Backup, keys, now)
 }
 

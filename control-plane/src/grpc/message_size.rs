@@ -14,23 +14,23 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Request, Status};
 use writ_control_core::GROUP_ADMINS;
 use writ_control_core::policy::POLICY_BYTES_MAX;
-use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_node::unauthenticated::UnauthenticatedConnections;
+use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
 use crate::grpc::admin_service::AdminHandler;
-use crate::pki::ca::CertificateSubject;
 use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_router::EdgeRouter;
 use crate::grpc::edge_service::EdgeHandler;
-use crate::leader::LeaderHandle;
+use crate::grpc::leader_forwarding::{GrpcResponseFuture, LeaderForwarder, OriginalClient};
 use crate::grpc::login::makes_backup;
+use crate::grpc::tokens::Caller;
+use crate::leader::LeaderHandle;
+use crate::pki::ca::CertificateSubject;
 use crate::push::frames::MESSAGE_HEADER_BYTES;
 use crate::raft::ReplicationHandler;
-use crate::grpc::leader_forwarding::{GrpcResponseFuture, OriginalClient, LeaderForwarder};
-use crate::grpc::tokens::Caller;
 
 /// Maximum message size for a caller without a certificate or token, in bytes. It fits a signing
 /// request with the maximum number of host names.
@@ -79,9 +79,11 @@ pub(crate) fn of_copies(copy: ReplicationHandler) -> GuardedReplicationServer {
 }
 
 type PeerInterceptor = fn(Request<()>) -> Result<Request<()>, Status>;
-type GuardedReplicationServer = InterceptedService<ReplicationServiceServer<ReplicationHandler>, PeerInterceptor>;
+type GuardedReplicationServer =
+    InterceptedService<ReplicationServiceServer<ReplicationHandler>, PeerInterceptor>;
 
-type MessageSizeRule = dyn Fn(&http::Request<Body>) -> Result<MessageSizeClass, Status> + Send + Sync;
+type MessageSizeRule =
+    dyn Fn(&http::Request<Body>) -> Result<MessageSizeClass, Status> + Send + Sync;
 
 /// A service with two size limits, and the rule that selects one for each request.
 #[derive(Clone)]
@@ -96,7 +98,10 @@ pub(crate) struct SizeLimitedService<S> {
 
 /// Builds the edge service. Enrolled nodes get the large limit, because they report all columns of
 /// a database at once. Other callers only enrol or learn that they were removed.
-pub(crate) fn of_nodes(edges: EdgeHandler, relay: Arc<LeaderForwarder>) -> SizeLimitedService<EdgeRouter> {
+pub(crate) fn of_nodes(
+    edges: EdgeHandler,
+    relay: Arc<LeaderForwarder>,
+) -> SizeLimitedService<EdgeRouter> {
     let leader = Arc::clone(&edges.leader);
     let edges = Arc::new(edges);
     let rule = move |request: &http::Request<Body>| {

@@ -3,15 +3,15 @@
 
 use futures::future::join_all;
 use tonic::Status;
-use writ_control_core::{Command, NodeKind, SessionToEnd, ControlState, fleet};
+use writ_control_core::{Command, ControlState, NodeKind, SessionToEnd, fleet};
 use writ_model::{EdgeId, PrincipalId};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
+use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
 use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
 use crate::grpc::convert::{id, status};
-use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
 use crate::grpc::tokens::Caller;
 
 /// The sessions that a principal may see.
@@ -48,7 +48,12 @@ fn is_possible(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -
     database.is_none_or(|database| environment == Some(&database.environment))
 }
 
-fn gathered(state: &ControlState, edge: &EdgeId, heard: EdgeReplies, sight: &SessionVisibility) -> v1::EdgeSessions {
+fn gathered(
+    state: &ControlState,
+    edge: &EdgeId,
+    heard: EdgeReplies,
+    sight: &SessionVisibility,
+) -> v1::EdgeSessions {
     let EdgeReplies { answers, problem } = heard;
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
     for answer in answers {
@@ -63,7 +68,12 @@ fn gathered(state: &ControlState, edge: &EdgeId, heard: EdgeReplies, sight: &Ses
 }
 
 impl AdminHandler {
-    async fn live(&self, edges: &[EdgeId], session: &str, sight: &SessionVisibility) -> Vec<v1::EdgeSessions> {
+    async fn live(
+        &self,
+        edges: &[EdgeId],
+        session: &str,
+        sight: &SessionVisibility,
+    ) -> Vec<v1::EdgeSessions> {
         let ask = |number| {
             ToEdge::ListSessions(v1::ListSessions {
                 number,

@@ -4,18 +4,18 @@
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use writ_control_core::identity::tokens::OutstandingToken;
-use writ_control_core::{ActorName, Command, Event, IssuedToken, ControlState, identity};
+use writ_control_core::{ActorName, Command, ControlState, Event, IssuedToken, identity};
 use writ_model::ids::PrincipalKind;
 use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
 use writ_node::token;
 use writ_node::token::{Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
 use writ_proto::v1;
 
-use crate::grpc::admin_service::{AdminHandler, READERS};
 use crate::app::IdGenerator;
+use crate::grpc::admin_service::{AdminHandler, READERS};
 use crate::grpc::convert::{id, invalid, status};
-use crate::pki::keys::ControlPlaneKeys;
 use crate::leader::LeaderHandle;
+use crate::pki::keys::ControlPlaneKeys;
 
 /// Maximum lifetime of a token.
 pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);

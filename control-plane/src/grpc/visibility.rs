@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use writ_control_core::persistent_map::CopyOnWrite;
-use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, ControlState};
+use writ_control_core::{ControlState, Event, EventEnvelope, GROUP_ADMINS};
 use writ_model::config::{Database, PolicyFile};
 use writ_model::{Actor, Timestamp, Usage, Verdict};
-use writ_policy::{Policies, RequestContext, PolicySubject};
-use writ_proto::redaction;
-use writ_proto::v1;
+use writ_policy::{Policies, PolicySubject, RequestContext};
+use writ_proto::{redaction, v1};
 
 /// Policy files and the result of compiling them.
 type CompiledPolicies = (CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>);

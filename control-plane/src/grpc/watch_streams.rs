@@ -9,14 +9,14 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use writ_control_core::{Approval, ApprovalStatus, GROUP_ADMINS, ControlState};
+use writ_control_core::{Approval, ApprovalStatus, ControlState, GROUP_ADMINS};
 use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
 use crate::grpc::convert::{wire_approval, wire_event, wire_seat};
-use crate::raft::RaftStore;
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
+use crate::raft::RaftStore;
 
 /// Returns an error if the state no longer allows a stream.
 type StateCheck = Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>;

@@ -9,14 +9,17 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, Command, Event, EventEnvelope, Refusal, ControlState, Submission, decide, identity, seal,
+    ActorName, Command, ControlState, Event, EventEnvelope, Refusal, Submission, decide, identity,
+    seal,
 };
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
 
-use crate::leader::{LogClock, CommandOutcome, SubmitError};
-use crate::raft::{DedupEntry, DedupCache, ApplyOutcome, EventBatch, PreparedStateSlot, Raft, RaftStore};
+use crate::leader::{CommandOutcome, LogClock, SubmitError};
 use crate::membership::feature_level::PeerFeatureLevel;
+use crate::raft::{
+    ApplyOutcome, DedupCache, DedupEntry, EventBatch, PreparedStateSlot, Raft, RaftStore,
+};
 
 /// Maximum number of commands in one entry.
 const BATCH_COMMANDS_MAX: usize = 256;
@@ -43,7 +46,9 @@ impl QueuedCommand {
     /// Returns true if the command concerns a single principal. Deciding it inline is faster than
     /// waking another thread.
     fn is_quick(&self) -> bool {
-        use identity::IdentityCommand::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
+        use identity::IdentityCommand::{
+            AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups,
+        };
         let Command::Identity(command) = &self.submission.command else { return false };
         matches!(
             command,
@@ -69,7 +74,9 @@ struct DecidedBatch {
 impl DecidedBatch {
     /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
     fn known(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
-        let is_it = |(waiting, _): &&(QueuedCommand, CommandResult)| waiting.request.as_deref() == Some(request);
+        let is_it = |(waiting, _): &&(QueuedCommand, CommandResult)| {
+            waiting.request.as_deref() == Some(request)
+        };
         let here = self.commands.iter().find(is_it).map(|(_, answer)| answer.clone());
         here.or_else(|| remembered.outcome(request).map(Ok))
     }
@@ -132,7 +139,11 @@ fn decide_one(
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
 /// request itself is no reason to refuse it.
-fn may_still_ask(head: &Arc<ControlState>, waiting: &QueuedCommand, known: &CommandResult) -> Result<(), SubmitError> {
+fn may_still_ask(
+    head: &Arc<ControlState>,
+    waiting: &QueuedCommand,
+    known: &CommandResult,
+) -> Result<(), SubmitError> {
     let is_news = known.as_ref().is_ok_and(|outcome| outcome.last < head.last);
     let is_person = matches!(waiting.submission.actor, ActorName::Principal(_));
     match decide(head, &waiting.submission, &|_| Ok(())) {
@@ -212,7 +223,9 @@ impl BatchWriter {
                 false => tokio::task::spawn_blocking(work).await.ok(),
             };
             let Some((decided, left)) = done else {
-                tracing::error!("deciding a batch of commands panicked; their senders are told that the outcome is unknown");
+                tracing::error!(
+                    "deciding a batch of commands panicked; their senders are told that the outcome is unknown"
+                );
                 waiting = VecDeque::new();
                 continue;
             };
@@ -242,9 +255,9 @@ impl BatchWriter {
             Ok(ApplyOutcome::Superseded) if !is_last => {
                 return Some(commands.into_iter().map(|(waiting, _)| waiting).collect());
             }
-            Ok(ApplyOutcome::Superseded) => {
-                Some(SubmitError::Unavailable("the command was repeatedly superseded by concurrent commands".to_owned()))
-            }
+            Ok(ApplyOutcome::Superseded) => Some(SubmitError::Unavailable(
+                "the command was repeatedly superseded by concurrent commands".to_owned(),
+            )),
             Err(error) => Some(error),
         };
         for (number, (waiting, answer)) in commands.into_iter().enumerate() {

@@ -1,8 +1,8 @@
 //! Command submission. The leader's single writer decides each command, and the reply is sent once
 //! its events are durable and applied (C2, C3).
 
-pub(crate) mod refusal_log;
 pub(crate) mod batch_writer;
+pub(crate) mod refusal_log;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,18 +12,19 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, ChainError, Command, Event, Refusal, RefusalKind, ControlState, Submission, decide, policy,
+    ActorName, ChainError, Command, ControlState, Event, Refusal, RefusalKind, Submission, decide,
+    policy,
 };
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
 use writ_node::Clock;
 use writ_node::token::SignatureCache;
 
+use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
+use crate::leader::refusal_log::RefusalRateLimiter;
 use crate::membership::cluster_view;
 use crate::membership::cluster_view::{ClusterView, until};
-use crate::raft::{PeerTracker, RaftNode, Raft};
-use crate::leader::refusal_log::RefusalRateLimiter;
-use crate::leader::batch_writer::{OutcomeLookup, QueuedCommand, BatchWriter};
+use crate::raft::{PeerTracker, Raft, RaftNode};
 
 /// Maximum number of queued commands. Further commands are refused and may be retried.
 const WAITING_COMMANDS_MAX: usize = 4_096;
@@ -149,8 +150,16 @@ impl LeaderHandle {
     /// Starts the writer task for `node` and returns the handle that submits commands to it.
     #[must_use]
     pub fn start(node: RaftNode, clock: Clock, check_policies: PolicyPort) -> Self {
-        let RaftNode { raft, state, prepared, unchecked: _, answered, known_to_all, contact, store } =
-            node;
+        let RaftNode {
+            raft,
+            state,
+            prepared,
+            unchecked: _,
+            answered,
+            known_to_all,
+            contact,
+            store,
+        } = node;
         let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
         let standing = cluster_view::follow(&raft, contact.clone());
@@ -246,7 +255,11 @@ impl LeaderHandle {
 
     /// Decides `command` and returns once its events are durable. If a principal is refused for
     /// lack of permission, the refusal is logged too.
-    pub async fn submit(&self, actor: ActorName, command: Command) -> Result<CommandOutcome, SubmitError> {
+    pub async fn submit(
+        &self,
+        actor: ActorName,
+        command: Command,
+    ) -> Result<CommandOutcome, SubmitError> {
         let ActorName::Principal(person) = &actor else {
             return self.carry_out(actor, command).await;
         };
@@ -270,7 +283,11 @@ impl LeaderHandle {
         }
     }
 
-    async fn carry_out(&self, actor: ActorName, command: Command) -> Result<CommandOutcome, SubmitError> {
+    async fn carry_out(
+        &self,
+        actor: ActorName,
+        command: Command,
+    ) -> Result<CommandOutcome, SubmitError> {
         let request = REQUEST.try_with(|request| request.next(&actor)).ok();
         let submission = Submission { actor, at: self.log_time(), command };
         let policies = self.compile(&submission).await?;
@@ -282,7 +299,9 @@ impl LeaderHandle {
                 TrySendError::Closed(_) => "it is stopping".to_owned(),
             })
         })?;
-        let ended = || SubmitError::Unknown("an internal error occurred while deciding the command".to_owned());
+        let ended = || {
+            SubmitError::Unknown("an internal error occurred while deciding the command".to_owned())
+        };
         let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
         if !outcome.events.is_empty() {
             let _ =
@@ -297,7 +316,9 @@ impl LeaderHandle {
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
-        let Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }) = &submission.command else {
+        let Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }) =
+            &submission.command
+        else {
             return Ok(None);
         };
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.

@@ -94,7 +94,8 @@ mod tests {
         let note = |at: i64| refused.note(&dana, (name.clone(), "no".to_owned()), Timestamp(at));
         assert_eq!((0..100).filter_map(note).count(), 10);
         let later = note(3_600_000_001).expect("noted");
-        let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later else {
+        let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later
+        else {
             panic!("{later:?}")
         };
         assert_eq!(unnamed, 90);

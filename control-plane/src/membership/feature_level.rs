@@ -32,7 +32,8 @@ impl PeerFeatureLevel {
         let known = self.0.load(Ordering::Relaxed);
         let reason = if level > known {
             "not all control plane nodes report a version that supports this command; upgrade them and start them, or remove those that no longer exist"
-        } else if known != ALONE && *command != Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade)
+        } else if known != ALONE
+            && *command != Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade)
         {
             "this command needs a newer log format, which would prevent a rollback to the previous version; to make the upgrade permanent, run `writ cluster finalize`"
         } else {

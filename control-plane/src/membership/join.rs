@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use writ_proto::v1;
 
 use crate::app::StartError;
-use crate::backup::{BackupError, RecoveryKey, SealError, ClaimedDataDir, keys_for};
+use crate::backup::{BackupError, ClaimedDataDir, RecoveryKey, SealError, keys_for};
 use crate::membership::member_identity::MemberIdentity;
 use crate::raft::{Durability, RaftStore};
 

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint, Identity};
-use writ_node::Clock;
-use writ_node::peer;
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
+use writ_node::{Clock, peer};
 use writ_proto::v1;
 
+use crate::membership::member_identity::MemberIdentity;
 use crate::pki::ca::CertificateSubject;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::membership::member_identity::MemberIdentity;
 
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -119,7 +119,8 @@ mod tests {
     #[test]
     fn a_slow_answer_makes_no_clock_look_off() {
         let at = |ms: i64| Timestamp(ms * 1_000);
-        let ahead = |now| PeerReport::new(0, at(now), (at(HOUR_MS), at(3 * HOUR_MS))).clock_ahead_ms;
+        let ahead =
+            |now| PeerReport::new(0, at(now), (at(HOUR_MS), at(3 * HOUR_MS))).clock_ahead_ms;
         assert_eq!([ahead(HOUR_MS), ahead(3 * HOUR_MS), ahead(0)], [0; 3]);
         assert_eq!([ahead(1), ahead(4 * HOUR_MS)], [1 - HOUR_MS, HOUR_MS]);
     }

@@ -164,7 +164,11 @@ impl CertificateAuthority {
     }
 
     /// Loads the authority from its certificate and key.
-    pub fn load(certificate_pem: &str, key_pem: &str, random: RandomSource) -> Result<Self, CaError> {
+    pub fn load(
+        certificate_pem: &str,
+        key_pem: &str,
+        random: RandomSource,
+    ) -> Result<Self, CaError> {
         use rustls_pki_types::pem::PemObject;
         let key = KeyPair::from_pem(key_pem).map_err(authority)?;
         let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(authority)?;

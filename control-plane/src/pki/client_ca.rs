@@ -8,9 +8,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// there is no private key.
 pub(crate) fn check(pem: &str) -> Result<(), String> {
     if pem.contains("PRIVATE KEY") {
-        return Err(
-            "the file contains a private key; provide only the certificate".into()
-        );
+        return Err("the file contains a private key; provide only the certificate".into());
     }
     let mut count = 0;
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {

@@ -12,8 +12,8 @@ use writ_model::config::TokenKey;
 use writ_model::{Secret, Timestamp};
 
 use crate::app::{IdGenerator, RandomSource};
-use crate::pki::ca::{CaError, CertificateAuthority};
 use crate::leader::{REQUEST, RequestId};
+use crate::pki::ca::{CaError, CertificateAuthority};
 use crate::pki::sealing::PasswordSealer;
 
 const PRIVATE_FILE: u32 = 0o600;

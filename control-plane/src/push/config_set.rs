@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use writ_control_core::identity::password::ServicePasswords;
-use writ_control_core::{EventHash, ControlState};
+use writ_control_core::{ControlState, EventHash};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
 use writ_node::config_store::{VerifiedEpoch, sign_statement, summary};
@@ -122,7 +122,11 @@ impl ConfigSet {
     }
 
     /// Returns the delta history of the next set, which is built from `state` and has `resources`.
-    fn and(&self, state: &ControlState, resources: &BTreeMap<Arc<str>, EncodedResource>) -> Vec<Arc<ConfigSetDelta>> {
+    fn and(
+        &self,
+        state: &ControlState,
+        resources: &BTreeMap<Arc<str>, EncodedResource>,
+    ) -> Vec<Arc<ConfigSetDelta>> {
         let known = |key: &Arc<str>| self.resources.get(key).map(|resource| resource.digest);
         let new = resources.iter().filter(|(key, resource)| known(key) != Some(resource.digest));
         let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));

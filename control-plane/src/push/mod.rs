@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use writ_control_core::{Approval, DepartedNodes, FleetNode, ControlState, PersistentMap};
+use writ_control_core::{Approval, ControlState, DepartedNodes, FleetNode, PersistentMap};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName};
-use writ_node::config_store::{VerifiedEpoch, StoreError, proven};
+use writ_node::config_store::{StoreError, VerifiedEpoch, proven};
 use writ_proto::v1;
 
 use crate::grpc::convert;
 use crate::pki::keys::ControlPlaneKeys;
 
-pub(crate) mod frames;
 mod config_set;
+pub(crate) mod frames;
 
-pub(crate) use config_set::{ConfigSetVersion, ConfigSet};
+pub(crate) use config_set::{ConfigSet, ConfigSetVersion};
 
 /// Delay before a failed configuration build is retried.
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -44,7 +44,8 @@ pub(crate) struct ConfigFeed {
 }
 
 /// The name, key digest and drain order of a node. Subscribers must be woken when these change.
-type PublishedNodeFields<'a> = (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
+type PublishedNodeFields<'a> =
+    (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
 
 fn known<'a>(
     nodes: &'a PersistentMap<EdgeId, FleetNode>,
@@ -121,7 +122,10 @@ impl ConfigPublisher {
     }
 
     /// Subscribes to the feed of `environment`, or to the feed for lakes if it is `None`.
-    pub(crate) fn subscribe(&self, environment: Option<&EnvironmentName>) -> watch::Receiver<ConfigFeed> {
+    pub(crate) fn subscribe(
+        &self,
+        environment: Option<&EnvironmentName>,
+    ) -> watch::Receiver<ConfigFeed> {
         let mut feeds = self.feeds.lock();
         let feed = feeds
             .entry(environment.cloned())
@@ -184,7 +188,11 @@ impl ConfigPublisher {
     }
 
     /// Builds and publishes the set for the last of the `recent` states.
-    async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<ControlState>>) {
+    async fn make(
+        &self,
+        environment: Option<EnvironmentName>,
+        mut recent: VecDeque<Arc<ControlState>>,
+    ) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
         let ConfigFeed { set: before, unheard, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };

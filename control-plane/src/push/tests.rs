@@ -8,8 +8,8 @@ use writ_control_core::{
 };
 use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
 use writ_model::{DurationMs, Principal, Timestamp};
-use writ_proto::chunking::ChunkAssembler;
 use writ_node::config_store::ConfigStore;
+use writ_proto::chunking::ChunkAssembler;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use super::*;
@@ -42,7 +42,8 @@ impl World {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let random = ControlPlanePorts::standard().random;
-        let keys = ControlPlaneKeys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
+        let keys =
+            ControlPlaneKeys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
         let token_key = world.keys.token.token_key();
@@ -71,7 +72,9 @@ impl World {
     }
 
     fn add(&mut self, id: &str) {
-        self.admin(Command::Identity(identity::IdentityCommand::AddPrincipal { principal: person(id) }));
+        self.admin(Command::Identity(identity::IdentityCommand::AddPrincipal {
+            principal: person(id),
+        }));
     }
 
     fn disable(&mut self, id: &str) {
@@ -206,7 +209,9 @@ fn nodes_hear_of_what_concerns_them_alone() {
     let (name, deadline, reason) = ("edge-2".parse().expect("id"), DurationMs(1), String::new());
     world.admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
     assert_eq!(look(&world), (true, false));
-    world.admin(Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-2".parse().expect("id") }));
+    world.admin(Command::Fleet(fleet::FleetCommand::RemoveNode {
+        name: "edge-2".parse().expect("id"),
+    }));
     assert_eq!(look(&world), (true, true), "it has to hear that it is out, and others know it");
     world.add("user:new");
     assert_eq!(look(&world), (false, true), "once the set is made");

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use writ_control_core::{EventHash, ChainLinks, STATE_FORMAT, ControlState};
+use writ_control_core::{ChainLinks, ControlState, EventHash, STATE_FORMAT};
 use writ_model::EventSeq;
 
 use super::RaftStore;
@@ -49,8 +49,10 @@ impl StateCheckpoint {
     /// Loads the cached state. The error explains why it cannot be used.
     pub(super) fn load(&self) -> io::Result<ControlState> {
         let bytes = fs::read(&self.path)?;
-        let end =
-            bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("the file is truncated"))?;
+        let end = bytes
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .ok_or_else(|| damaged("the file is truncated"))?;
         let (header, state) = bytes.split_at(end);
         let state = state.get(1..).unwrap_or_default();
         let header: StateCheckpointHeader = serde_json::from_slice(header)?;

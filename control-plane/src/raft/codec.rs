@@ -8,7 +8,7 @@ use openraft::{BasicNode, EntryPayload};
 use prost::Message;
 use writ_model::EventSeq;
 
-use super::{EventBatch, RaftEntry, LogId, Membership, StoredMembership, RaftVote};
+use super::{EventBatch, LogId, Membership, RaftEntry, RaftVote, StoredMembership};
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct LogIdRow {

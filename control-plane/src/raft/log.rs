@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
 use super::store::{LOG, META, RaftStore};
-use super::{RaftEntry, LogId, Types, RaftVote, codec};
+use super::{LogId, RaftEntry, RaftVote, Types, codec};
 
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
@@ -33,7 +33,8 @@ struct LogTailCache(VecDeque<RaftEntry>);
 impl LogTailCache {
     /// Caches an entry that was just stored with a size of `bytes`.
     fn push(&mut self, entry: RaftEntry, bytes: usize) {
-        let follows = |last: &RaftEntry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
+        let follows =
+            |last: &RaftEntry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
         if bytes > TAIL_ENTRY_BYTES_MAX || !self.0.back().is_some_and(follows) {
             self.0.clear();
         }
@@ -78,7 +79,11 @@ impl LogStore {
 }
 
 impl RaftLogReader<Types> for LogStore {
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<RaftEntry>> {
         if let Some(entries) = self.tail.lock().get(start..end) {
             return Ok(entries);
         }

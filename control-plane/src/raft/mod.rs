@@ -1,17 +1,17 @@
 //! The replicated log: openraft on RocksDB, with Writ's own types and on-disk format.
 
-mod request_dedup;
 mod checkpoint;
 mod codec;
-mod peer_probes;
+mod fast_failover;
 mod leadership_transfer;
 mod log;
-mod state_machine;
 mod network;
+mod peer_probes;
 mod replication_service;
+mod request_dedup;
 mod start;
+mod state_machine;
 mod store;
-mod fast_failover;
 mod sync_watermark;
 #[cfg(test)]
 mod tests;
@@ -20,22 +20,22 @@ mod wire;
 use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-use writ_control_core::{EventEnvelope, ControlState};
-use writ_model::EventSeq;
-
-pub use crate::membership::peer_tracker::PeerTracker;
-pub use crate::membership::feature_level::PeerFeatureLevel;
-pub use request_dedup::{DedupEntry, DedupCache};
 pub use checkpoint::check;
 pub(crate) use leadership_transfer::hand_over;
 pub use log::LogStore;
-pub use state_machine::{EventStateMachine, PreparedStateSlot, SnapshotRef};
 pub use network::PeerNetwork;
 pub(crate) use replication_service::ReplicationHandler;
+pub use request_dedup::{DedupCache, DedupEntry};
+use serde::{Deserialize, Serialize};
 pub(crate) use start::{RaftRuntime, shorten, start};
+pub use state_machine::{EventStateMachine, PreparedStateSlot, SnapshotRef};
 pub use store::{Durability, PAGE_BYTES_MAX, RaftStore, StoreError};
+use tokio::sync::watch;
+use writ_control_core::{ControlState, EventEnvelope};
+use writ_model::EventSeq;
+
+pub use crate::membership::feature_level::PeerFeatureLevel;
+pub use crate::membership::peer_tracker::PeerTracker;
 
 /// The payload of one Raft entry: the events of one or more commands, decided on the state that
 /// ends at `after`.

@@ -25,9 +25,9 @@ use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use super::state_machine::Snapshot;
-use super::{SnapshotRef, Types, RaftVote, codec, wire};
-use crate::membership::peer_tracker::PeerReport;
+use super::{RaftVote, SnapshotRef, Types, codec, wire};
 use crate::membership::peer_connector::{CHANNEL_LASTS, PeerConnector};
+use crate::membership::peer_tracker::PeerReport;
 
 /// Timeout for another node to persist the entries sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,7 +69,12 @@ impl PeerNetwork {
         Self { nodes, open: Arc::default() }
     }
 
-    fn client(&self, id: u64, address: &str, load: TrafficClass) -> Result<ReplicationClient, Unreachable<Types>> {
+    fn client(
+        &self,
+        id: u64,
+        address: &str,
+        load: TrafficClass,
+    ) -> Result<ReplicationClient, Unreachable<Types>> {
         let mut open = self.open.lock();
         if let Some((client, to, at)) = open.get(&(id, load))
             && to == address

@@ -7,9 +7,9 @@ use futures::future::join_all;
 use openraft::type_config::async_runtime::WatchReceiver;
 
 use super::{PeerFeatureLevel, PeerNetwork, Raft, hand_over};
-use crate::membership::peer_tracker::{PeerTracker, PeerReport, is_clock_off};
 use crate::membership::cluster_view::ClusterView;
 use crate::membership::feature_level::ALONE;
+use crate::membership::peer_tracker::{PeerReport, PeerTracker, is_clock_off};
 
 /// Interval between probes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -27,7 +27,8 @@ pub(super) async fn exchange(
         let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own);
         let ask =
             others().map(async |(id, address)| Some((*id, network.greet(*id, address).await?)));
-        let mut answers: Vec<(u64, PeerReport)> = join_all(ask).await.into_iter().flatten().collect();
+        let mut answers: Vec<(u64, PeerReport)> =
+            join_all(ask).await.into_iter().flatten().collect();
         answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));
         // A node that does not reply counts as level 0: it may be rolling back to the previous
         // version.

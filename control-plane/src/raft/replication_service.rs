@@ -8,7 +8,7 @@ use openraft::raft::{
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
-use writ_control_core::{LEVEL, ControlState};
+use writ_control_core::{ControlState, LEVEL};
 use writ_model::EventSeq;
 use writ_node::Clock;
 use writ_proto::v1;
@@ -16,9 +16,9 @@ use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_server::ReplicationService;
 
 use super::state_machine::{Snapshot, SnapshotMeta};
-use super::{PeerTracker, Raft, SnapshotRef, RaftStore, codec, wire};
-use crate::pki::ca::CertificateSubject;
+use super::{PeerTracker, Raft, RaftStore, SnapshotRef, codec, wire};
 use crate::membership::member_identity::MemberIdentity;
+use crate::pki::ca::CertificateSubject;
 
 /// The implementation of `ReplicationService`.
 pub(crate) struct ReplicationHandler {
@@ -50,10 +50,13 @@ impl ReplicationHandler {
         subject: Option<&CertificateSubject>,
         call: Option<&v1::NodeCall>,
     ) -> Result<(), Status> {
-        let call = call.ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
+        let call = call
+            .ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
         let v1::NodeCall { log, from, to } = call;
         if subject != Some(&CertificateSubject::ControlPlane(*from)) {
-            return Err(Status::permission_denied(format!("the client certificate does not belong to node {from}")));
+            return Err(Status::permission_denied(format!(
+                "the client certificate does not belong to node {from}"
+            )));
         }
         if *log != self.own.log || *to != self.own.id {
             return Err(Status::failed_precondition(format!(
@@ -85,7 +88,10 @@ impl ReplicationHandler {
         if is_whole || last <= held {
             return Ok(());
         }
-        Err(Status::data_loss(format!("the snapshot's events end at {}, expected {last}", links.seq())))
+        Err(Status::data_loss(format!(
+            "the snapshot's events end at {}, expected {last}",
+            links.seq()
+        )))
     }
 }
 
@@ -178,7 +184,8 @@ impl ReplicationService for ReplicationHandler {
         let subject = certificates.first().and_then(CertificateSubject::of);
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?;
-        let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
+        let first =
+            first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         self.check_call(subject.as_ref(), first.call.as_ref())?;
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
         let (vote, last) = (wire::of_vote(vote)?, EventSeq(last_event));

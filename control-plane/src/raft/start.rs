@@ -10,7 +10,10 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, ReadPolicy};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{PeerTracker, PeerFeatureLevel, LogStore, EventStateMachine, PeerNetwork, RaftNode, Raft, RaftStore, Types, peer_probes, fast_failover};
+use super::{
+    EventStateMachine, LogStore, PeerFeatureLevel, PeerNetwork, PeerTracker, Raft, RaftNode,
+    RaftStore, Types, fast_failover, peer_probes,
+};
 use crate::app::StartError;
 use crate::membership::peer_connector::PeerConnector;
 
@@ -100,10 +103,11 @@ pub(crate) async fn start(
     nodes: PeerConnector,
     address: String,
 ) -> Result<RaftNode, StartError> {
-    let machine = EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
-        io::ErrorKind::Unsupported => StartError::TooOld(error),
-        _ => StartError::Replay(error),
-    })?;
+    let machine =
+        EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
+            io::ErrorKind::Unsupported => StartError::TooOld(error),
+            _ => StartError::Replay(error),
+        })?;
     let (state, prepared) = (machine.watch(), machine.prepared());
     let (unchecked, answered) = (machine.unchecked(), machine.answered());
     let (own, log) = (nodes.own.clone(), LogStore::new(Arc::clone(&store)));
@@ -117,7 +121,8 @@ pub(crate) async fn start(
     }
     let known_to_all = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
-    let voters = |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
+    let voters =
+        |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
     if raft.with_raft_state(voters).await.map_err(failed)? != [own.id] {
         known_to_all.set(0);
     } else {
@@ -137,7 +142,12 @@ pub(crate) async fn start(
     }
     let contact = PeerTracker::default();
     tokio::spawn(fast_failover::watch(raft.clone(), network.clone(), contact.clone()));
-    tokio::spawn(peer_probes::exchange(raft.clone(), network, contact.clone(), known_to_all.clone()));
+    tokio::spawn(peer_probes::exchange(
+        raft.clone(),
+        network,
+        contact.clone(),
+        known_to_all.clone(),
+    ));
     Ok(RaftNode { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
 }
 

@@ -9,12 +9,14 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
-use writ_control_core::{EventEnvelope, LEVEL, ControlState};
+use writ_control_core::{ControlState, EventEnvelope, LEVEL};
 use writ_model::EventSeq;
 
 use super::checkpoint::StateCheckpoint;
 use super::store::{LOG, META, RaftStore, unfoldable};
-use super::{DedupEntry, DedupCache, ApplyOutcome, EventBatch, LogId, StoredMembership, Types, codec};
+use super::{
+    ApplyOutcome, DedupCache, DedupEntry, EventBatch, LogId, StoredMembership, Types, codec,
+};
 
 const APPLIED: &str = "applied";
 const SNAPSHOT: &str = "snapshot";
@@ -263,7 +265,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
 
 /// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
 /// already there.
-fn take(store: &RaftStore, mut state: Arc<ControlState>, snapshot: &SnapshotRef) -> io::Result<Arc<ControlState>> {
+fn take(
+    store: &RaftStore,
+    mut state: Arc<ControlState>,
+    snapshot: &SnapshotRef,
+) -> io::Result<Arc<ControlState>> {
     // Committed events are a prefix of the leader's: only what is missing here is taken.
     while state.last < snapshot.last {
         let from = EventSeq(state.last.0.saturating_add(1));

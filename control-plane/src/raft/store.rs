@@ -12,7 +12,7 @@ use rocksdb::{
     Options, WriteBatch,
 };
 use tokio::sync::watch;
-use writ_control_core::{ChainError, EventEnvelope, EventHash, ChainLinks, EventReadError};
+use writ_control_core::{ChainError, ChainLinks, EventEnvelope, EventHash, EventReadError};
 use writ_model::EventSeq;
 
 use super::sync_watermark;
@@ -161,7 +161,9 @@ impl RaftStore {
         })?;
         let found = db.latest_sequence_number();
         if let Some(synced) = sync_watermark::known(path).filter(|synced| *synced > found) {
-            return Err(damaged(format!("it ends at write {found}, but {synced} writes were synced")));
+            return Err(damaged(format!(
+                "it ends at write {found}, but {synced} writes were synced"
+            )));
         }
         let synced = SyncWatermark::open(path).map_err(|error| StoreError::Open {
             path: path.to_owned(),
@@ -287,7 +289,12 @@ impl RaftStore {
 
     /// Verifies that up to `limit` events after `checked` are intact and correctly chained. Returns
     /// the last verified position, which is `checked` itself if no events remain up to `end`.
-    pub fn check(&self, checked: ChainLinks, end: EventSeq, limit: usize) -> io::Result<ChainLinks> {
+    pub fn check(
+        &self,
+        checked: ChainLinks,
+        end: EventSeq,
+        limit: usize,
+    ) -> io::Result<ChainLinks> {
         let rows = self.rows(EVENTS, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {

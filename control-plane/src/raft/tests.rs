@@ -3,36 +3,35 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use openraft::StorageError;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::async_runtime::WatchReceiver;
-use openraft::{EntryPayload, RaftLogReader};
-
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 use writ_control_core::{
-    ActorName, Command, Event, EventEnvelope, EventHash, LEVEL, LogStatus, ControlState, Submission,
-    approvals, cluster, identity, seal,
+    ActorName, Command, ControlState, Event, EventEnvelope, EventHash, LEVEL, LogStatus,
+    Submission, approvals, cluster, identity, seal,
 };
 use writ_model::config::{PolicyFile, TokenKey};
 use writ_model::{EventSeq, Principal, Timestamp};
 
+use super::checkpoint::StateCheckpoint;
+use super::{
+    ApplyOutcome, Durability, EventBatch, EventStateMachine, LogId, LogStore, PAGE_BYTES_MAX,
+    PeerFeatureLevel, PeerNetwork, Raft, RaftEntry, RaftNode, RaftStore, Types,
+};
 use crate::app::ControlPlanePorts;
-use crate::pki::keys::ControlPlaneKeys;
 use crate::leader::LeaderHandle;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
-
-use super::checkpoint::StateCheckpoint;
-use super::{
-    ApplyOutcome, EventBatch, Durability, RaftEntry, PeerFeatureLevel, LogId, LogStore, EventStateMachine, PeerNetwork, RaftNode,
-    PAGE_BYTES_MAX, Raft, RaftStore, Types,
-};
+use crate::pki::keys::ControlPlaneKeys;
 
 struct OnDisk;
 
 impl StoreBuilder<Types, LogStore, EventStateMachine, tempfile::TempDir> for OnDisk {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, EventStateMachine), StorageError<Types>> {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, EventStateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().expect("a directory");
         let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
         let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
@@ -288,7 +287,8 @@ async fn a_newer_log_waits_for_a_newer_version() {
     };
     let raised = |level| Event::LevelRaised { level, needs: "7.1".to_owned() };
     let open = |level| {
-        let sealed = seal(&ControlState::default(), &submission, vec![raised(level)]).expect("sealed");
+        let sealed =
+            seal(&ControlState::default(), &submission, vec![raised(level)]).expect("sealed");
         let mut write = rocksdb::WriteBatch::default();
         store.put_event(&mut write, &sealed[0]).expect("put");
         store.write(write).expect("written");
@@ -379,7 +379,8 @@ async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so(
     let refused = invite("too new").await.expect_err("another node would stop");
     assert!(refused.to_string().contains("upgrade them"), "{refused}");
     assert!(leader.state().log.nodes.invitations.is_empty());
-    let finalize = |by: ActorName| leader.submit(by, cluster::ClusterCommand::FinalizeUpgrade.into());
+    let finalize =
+        |by: ActorName| leader.submit(by, cluster::ClusterCommand::FinalizeUpgrade.into());
     let admin = ActorName::Principal("user:admin".parse().expect("id"));
     finalize(admin.clone()).await.expect_err("nor on anybody's word");
     known_to_all.set(LEVEL);

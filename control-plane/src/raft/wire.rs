@@ -4,7 +4,7 @@ use openraft::impls::leader_id_adv::LeaderId;
 use tonic::Status;
 use writ_proto::v1;
 
-use super::{RaftEntry, LogId, RaftVote, codec};
+use super::{LogId, RaftEntry, RaftVote, codec};
 
 pub(super) fn position(id: LogId) -> v1::LogPosition {
     v1::LogPosition { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }

@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use writ_audit::{RecordBody, ControlEvent, Record};
+use writ_audit::{ControlEvent, Record, RecordBody};
 use writ_control_core::{EventHash, RecordedEvent};
-use writ_control_plane::backup::{BackupWriter, BackupError, LakeEndpoint, RecoveryKey, RestoreSummary, restore};
-use writ_control_plane::backup::{SealError, keep_recovery_key};
+use writ_control_plane::backup::{
+    BackupError, BackupWriter, LakeEndpoint, RecoveryKey, RestoreSummary, SealError,
+    keep_recovery_key, restore,
+};
 use writ_control_plane::backup_proof;
 use writ_model::{Epoch, EventSeq};
 use writ_proto::v1;

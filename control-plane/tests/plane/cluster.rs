@@ -9,7 +9,9 @@ use tempfile::TempDir;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Code, Request, Status};
-use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start};
+use writ_control_plane::app::{
+    ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start,
+};
 use writ_control_plane::backup::restore;
 use writ_control_plane::{PendingJoin, node_proof};
 use writ_model::Timestamp;

@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio_stream::wrappers::ReceiverStream;
 use writ_model::{DurationMs, Timestamp};
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow};
+use writ_node::{
+    Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity,
+    enroll_or_load, follow,
+};
 use writ_proto::chunking::PART_BYTES_MAX;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -139,7 +142,8 @@ async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
         world.person(who, &["developers"], "").await;
         let config = world.node(name, v1::NodeKind::Edge).await;
         let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
-        let channel = identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
+        let channel =
+            identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
         let grounds = vec![writ_proto::session_credentials::digest(who)];
         let said = [
             Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
@@ -345,7 +349,11 @@ async fn sent_first(edge: &Edge, held: Option<v1::SignedEpoch>) -> ToEdge {
     let mut incoming = incoming.expect("subscribed").into_inner();
     loop {
         let next = tokio::time::timeout(PATIENCE, incoming.message()).await.expect("in time");
-        if let sent @ (ToEdge::Snapshot(_) | ToEdge::Delta(_)) = next.expect("no error").expect("more").message.expect("a message") { return sent }
+        if let sent @ (ToEdge::Snapshot(_) | ToEdge::Delta(_)) =
+            next.expect("no error").expect("more").message.expect("a message")
+        {
+            return sent;
+        }
     }
 }
 

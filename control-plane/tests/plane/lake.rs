@@ -9,7 +9,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
-use writ_audit::{RecordBody, ChainHash, ChainState, ChainedRecordRef, Record};
+use writ_audit::{ChainHash, ChainState, ChainedRecordRef, Record, RecordBody};
 use writ_control_plane::pki::ca::CertificateSubject;
 use writ_node::{NodeIdentity, enroll_or_load};
 use writ_proto::v1;
@@ -95,7 +95,8 @@ impl IngestService for Lake {
                     let mut head = held.chain(&batch.source);
                     for record in batch.records {
                         let chain = ChainHash::from_slice(&record.chain).expect("32 bytes");
-                        let framed = ChainedRecordRef { seq: record.seq, bytes: &record.record, chain };
+                        let framed =
+                            ChainedRecordRef { seq: record.seq, bytes: &record.record, chain };
                         head.accept(framed).expect("the next record");
                         held.records.push(Record::decode(&record.record).expect("a record"));
                     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use writ_control_core::{EventEnvelope, ControlState};
+use writ_control_core::{ControlState, EventEnvelope};
 use writ_control_plane::app::{self, ControlPlanePorts};
 use writ_control_plane::raft::{Durability, RaftStore};
 use writ_model::config::PolicyFile;

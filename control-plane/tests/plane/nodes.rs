@@ -6,10 +6,12 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::Code;
 use writ_control_core::NodeKind;
-use writ_control_plane::pki::ca::{CertificateAuthority, EDGE_CERTIFICATE_VALID, SigningRequest, CertificateSubject};
+use writ_control_plane::pki::ca::{
+    CertificateAuthority, CertificateSubject, EDGE_CERTIFICATE_VALID, SigningRequest,
+};
 use writ_model::{DurationMs, Timestamp};
-use writ_node::{Clock, LastContact, NodeCommand, NodeIdentity, NodeRemoval, enroll_or_load};
 use writ_node::peer::{PeerRole, verifier};
+use writ_node::{Clock, LastContact, NodeCommand, NodeIdentity, NodeRemoval, enroll_or_load};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;

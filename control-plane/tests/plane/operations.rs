@@ -76,7 +76,9 @@ async fn sessions_are_asked_for_at_their_edges_and_ended_there() {
     assert_eq!((events[0].seq, events[0].actor.as_str()), (killed.event, "user:admin"));
     assert!(events[0].payload_json.contains("runs for hours"), "{}", events[0].payload_json);
     let order = loop {
-        if let NodeCommand::EndSession(order) = orders.recv().await.expect("an order") { break order }
+        if let NodeCommand::EndSession(order) = orders.recv().await.expect("an order") {
+            break order;
+        }
     };
     assert_eq!((order.session.as_str(), order.by.as_str()), ("s-1", "user:admin"));
     assert_eq!((order.reason.as_str(), order.event), ("runs for hours", killed.event));

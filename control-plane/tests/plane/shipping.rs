@@ -30,7 +30,10 @@ async fn the_lake_gets_every_event_once() {
     let held = lake.0.lock();
     assert_eq!(held.chain(OWN).seq, last);
     let (source, peer) = held.sources.first().expect("resumed");
-    assert_eq!((source.as_str(), peer), ("control-plane:1", &Some(CertificateSubject::ControlPlane(1))));
+    assert_eq!(
+        (source.as_str(), peer),
+        ("control-plane:1", &Some(CertificateSubject::ControlPlane(1)))
+    );
     assert!(held.sources.len() > 2, "the streams were cut, and shipping went on");
     let record = held.records.last().expect("records");
     let RecordBody::ControlEvent(event) = &record.body else { panic!("{:?}", record.body) };
@@ -57,7 +60,8 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     let World { dir, running } = world;
     let port = running.address.port();
     running.shutdown().await;
-    let store = RaftStore::open(&dir.path().join("control/raft"), Durability::Synced).expect("opened");
+    let store =
+        RaftStore::open(&dir.path().join("control/raft"), Durability::Synced).expect("opened");
     let kept = String::from_utf8(store.shipped().expect("read").expect("kept")).expect("a text");
     assert!(kept.starts_with(&format!(r#"["control-plane:1",{last},"#)), "{kept}");
     drop(store);

@@ -9,12 +9,15 @@ use tempfile::TempDir;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
-use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start};
+use writ_control_plane::app::{
+    ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start,
+};
 use writ_model::config::{EdgeConfig, PolicyFile};
-use writ_node::{Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, follow};
-use writ_node::peer::PeerRole;
-use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
+use writ_node::peer::PeerRole;
+use writ_node::{
+    Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, follow, key_proof,
+};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
@@ -33,9 +36,11 @@ pub(crate) struct World {
 }
 
 pub(crate) fn ports() -> ControlPlanePorts {
-    ControlPlanePorts::system(|files: &[PolicyFile]| match files.iter().find(|f| f.text.contains("nonsense")) {
-        Some(file) => Err(format!("{}: nonsense", file.name)),
-        None => Ok(()),
+    ControlPlanePorts::system(|files: &[PolicyFile]| {
+        match files.iter().find(|f| f.text.contains("nonsense")) {
+            Some(file) => Err(format!("{}: nonsense", file.name)),
+            None => Ok(()),
+        }
     })
 }
 
@@ -51,7 +56,10 @@ impl World {
         port: u16,
         lake_ingest: Option<String>,
     ) -> Result<RunningControlPlane, StartError> {
-        let config = ControlPlaneConfig { lake_ingest, ..ControlPlaneConfig::loopback(dir.path().join("control"), port) };
+        let config = ControlPlaneConfig {
+            lake_ingest,
+            ..ControlPlaneConfig::loopback(dir.path().join("control"), port)
+        };
         start(config, ports()).await
     }
 

@@ -84,7 +84,9 @@ impl ChainedRecord {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     /// The sequence number is not the next one (L1).
-    #[error("received record {found} but expected record {expected}; resume shipping from {expected}")]
+    #[error(
+        "received record {found} but expected record {expected}; resume shipping from {expected}"
+    )]
     Hole {
         /// The expected sequence number.
         expected: u64,

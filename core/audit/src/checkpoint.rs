@@ -5,7 +5,9 @@ use std::fmt;
 use writ_model::Timestamp;
 
 use crate::chain::{ChainHash, sha256};
-use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_list, take_list, wire_struct};
+use crate::codec::{
+    CanonicalCodec, CanonicalReader, DecodeError, put_list, take_list, wire_struct,
+};
 use crate::keys::SigningKey;
 use crate::merkle::MerkleHash;
 use crate::signed::{SignableContent, Signed};

@@ -245,7 +245,9 @@ pub fn put_list<T: CanonicalCodec>(items: &[T], out: &mut Vec<u8>) {
 }
 
 /// Decodes a list written by [`put_list`].
-pub fn take_list<T: CanonicalCodec>(reader: &mut CanonicalReader<'_>) -> Result<Vec<T>, DecodeError> {
+pub fn take_list<T: CanonicalCodec>(
+    reader: &mut CanonicalReader<'_>,
+) -> Result<Vec<T>, DecodeError> {
     let count = reader.number()?;
     // Every item takes at least one byte. Reject a count larger than the remaining input before
     // allocating for it.
@@ -335,7 +337,9 @@ macro_rules! wire_enum {
     };
 }
 
-pub(crate) use {wire_enum, wire_lists, wire_struct};
+pub(crate) use wire_enum;
+pub(crate) use wire_lists;
+pub(crate) use wire_struct;
 
 wire_enum!(StatementKind "statement kind" {
     Select = 1, Insert = 2, Update = 3, Delete = 4, Merge = 5, Truncate = 6, CopyIn = 7, CopyOut = 8,

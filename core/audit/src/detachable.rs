@@ -11,8 +11,8 @@
 //! ```
 
 use crate::chain::sha256;
-use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec};
-use crate::record::{BindValues, RecordBody, Record, TextValue};
+use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError};
+use crate::record::{BindValues, Record, RecordBody, TextValue};
 
 /// The record format version that has a detachable section.
 pub const APART_VERSION: u8 = 4;
@@ -71,8 +71,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let inside = inside.len().checked_sub(DIGEST_BYTES).and_then(|end| inside.get(..end));
     let inside = inside.filter(|inside| inside.first() != Some(&APART_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
-    let quotes =
-        DetachableContent::of(&record).ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
+    let quotes = DetachableContent::of(&record)
+        .ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
     if !quotes.is_empty() {
         return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
     }
@@ -80,9 +80,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
         return Ok(record);
     }
     if !holds(bytes) {
-        return Err(DecodeError::Apart(
-            "does not match the digest of its SQL and values",
-        ));
+        return Err(DecodeError::Apart("does not match the digest of its SQL and values"));
     }
     let mut reader = CanonicalReader::new(beside);
     reader.array::<SALT_BYTES>("salt")?;

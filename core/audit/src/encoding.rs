@@ -2,14 +2,14 @@
 
 use writ_model::Timestamp;
 
+use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use crate::codec::{
+    CanonicalCodec, CanonicalReader, DecodeError, RECORD_BYTES_MAX, put_blob, put_list, put_number,
+    take_list, wire_enum, wire_lists, wire_struct,
+};
 use crate::detachable;
 use crate::detachable::APART_VERSION;
-use crate::codec::{
-    DecodeError, RECORD_BYTES_MAX, CanonicalReader, CanonicalCodec, put_blob, put_list, put_number, take_list,
-    wire_enum, wire_lists, wire_struct,
-};
 use crate::record::*;
-use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 
 wire_enum!(DecisionKind "decision" { Allow = 1, Mask = 2, Hold = 3, Deny = 4 });
 wire_enum!(StatementEffect "effect" { Forwarded = 1, Withheld = 2 });
@@ -91,7 +91,10 @@ impl CanonicalCodec for TextValue {
             CLEAR => CanonicalCodec::take(reader).map(Self::Clear),
             2 => Ok(Self::Redacted),
             3 => CanonicalCodec::take(reader).map(Self::Sealed),
-            4 => Ok(Self::Digest { sha256: CanonicalCodec::take(reader)?, length: CanonicalCodec::take(reader)? }),
+            4 => Ok(Self::Digest {
+                sha256: CanonicalCodec::take(reader)?,
+                length: CanonicalCodec::take(reader)?,
+            }),
             tag => Err(DecodeError::Tag { what: "text value", tag: u64::from(tag) }),
         }
     }
@@ -151,7 +154,10 @@ impl CanonicalCodec for BindValues {
 }
 
 /// Decodes a length-prefixed value, which must use all of its bytes.
-fn take_framed<T: CanonicalCodec>(reader: &mut CanonicalReader<'_>, what: &'static str) -> Result<T, DecodeError> {
+fn take_framed<T: CanonicalCodec>(
+    reader: &mut CanonicalReader<'_>,
+    what: &'static str,
+) -> Result<T, DecodeError> {
     let mut inner = CanonicalReader::new(reader.blob(what)?);
     let value = T::take(&mut inner)?;
     inner.finish()?;

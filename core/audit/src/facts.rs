@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use writ_model::facts::{DdlFacts, WriteExtent, SessionEffect};
+use writ_model::facts::{DdlFacts, SessionEffect, WriteExtent};
 use writ_model::{
     ColumnRef, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp,
 };
 
-use crate::codec::{CanonicalReader, CanonicalCodec, wire_enum, wire_lists, wire_struct};
+use crate::codec::{CanonicalCodec, CanonicalReader, wire_enum, wire_lists, wire_struct};
 use crate::record::OpaquePart;
 
 /// The results of SQL analysis that policy rules can see. They contain names and counts, but no

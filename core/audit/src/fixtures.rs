@@ -1,12 +1,12 @@
 //! Records of every kind, for tests.
 
 use proptest::prelude::*;
-use writ_model::facts::{WriteExtent, SessionEffect};
+use writ_model::facts::{SessionEffect, WriteExtent};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
+use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 use crate::facts::*;
 use crate::record::*;
-use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 
 pub(crate) fn session_profile() -> SessionProfile {
     SessionProfile {
@@ -168,22 +168,22 @@ fn outcome() -> impl Strategy<Value = Outcome> {
 
 fn body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
-        (text_value(), bind_values()).prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
+        (text_value(), bind_values())
+            .prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
         (any::<[u8; 32]>(), proptest::option::of(any::<u64>())).prop_map(|(facts, expected)| {
             let inputs = Some(inputs(FactsDigest(facts), expected));
             RecordBody::Intent(Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) })
         }),
         proptest::collection::vec(".*", 0..3).prop_map(|defines| RecordBody::Facts(facts(defines))),
-        (any::<Option<u64>>(), any::<bool>())
-            .prop_map(|(counted, is_last)| RecordBody::ServerSessions(server_sessions(counted, is_last))),
+        (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
+            RecordBody::ServerSessions(server_sessions(counted, is_last))
+        }),
         proptest::collection::vec(".*", 0..3)
             .prop_map(|names| RecordBody::ServerRoles(server_roles(names))),
         outcome().prop_map(RecordBody::Outcome),
-        (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(SourceStarted {
-            version,
-            environment: "prod".into(),
-            clean
-        })),
+        (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(
+            SourceStarted { version, environment: "prod".into(), clean }
+        )),
         (any::<[u64; 2]>(), ".*").prop_map(|([first, last], reason)| RecordBody::Gap(RecordGap {
             first,
             last,
@@ -191,7 +191,12 @@ fn body() -> impl Strategy<Value = RecordBody> {
         })),
         (".*", any::<bool>()).prop_map(|(authentication, tls)| {
             let session = session_profile();
-            RecordBody::SessionOpened(SessionOpened { session, authentication, tls, epoch: Epoch(1) })
+            RecordBody::SessionOpened(SessionOpened {
+                session,
+                authentication,
+                tls,
+                epoch: Epoch(1),
+            })
         }),
         (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
             let session = "s-1".parse().expect("id");
@@ -206,8 +211,9 @@ fn body() -> impl Strategy<Value = RecordBody> {
                 RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash })
             }
         ),
-        (any::<Option<u32>>(), any::<Option<String>>())
-            .prop_map(|(days, legal_hold)| RecordBody::Retention(RetentionRule { days, legal_hold })),
+        (any::<Option<u32>>(), any::<Option<String>>()).prop_map(|(days, legal_hold)| {
+            RecordBody::Retention(RetentionRule { days, legal_hold })
+        }),
         (text_value(), bind_values(), any::<[String; 2]>()).prop_map(
             |(text, binds, [client_address, application_name])| {
                 RecordBody::Question(LakeQuery {

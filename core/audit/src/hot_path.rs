@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use writ_model::{ApprovalId, Epoch, Timestamp};
 
+use crate::chain::sha256;
+use crate::codec::{CanonicalCodec, CanonicalReader, put_blob, put_number};
 use crate::detachable;
 use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
-use crate::chain::sha256;
-use crate::codec::{CanonicalReader, CanonicalCodec, put_blob, put_number};
 use crate::encoding::{CLEAR, put_header, tag};
 use crate::facts::EncodedInputs;
-use crate::record::{StatementEffect, ProtocolKind, SessionProfile, StatementProfile, TextValue};
+use crate::record::{ProtocolKind, SessionProfile, StatementEffect, StatementProfile, TextValue};
 
 /// An encoded, length-prefixed [`SessionProfile`]. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,10 +4,11 @@
 //! lake's records, signed checkpoints, and the predefined audit questions. It does no I/O, and is
 //! shared by the edge, the lake and the offline verifier.
 
-pub mod detachable;
+pub mod bypass_detection;
 pub mod chain;
 pub mod checkpoint;
 pub mod codec;
+pub mod detachable;
 mod encoding;
 pub mod facts;
 pub mod hot_path;
@@ -17,7 +18,6 @@ pub mod ocsf;
 pub mod questions;
 pub mod record;
 pub mod retirement;
-pub mod bypass_detection;
 pub mod signed;
 pub mod stream_names;
 
@@ -26,21 +26,28 @@ mod fixtures;
 #[cfg(test)]
 mod record_tests;
 
-pub use detachable::{APART_VERSION, SALT_BYTES, Salt};
+pub use bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 pub use chain::{ChainError, ChainHash, ChainState, ChainedRecord, ChainedRecordRef};
 pub use checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
 pub use codec::DecodeError;
-pub use facts::{ColumnFacts, DecisionInputs, EncodedInputs, RecordedFacts, FactsDigest, RelationFacts};
-pub use hot_path::{BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, RecordHeader, IntentRef, OutcomeRef, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome};
+pub use detachable::{APART_VERSION, SALT_BYTES, Salt};
+pub use facts::{
+    ColumnFacts, DecisionInputs, EncodedInputs, FactsDigest, RecordedFacts, RelationFacts,
+};
+pub use hot_path::{
+    BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
+    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+};
 pub use keys::{KeyError, KeyId, PublicKey, SigningKey};
-pub use merkle::{MerkleFrontier, MerkleHash, MerkleError};
+pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
 pub use record::{
-    BindValue, BindValues, RecordBody, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, StatementEffect,
-    RecordGap, Intent, LEFT_OUT_FIELD, OpaquePart, Outcome, ProtocolKind, LakeQuery, Record, RelationUse,
-    RetentionRule, SessionClosed, SessionOpened, SessionProfile, SourceStarted, StatementProfile,
-    TextValue,
+    BindValue, BindValues, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Intent,
+    LEFT_OUT_FIELD, LakeQuery, OpaquePart, Outcome, ProtocolKind, Record, RecordBody, RecordGap,
+    RelationUse, RetentionRule, SessionClosed, SessionOpened, SessionProfile, SourceStarted,
+    StatementEffect, StatementProfile, TextValue,
 };
 pub use retirement::{Retirement, SignedRetirement};
-pub use bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 pub use signed::{SignableContent, SignatureError, Signed};
-pub use stream_names::{LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name};
+pub use stream_names::{
+    LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
+};

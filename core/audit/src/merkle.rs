@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use crate::detachable::hashed;
 use crate::chain::sha256;
+use crate::detachable::hashed;
 
 const LEAF_PREFIX: &[u8] = &[0];
 const NODE_PREFIX: &[u8] = &[1];
@@ -377,7 +377,10 @@ mod tests {
         let mut frontier = MerkleFrontier::default();
         leaves(5).into_iter().for_each(|leaf| frontier.push(leaf));
         let bytes = frontier.to_bytes();
-        assert_eq!(MerkleFrontier::from_bytes(&bytes[..bytes.len() - 1]), Err(MerkleError::Frontier));
+        assert_eq!(
+            MerkleFrontier::from_bytes(&bytes[..bytes.len() - 1]),
+            Err(MerkleError::Frontier)
+        );
         assert_eq!(MerkleFrontier::from_bytes(&bytes[..40]), Err(MerkleError::Frontier));
     }
 }

@@ -7,8 +7,8 @@ use writ_model::{
     StatementKind, Tag, Timestamp,
 };
 
-use crate::facts::{DecisionInputs, RecordedFacts};
 use crate::bypass_detection::{ServerRoles, ServerSessions};
+use crate::facts::{DecisionInputs, RecordedFacts};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.

@@ -3,17 +3,19 @@
 use proptest::prelude::*;
 use writ_model::Timestamp;
 
-use crate::detachable;
 use crate::chain::{ChainState, ChainedRecordRef};
-use crate::codec::{DecodeError, CanonicalReader, put_number};
+use crate::codec::{CanonicalReader, DecodeError, put_number};
 use crate::facts::EncodedInputs;
 use crate::fixtures::{
     facts, inputs, intent, record, server_roles, server_sessions, session_profile,
     statement_profile,
 };
-use crate::hot_path::{BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, RecordHeader, IntentRef, OutcomeRef, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome};
-use crate::merkle;
+use crate::hot_path::{
+    BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
+    RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+};
 use crate::record::*;
+use crate::{detachable, merkle};
 
 proptest! {
     #[test]

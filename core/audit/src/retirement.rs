@@ -4,7 +4,7 @@
 use writ_model::Timestamp;
 
 use crate::checkpoint::SourceHead;
-use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_list, take_list};
+use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError, put_list, take_list};
 use crate::keys::SigningKey;
 use crate::signed::{SignableContent, Signed};
 

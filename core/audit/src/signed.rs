@@ -1,6 +1,6 @@
 //! The envelope for values that a lake signs: canonical bytes, key id and signature.
 
-use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_blob};
+use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError, put_blob};
 use crate::keys::{KeyId, PublicKey, SigningKey};
 
 /// A signable value with a canonical encoding. The encoding starts with a prefix unique to the

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use writ_model::ColumnRef;
 
+use crate::detectors::{checksums, dates, formats, person_names, phones};
 use crate::tags::DataCategory;
-use crate::{ColumnSample, ColumnFinding, embedded, encoded, name_hints, numbers};
-use crate::detectors::{checksums, dates, person_names, phones, formats};
+use crate::{ColumnFinding, ColumnSample, embedded, encoded, name_hints, numbers};
 
 /// The number of bytes of a value that are examined. The rest is ignored.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
@@ -204,7 +204,12 @@ fn named(kind: DataCategory, confidence: u8) -> ColumnAssessment {
     is(kind, confidence, "suggested by the column name")
 }
 
-pub(crate) fn valued(kind: DataCategory, percent: usize, what: &str, hint: Option<DataCategory>) -> ColumnAssessment {
+pub(crate) fn valued(
+    kind: DataCategory,
+    percent: usize,
+    what: &str,
+    hint: Option<DataCategory>,
+) -> ColumnAssessment {
     let bonus = if hint == Some(kind) { 5 } else { 0 };
     let confidence = u8::try_from(percent.min(94)).unwrap_or(94) + bonus;
     ColumnAssessment::Is(kind, confidence, format!("{percent} % of the sampled values {what}"))
@@ -214,7 +219,9 @@ fn text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> ColumnAssess
     if values.is_empty() {
         return match hint {
             Some(kind) => named(kind, 75),
-            None if name_hints::harmless(name) => ColumnAssessment::Harmless(50, "the column name suggests nothing sensitive"),
+            None if name_hints::harmless(name) => {
+                ColumnAssessment::Harmless(50, "the column name suggests nothing sensitive")
+            }
             None => ColumnAssessment::Unsure("no values were sampled"),
         };
     }
@@ -245,7 +252,12 @@ fn by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessm
         (DataCategory::Address, formats::street, 60, "are postal addresses"),
         (DataCategory::Diagnosis, formats::icd_10, CHECKED_PERCENT, "are diagnosis codes"),
         (DataCategory::Password, formats::chosen_password, 70, "are plaintext passwords"),
-        (DataCategory::BankAccount, checksums::aba_routing, CHECKED_PERCENT, "are bank routing numbers"),
+        (
+            DataCategory::BankAccount,
+            checksums::aba_routing,
+            CHECKED_PERCENT,
+            "are bank routing numbers",
+        ),
         (DataCategory::Key, formats::random_token, CHECKED_PERCENT, "are long random tokens"),
         (DataCategory::HealthRecord, formats::blood_group, CHECKED_PERCENT, "are blood groups"),
     ];
@@ -262,7 +274,10 @@ fn by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessm
         let weak = what != SSNS
             && matches!(
                 kind,
-                DataCategory::Diagnosis | DataCategory::HealthRecord | DataCategory::BankAccount | DataCategory::NationalId
+                DataCategory::Diagnosis
+                    | DataCategory::HealthRecord
+                    | DataCategory::BankAccount
+                    | DataCategory::NationalId
             );
         let proven = match kind {
             DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKED_VALUES_MIN,
@@ -311,7 +326,12 @@ fn cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment
     // schemes.
     let proven = checked >= CHECKED_PERCENT && valid >= 60 && distinct >= CHECKED_VALUES_MIN;
     if proven || (hint == Some(DataCategory::Card) && valid >= NAMED_PERCENT) {
-        return Some(valued(DataCategory::Card, checked, "are card numbers with a valid checksum", hint));
+        return Some(valued(
+            DataCategory::Card,
+            checked,
+            "are card numbers with a valid checksum",
+            hint,
+        ));
     }
     None
 }
@@ -332,7 +352,9 @@ fn by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessme
         DataCategory::Email => |v| v.contains('@'),
         DataCategory::Phone => formats::phone_ish,
         DataCategory::NationalId => formats::national_id_ish,
-        DataCategory::Card => |v| checksums::card_shape(v) || (matches!(v.len(), 3 | 4) && formats::code(v)),
+        DataCategory::Card => {
+            |v| checksums::card_shape(v) || (matches!(v.len(), 3 | 4) && formats::code(v))
+        }
         DataCategory::Iban => |v| v.len() >= 15 && formats::code(v),
         DataCategory::BankAccount => |v| v.chars().filter(char::is_ascii_digit).count() >= 5,
         DataCategory::BirthDate => dates::is_date,
@@ -357,7 +379,8 @@ fn by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessme
     let found = percent(values, fits);
     (found >= NAMED_PERCENT).then(|| {
         let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
-        let reason = format!("suggested by the column name, and {found} % of the sampled values match");
+        let reason =
+            format!("suggested by the column name, and {found} % of the sampled values match");
         ColumnAssessment::Is(kind, confidence, reason)
     })
 }
@@ -370,7 +393,11 @@ fn hidden(values: &[&str]) -> Option<ColumnAssessment> {
     let found: BTreeSet<DataCategory> =
         values.iter().filter(in_text).filter_map(|v| embedded::find(v)).collect();
     if found.contains(&DataCategory::Key) || values.iter().any(|v| formats::known_key(v)) {
-        return Some(is(DataCategory::Key, 85, "a sampled value contains a password, a key or a token"));
+        return Some(is(
+            DataCategory::Key,
+            85,
+            "a sampled value contains a password, a key or a token",
+        ));
     }
     // A single match could be a part number.
     let called = values.iter().filter(|v| formats::phone_within(v)).count();
@@ -385,7 +412,11 @@ fn hidden(values: &[&str]) -> Option<ColumnAssessment> {
     })
 }
 
-fn names_of_people(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+fn names_of_people(
+    name: &str,
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
     if name_hints::not_people(name) {
         return None; // cities, firms and streets are named after people
     }
@@ -406,7 +437,12 @@ fn names_of_people(name: &str, hint: Option<DataCategory>, values: &[&str]) -> O
     }
     let east_asian = percent(&distinct, person_names::east_asian_name);
     if east_asian >= 60 {
-        return Some(valued(DataCategory::Name, east_asian, "have the form of a person's name", hint));
+        return Some(valued(
+            DataCategory::Name,
+            east_asian,
+            "have the form of a person's name",
+            hint,
+        ));
     }
     let single = percent(&distinct, person_names::name_word);
     (single >= 50).then(|| valued(DataCategory::Name, single, "are common personal names", hint))
@@ -419,8 +455,9 @@ pub(crate) fn from_a_short_list(values: &[&str]) -> bool {
 }
 
 fn nothing_found(name: &str, values: &[&str]) -> ColumnAssessment {
-    let machine =
-        |v: &str| formats::code(v) || formats::url(v) || formats::machine_word(v) || dates::is_date(v);
+    let machine = |v: &str| {
+        formats::code(v) || formats::url(v) || formats::machine_word(v) || dates::is_date(v)
+    };
     if percent(values, machine) >= MOST_PERCENT {
         return ColumnAssessment::Harmless(70, "codes, ids, dates or links");
     }
@@ -434,9 +471,13 @@ fn nothing_found(name: &str, values: &[&str]) -> ColumnAssessment {
         return ColumnAssessment::Harmless(75, "a small set of repeated values");
     }
     if name_hints::harmless(name) {
-        return ColumnAssessment::Harmless(60, "neither the column name nor the values suggest anything sensitive");
+        return ColumnAssessment::Harmless(
+            60,
+            "neither the column name nor the values suggest anything sensitive",
+        );
     }
-    let prose = name_hints::prose(name) || percent(values, |v| v.split_whitespace().count() >= 4) >= 50;
+    let prose =
+        name_hints::prose(name) || percent(values, |v| v.split_whitespace().count() >= 4) >= 50;
     if prose && values.len() >= PROSE_SAMPLES_MIN {
         return ColumnAssessment::Harmless(55, "text with no personal data in the sampled values");
     }
@@ -454,12 +495,16 @@ fn number(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     let long = percent(values, digits(6)) >= NAMED_PERCENT || values.is_empty();
     match hint {
         Some(DataCategory::Card) if fits(checksums::card_shape) => named(DataCategory::Card, 75),
-        Some(DataCategory::Card) if fits(|v| matches!(v.len(), 3 | 4)) => named(DataCategory::Card, 70),
-        Some(kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount)) if long => {
-            named(kind, 85)
+        Some(DataCategory::Card) if fits(|v| matches!(v.len(), 3 | 4)) => {
+            named(DataCategory::Card, 70)
         }
+        Some(
+            kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount),
+        ) if long => named(kind, 85),
         Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => named(kind, 80),
-        Some(kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord)) => named(kind, 70),
+        Some(
+            kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord),
+        ) => named(kind, 70),
         Some(DataCategory::Location) if fits(formats::degrees) => named(DataCategory::Location, 85),
         Some(DataCategory::Address) if fits(formats::post_code) => named(DataCategory::Address, 70),
         _ => ColumnAssessment::Harmless(85, "numbers with no sign of personal data"),
@@ -470,7 +515,9 @@ fn geometry(hint: Option<DataCategory>, type_name: &str, values: &[&str]) -> Col
     let found = percent(values, formats::position);
     match hint {
         Some(DataCategory::Location) => named(DataCategory::Location, 85),
-        _ if type_name != "point" => is(DataCategory::Location, 80, "the type holds geographic locations"),
+        _ if type_name != "point" => {
+            is(DataCategory::Location, 80, "the type holds geographic locations")
+        }
         _ if found >= MOST_PERCENT => {
             valued(DataCategory::Location, found, "could be geographic coordinates", hint)
         }
@@ -486,11 +533,18 @@ fn document(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
         return ColumnAssessment::Unsure("no values were sampled");
     }
     let keys = |v: &&&str| {
-        v.split('"').skip(1).step_by(2).any(|k| name_hints::tag(k).is_some_and(DataCategory::is_about_people))
+        v.split('"')
+            .skip(1)
+            .step_by(2)
+            .any(|k| name_hints::tag(k).is_some_and(DataCategory::is_about_people))
     };
     let found = hidden(values).or_else(|| encoded::embedded(values));
     if found.is_none() && values.iter().filter(keys).count() > 0 {
-        return is(DataCategory::FreeText, 70, "a key in a sampled document suggests personal data");
+        return is(
+            DataCategory::FreeText,
+            70,
+            "a key in a sampled document suggests personal data",
+        );
     }
     found.unwrap_or(ColumnAssessment::Harmless(
         50,

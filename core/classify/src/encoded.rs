@@ -23,7 +23,13 @@ pub(crate) fn judge(values: &[&str]) -> Option<ColumnAssessment> {
     }
     let is_text = |value: &str| decoded(value).any(|bytes| is_text(&bytes));
     (percent(values, is_text) >= ENCODED_PERCENT)
-        .then(|| ColumnAssessment::Is(DataCategory::Unclassified, 70, "the values are encoded text".to_owned()))
+        .then(|| {
+            ColumnAssessment::Is(
+                DataCategory::Unclassified,
+                70,
+                "the values are encoded text".to_owned(),
+            )
+        })
         .or_else(|| embedded(values))
 }
 
@@ -43,7 +49,11 @@ pub(crate) fn is_undecodable(value: &str) -> bool {
 }
 
 fn sensitive() -> ColumnAssessment {
-    ColumnAssessment::Is(DataCategory::FreeText, 80, "an encoded value contains personal data or a secret".to_owned())
+    ColumnAssessment::Is(
+        DataCategory::FreeText,
+        80,
+        "an encoded value contains personal data or a secret".to_owned(),
+    )
 }
 
 fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {

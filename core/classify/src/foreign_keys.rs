@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::config::ColumnClassification;
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, ColumnRef, Relation, Tag};
 
 use crate::tags::DataCategory;
@@ -40,7 +40,9 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
 /// Returns the pairs of referencing and referenced columns of a foreign key.
 fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
     let tables = (catalog.relation_by_oid(key.relation), catalog.relation_by_oid(key.referenced));
-    let (RelationConstraintKind::Foreign, (Some(from), Some(to))) = (key.kind, tables) else { return Vec::new() };
+    let (RelationConstraintKind::Foreign, (Some(from), Some(to))) = (key.kind, tables) else {
+        return Vec::new();
+    };
     let named = |relation: &Relation, number: i16| {
         let column = relation.columns.iter().find(|column| column.number == number)?;
         Some(ColumnRef {

@@ -6,25 +6,24 @@
 //!
 //! [`Scanner`] finds individual sensitive values in text. It is fast enough for streaming results.
 
-mod detectors;
 mod column;
-mod table_context;
+mod detectors;
 mod embedded;
 mod encoded;
-mod name_hints;
 mod foreign_keys;
+mod name_hints;
 mod numbers;
 mod scan;
 mod table;
+mod table_context;
 mod tags;
 
 pub use column::classify;
-pub use foreign_keys::follow_keys;
 pub use detectors::person_names::names_of_people;
-pub use scan::{ScanMatches, ScanMatch, Scanner};
+pub use foreign_keys::follow_keys;
+pub use scan::{ScanMatch, ScanMatches, Scanner};
 pub use table::classify_table;
 pub use tags::DataCategory;
-
 use writ_model::{ColumnRef, Tag};
 
 /// The metadata and sampled values of one column.

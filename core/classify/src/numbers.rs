@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::column::{ColumnAssessment, percent, valued};
+use crate::detectors::{checksums, formats, national_ids};
 use crate::tags::DataCategory;
-use crate::detectors::{checksums, national_ids, formats};
 
 /// The percentage of values that must have a distinctive format.
 const FORM_PERCENT: usize = 80;
@@ -34,7 +34,10 @@ pub(crate) fn identities(hint: Option<DataCategory>, values: &[&str]) -> Option<
 }
 
 /// Detects identity numbers in a numeric column, which drops leading zeros.
-pub(crate) fn identity_numbers(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+pub(crate) fn identity_numbers(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
     let named = hint == Some(DataCategory::NationalId);
     if !named && distinct(values) < CHANCE_VALUES_MIN {
         return None;
@@ -43,7 +46,11 @@ pub(crate) fn identity_numbers(hint: Option<DataCategory>, values: &[&str]) -> O
         .map(|(scheme, found)| told(scheme, found, hint))
 }
 
-fn told(scheme: &national_ids::IdentityScheme, found: usize, hint: Option<DataCategory>) -> ColumnAssessment {
+fn told(
+    scheme: &national_ids::IdentityScheme,
+    found: usize,
+    hint: Option<DataCategory>,
+) -> ColumnAssessment {
     valued(DataCategory::NationalId, found, &format!("pass the check of a {}", scheme.name), hint)
 }
 
@@ -74,12 +81,19 @@ pub(crate) fn forms(hint: Option<DataCategory>, values: &[&str]) -> Option<Colum
         return Some(valued(DataCategory::Mac, found, "are MAC addresses", hint));
     }
     let found = percent(values, formats::position);
-    if found >= FORM_PERCENT && (hint == Some(DataCategory::Location) || different >= CHANCE_VALUES_MIN) {
+    if found >= FORM_PERCENT
+        && (hint == Some(DataCategory::Location) || different >= CHANCE_VALUES_MIN)
+    {
         return Some(valued(DataCategory::Location, found, "are geographic positions", hint));
     }
     let found = percent(values, checksums::nhs_number);
     if found >= HEALTH_PERCENT && proven(DataCategory::HealthRecord) {
-        return Some(valued(DataCategory::HealthRecord, found, "pass the check of NHS numbers", hint));
+        return Some(valued(
+            DataCategory::HealthRecord,
+            found,
+            "pass the check of NHS numbers",
+            hint,
+        ));
     }
     let found = percent(values, formats::bic);
     (found >= CHECKED_PERCENT && proven(DataCategory::BankAccount))

@@ -6,11 +6,10 @@ use writ_model::ColumnRef;
 use crate::column::{
     ColumnAssessment, can_be_read, finding, judge, percent, suggests_a_person, type_name, values,
 };
-use crate::table_context;
+use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
 use crate::tags::DataCategory;
-use crate::{ColumnSample, ColumnFinding, name_hints};
-use crate::detectors::{dates, person_names};
+use crate::{ColumnFinding, ColumnSample, name_hints, table_context};
 
 /// The minimum number of values for a sample to be representative.
 const JUDGED_VALUES_MIN: usize = 100;
@@ -22,7 +21,8 @@ const FEW_VALUES_PERCENT: u8 = 60;
 /// personal data, and harmless otherwise.
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
-    let judged: Vec<(&ColumnSample, ColumnAssessment)> = samples.iter().map(|s| (s, judge(s))).collect();
+    let judged: Vec<(&ColumnSample, ColumnAssessment)> =
+        samples.iter().map(|s| (s, judge(s))).collect();
     let personal = judged.iter().any(|(s, j)| {
         matches!(j, ColumnAssessment::Is(kind, ..) if kind.is_about_people()) || names_a_person(s)
     });
@@ -30,11 +30,14 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
         ColumnAssessment::Is(kind, ..) => Some(*kind),
         _ => None,
     };
-    let table = TableContext { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
+    let table =
+        TableContext { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
     let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
         let found = decide(sample, judged, personal);
-        let is_open =
-            found.tag.as_ref().is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
+        let is_open = found
+            .tag
+            .as_ref()
+            .is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
         match is_open.then(|| table_context::category(sample, &table)).flatten() {
             Some((kind, reason)) => finding(&sample.column, Some(kind), 70, reason.to_owned()),
             None => found,
@@ -49,16 +52,20 @@ fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> Co
     let name_says = if few { suggests_a_person(sample) } else { None };
     match judged {
         ColumnAssessment::Is(DataCategory::Location, ..) if !personal && is_shared(sample) => {
-            let reason = "locations shared by many rows, in a table without personal data".to_owned();
+            let reason =
+                "locations shared by many rows, in a table without personal data".to_owned();
             finding(column, None, 70, reason)
         }
-        ColumnAssessment::Is(kind, confidence, reason) => finding(column, Some(kind), confidence, reason),
+        ColumnAssessment::Is(kind, confidence, reason) => {
+            finding(column, Some(kind), confidence, reason)
+        }
         ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if names_a_person(sample) => {
             let reason = "a name in a table of people".to_owned();
             finding(column, Some(DataCategory::Name), 75, reason)
         }
         ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if name_says.is_some() => {
-            let reason = "suggested by the column name, with too few values to rule it out".to_owned();
+            let reason =
+                "suggested by the column name, with too few values to rule it out".to_owned();
             finding(column, name_says, FEW_VALUES_PERCENT, reason)
         }
         ColumnAssessment::Harmless(..) if is_pay(sample) => {
@@ -66,7 +73,8 @@ fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> Co
             finding(column, Some(DataCategory::Salary), 70, reason)
         }
         ColumnAssessment::Harmless(..) if personal && birthdays(sample) => {
-            let reason = "dates distributed like birth dates, and the table has personal data".to_owned();
+            let reason =
+                "dates distributed like birth dates, and the table has personal data".to_owned();
             finding(column, Some(DataCategory::BirthDate), 65, reason)
         }
         ColumnAssessment::Harmless(confidence, reason) if few => {
@@ -79,7 +87,12 @@ fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> Co
         ColumnAssessment::Unsure(_)
             if personal && name_hints::words(&column.column).iter().any(|w| w == "city") =>
         {
-            finding(column, Some(DataCategory::Address), 60, "a city, and the table has personal data".to_owned())
+            finding(
+                column,
+                Some(DataCategory::Address),
+                60,
+                "a city, and the table has personal data".to_owned(),
+            )
         }
         ColumnAssessment::Unsure(_) if is_bookkeeping(sample) => {
             let reason = "metadata of a migration tool".to_owned();
@@ -127,8 +140,9 @@ fn names_a_person(sample: &ColumnSample) -> bool {
         && matches!(sample.type_category, 'S' | 'U')
         && name_hints::people(&sample.column.relation)
         && (values.len() < JUDGED_VALUES_MIN
-            || percent(&values, |v| person_names::whole_name_form(v) || person_names::single_name_form(v))
-                >= 50)
+            || percent(&values, |v| {
+                person_names::whole_name_form(v) || person_names::single_name_form(v)
+            }) >= 50)
 }
 
 /// Returns true if this is an amount in a payroll table. Integers could be years or keys, so they

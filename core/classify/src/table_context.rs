@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use crate::column::{from_a_short_list, percent, type_name, values};
+use crate::detectors::dates;
 use crate::tags::DataCategory;
 use crate::{ColumnSample, name_hints};
-use crate::detectors::dates;
 
 const GENDER: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
 const GENDERS: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
@@ -53,7 +53,10 @@ fn ends_with_any(words: &[String], list: &str) -> bool {
 
 /// Returns the category and reason for a column in which nothing was detected without the table's
 /// context.
-pub(crate) fn category(sample: &ColumnSample, table: &TableContext) -> Option<(DataCategory, &'static str)> {
+pub(crate) fn category(
+    sample: &ColumnSample,
+    table: &TableContext,
+) -> Option<(DataCategory, &'static str)> {
     let (name, relation) =
         (name_hints::words(&sample.column.column), name_hints::words(&sample.column.relation));
     let values = values(sample);
@@ -75,7 +78,10 @@ pub(crate) fn category(sample: &ColumnSample, table: &TableContext) -> Option<(D
     } else if is_condition(sample, &name, &values) {
         Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
     } else if table.is_personal && is_unknown_code(sample, &name, &values) {
-        Some((DataCategory::Unclassified, "unrecognized fixed-length codes, and the table has personal data"))
+        Some((
+            DataCategory::Unclassified,
+            "unrecognized fixed-length codes, and the table has personal data",
+        ))
     } else {
         None
     }

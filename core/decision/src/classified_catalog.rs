@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
+use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 
 use crate::recent_renames::RecentRenames;
 use crate::sensitivity::{KnownColumns, of_work};

@@ -5,20 +5,22 @@
 //! explains decisions also calls [`DecisionRequest::decide`], or [`PolicyContext::decide`] if only the facts in an
 //! audit record are available.
 
-mod limit_checks;
 mod classified_catalog;
-mod recent_renames;
 mod labels;
+mod limit_checks;
 pub mod override_bindings;
-mod undefined_objects;
+mod recent_renames;
 mod renames;
 mod request;
 pub mod restricted;
 mod roles;
 pub mod sensitivity;
+mod undefined_objects;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
-pub use recent_renames::{RecentRenames, REMEMBERED};
 pub use labels::is_label_only;
-pub use request::{PolicyContext, DecisionOutcome, MaskingEffect, DecisionRequest, refusal, unknown};
+pub use recent_renames::{REMEMBERED, RecentRenames};
+pub use request::{
+    DecisionOutcome, DecisionRequest, MaskingEffect, PolicyContext, refusal, unknown,
+};
 pub use roles::{SessionRules, connect, role_of};

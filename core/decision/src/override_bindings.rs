@@ -73,8 +73,9 @@ impl OverrideBindings {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use writ_model::{Column, Relation, RelationKind, Tag};
+
+    use super::*;
 
     fn catalog(oid: u32, columns: &[(i16, &str)]) -> Catalog {
         let column = |(number, name): &(i16, &str)| Column {

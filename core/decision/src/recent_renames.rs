@@ -32,7 +32,8 @@ impl RecentRenames {
     #[must_use]
     pub fn after(before: ClassifiedCatalog<'_>, now: &Catalog, at: Timestamp) -> Self {
         let is_recent = |former: &&FormerRelation| at.since(former.until) <= REMEMBERED;
-        let mut all: Vec<FormerRelation> = before.former.0.iter().filter(is_recent).cloned().collect();
+        let mut all: Vec<FormerRelation> =
+            before.former.0.iter().filter(is_recent).cloned().collect();
         let gone = |relation: &&Relation| {
             !relation.is_system()
                 && now.relation(&relation.schema, &relation.name).is_none_or(|other| {

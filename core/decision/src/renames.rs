@@ -7,7 +7,7 @@ use writ_policy::{ColumnSensitivity, RequestContext};
 
 use crate::classified_catalog::masks;
 use crate::recent_renames::REMEMBERED;
-use crate::request::{PolicyContext, DecisionRequest};
+use crate::request::{DecisionRequest, PolicyContext};
 
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.

@@ -7,12 +7,12 @@ use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Decision, Denial, Epoch, Limits, OpaqueReason, RuleId,
     StatementFacts, StatementKind, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
-use writ_sql::{Analysis, NameContext, QualifiedSql, Rewrite, MaskWriteBack};
+use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+use writ_sql::{Analysis, MaskWriteBack, NameContext, QualifiedSql, Rewrite};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{limit_checks, labels, undefined_objects};
+use crate::{labels, limit_checks, undefined_objects};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
@@ -218,8 +218,8 @@ impl PolicyContext<'_> {
             return decision;
         }
         let refusal = roles::refusal(self.session.role, role, facts);
-        let refusal =
-            refusal.or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only));
+        let refusal = refusal
+            .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only));
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);

@@ -4,7 +4,7 @@ use writ_model::config::Database;
 use writ_model::label::LabelText;
 use writ_model::role::{RoleAssignment, acts_as};
 use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict};
-use writ_policy::{Policies, RequestContext, PolicySubject};
+use writ_policy::{Policies, PolicySubject, RequestContext};
 
 /// The rule ID reported when a statement could change the session's role.
 const ROLE_RULE: &str = "mapped-role";

@@ -377,8 +377,9 @@ fn sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnS
 
 #[cfg(test)]
 mod tests {
+    use writ_model::implicit_code::{ColumnDependency, ImplicitCode};
+
     use super::*;
-    use writ_model::implicit_code::{ImplicitCode, ColumnDependency};
 
     fn table(name: &str, columns: &[(&str, char)]) -> Relation {
         Relation {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
-use writ_audit::{Checkpoint, MerkleHash, KeyId};
+use writ_audit::{Checkpoint, KeyId, MerkleHash};
 
 use crate::record_line::parse_hash;
 

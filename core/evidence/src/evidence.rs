@@ -12,16 +12,14 @@ use crate::checks::{
 };
 use crate::derivations::DERIVATIONS;
 use crate::details::{self, ItemDetail};
-use crate::fedramp;
 use crate::fold::{DailyResult, FoldOutput, RecordCounts};
 use crate::framework::Framework;
 use crate::moment::Moment;
 use crate::options::ExportOptions;
-use crate::oscal;
 use crate::pack::ManifestEntry;
 use crate::redaction::RedactedKind;
-use crate::report;
 use crate::tables::{PopulationTables, SHAPES, ServerDay, load_sql};
+use crate::{fedramp, oscal, report};
 
 /// The file with machine-readable results.
 pub const RESULTS: &str = "results.json";

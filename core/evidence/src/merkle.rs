@@ -143,8 +143,9 @@ impl OmittedRecords {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use writ_audit::merkle::{leaf, root, verify_inclusion};
+
+    use super::*;
 
     #[test]
     fn what_is_hidden_changes_no_root_and_no_proof() {

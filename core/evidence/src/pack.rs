@@ -8,7 +8,9 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_audit::merkle::leaf;
-use writ_audit::{DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable};
+use writ_audit::{
+    DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable,
+};
 
 use crate::checkpoints::CheckpointRange;
 use crate::evidence::Evidence;

@@ -2,7 +2,7 @@
 //! requested. A redacted record keeps its original leaf hash, and the report counts such records.
 
 use serde_json::Value;
-use writ_audit::{RecordBody, ControlEvent, Record};
+use writ_audit::{ControlEvent, Record, RecordBody};
 
 /// The fields with a database's address and login.
 const PLACE: &[&str] = &[
@@ -90,7 +90,9 @@ pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
                 strip(event, TEXTS);
             }
         }
-        RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => left = record.without_quotes(),
+        RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {
+            left = record.without_quotes()
+        }
         RecordBody::Intent(_)
         | RecordBody::Question(_)
         | RecordBody::SourceStarted(_)

@@ -329,7 +329,10 @@ impl EdgeConfig {
 }
 
 /// Resolves `id` and its delegation chain in `principals`; every one of them must be enabled.
-pub fn resolve_actor(principals: &dyn PrincipalLookup, id: &PrincipalId) -> Result<Actor, ActorError> {
+pub fn resolve_actor(
+    principals: &dyn PrincipalLookup,
+    id: &PrincipalId,
+) -> Result<Actor, ActorError> {
     let find = |id: &PrincipalId| {
         let found = principals.principal(id).ok_or_else(|| ActorError::Unknown(id.clone()))?;
         if found.disabled {

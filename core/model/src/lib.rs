@@ -3,15 +3,14 @@
 //!
 //! The crate is pure. It does no I/O and uses no clock or randomness.
 
-pub mod pre_approval;
 pub mod approval;
-pub mod implicit_code;
 pub mod catalog;
 pub mod config;
 pub mod credential;
 pub mod decision;
 pub mod facts;
 pub mod ids;
+pub mod implicit_code;
 pub mod label;
 pub mod limits;
 pub mod lineage;
@@ -19,6 +18,7 @@ pub mod login;
 pub mod mask;
 mod mask_kind;
 pub mod password;
+pub mod pre_approval;
 pub mod principal;
 pub mod role;
 pub mod secret;
@@ -26,8 +26,7 @@ pub mod server;
 pub mod sqlstate;
 pub mod time;
 
-pub use approval::{BasisDigest, GrantBinding, BindingDigest, JointDigest};
-pub use implicit_code::ImplicitCode;
+pub use approval::{BasisDigest, BindingDigest, GrantBinding, JointDigest};
 pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
 pub use decision::{Decision, Denial, HoldTerms, Verdict};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
@@ -35,7 +34,8 @@ pub use ids::{
     ApprovalId, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
     PrincipalId, PrincipalKind, RuleId, SessionId, StatementId, Tag,
 };
-pub use limits::{LeakLimit, Budget, UsageCounter, Limits, BudgetWindow, Usage};
+pub use implicit_code::ImplicitCode;
+pub use limits::{Budget, BudgetWindow, LeakLimit, Limits, Usage, UsageCounter};
 pub use lineage::Lineage;
 pub use mask::{ColumnMasks, MaskKind};
 pub use principal::{Actor, Principal};

@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::DurationMs;
 

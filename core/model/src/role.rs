@@ -63,13 +63,19 @@ impl FromStr for RoleRule {
         let (whom, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
         let whom = match whom.strip_prefix(GROUP) {
             _ if whom == ANYONE => RoleRuleSubject::Anyone,
-            Some(group) => RoleRuleSubject::Group(group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
-            None => RoleRuleSubject::Principal(whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
+            Some(group) => RoleRuleSubject::Group(
+                group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
+            ),
+            None => RoleRuleSubject::Principal(
+                whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
+            ),
         };
         // PostgreSQL reserves `none` to mean no role.
         let named = !role.is_empty() && role.len() <= ROLE_BYTES_MAX && !role.contains('\0');
         if !named || role.eq_ignore_ascii_case("none") {
-            return Err(wrong(format!("does not name a valid role of 1 to {ROLE_BYTES_MAX} bytes")));
+            return Err(wrong(format!(
+                "does not name a valid role of 1 to {ROLE_BYTES_MAX} bytes"
+            )));
         }
         Ok(Self { whom, role: role.to_owned() })
     }
@@ -110,7 +116,8 @@ pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<'a> {
         return RoleAssignment::Login;
     }
     let named = |who: &Principal| {
-        let by_id = rules.iter().find(|rule| rule.whom == RoleRuleSubject::Principal(who.id.clone()));
+        let by_id =
+            rules.iter().find(|rule| rule.whom == RoleRuleSubject::Principal(who.id.clone()));
         by_id.or_else(|| {
             rules
                 .iter()

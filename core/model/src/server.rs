@@ -31,7 +31,8 @@ impl ServerAddress {
     fn parse(text: &str, port: u16) -> Result<Self, String> {
         let (host, own_port) = match text.strip_prefix('[') {
             Some(rest) => {
-                let (host, rest) = rest.split_once(']').ok_or(format!("`{text}` is missing a closing ]"))?;
+                let (host, rest) =
+                    rest.split_once(']').ok_or(format!("`{text}` is missing a closing ]"))?;
                 (host, rest.strip_prefix(':').or((!rest.is_empty()).then_some(rest)))
             }
             // More than one colon: an IPv6 address without a port.
@@ -42,7 +43,9 @@ impl ServerAddress {
         };
         let port = match own_port {
             None => port,
-            Some(own) => own.parse().map_err(|_| format!("`{own}` in `{text}` is not a valid port"))?,
+            Some(own) => {
+                own.parse().map_err(|_| format!("`{own}` in `{text}` is not a valid port"))?
+            }
         };
         if host.is_empty() || port == 0 {
             return Err(format!("`{text}` lacks a host or a port"));
@@ -136,10 +139,14 @@ impl Database {
     /// separated by commas and may have their own port.
     pub fn servers(&self) -> Result<Vec<ServerAddress>, String> {
         let parts = self.host.split(',').map(str::trim);
-        let servers: Result<Vec<_>, _> = parts.map(|part| ServerAddress::parse(part, self.port)).collect();
+        let servers: Result<Vec<_>, _> =
+            parts.map(|part| ServerAddress::parse(part, self.port)).collect();
         let servers = servers?;
         if servers.len() > SERVERS_MAX {
-            return Err(format!("{} servers are listed, but the maximum is {SERVERS_MAX}", servers.len()));
+            return Err(format!(
+                "{} servers are listed, but the maximum is {SERVERS_MAX}",
+                servers.len()
+            ));
         }
         Ok(servers)
     }

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use cedar_policy::EntityUid;
 use writ_model::{OpaqueReason, PrincipalId, StatementFacts};
 
-use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::decide::{DecisionBuilder, note};
 use crate::entities::{CalledFunction, PolicySubject, function_uid};
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, errored, forbidden};
 
 /// Returns the functions to authorize. If `all` is true, harmless functions are included.

@@ -355,7 +355,10 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
         .map(|name| name.parse::<GroupName>().map_err(|e| format!("@approvers: {e}")))
         .collect::<Result<Vec<_>, _>>()?;
     if approvers.is_empty() {
-        return Err("a rule that holds statements must name its approvers; add @approvers(\"GROUP\")".to_owned());
+        return Err(
+            "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
+                .to_owned(),
+        );
     }
     let quorum = match policy.annotation("quorum") {
         None => 1,

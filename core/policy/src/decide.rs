@@ -9,13 +9,13 @@ use writ_model::{
     StatementKind, Verdict,
 };
 
-use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::calls;
-use crate::compile::{Policies, CompiledRule};
+use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ColumnSensitivity, ExtraEntities, RequestContext, PolicySubject, context, database_uid,
-    entities, principal_uid, schema_uid, table_uid,
+    BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, context,
+    database_uid, entities, principal_uid, schema_uid, table_uid,
 };
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
 
 /// The partial decision, accumulated over the authorization requests so far.
@@ -38,7 +38,8 @@ impl Policies {
     pub fn connect(&self, s: &PolicySubject<'_>, c: &RequestContext) -> Decision {
         let facts = no_statement();
         self.run(s, c, &facts, &[], |asker, principals, tally| {
-            let question = RequiredPermission::new("Connect", database_uid(s).map_err(|e| broken(&e))?);
+            let question =
+                RequiredPermission::new("Connect", database_uid(s).map_err(|e| broken(&e))?);
             for (id, principal) in principals {
                 tally.asked = Some(id.clone());
                 require(asker, principal, &question, &facts, tally)?;
@@ -83,7 +84,11 @@ impl Policies {
         c: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
-        ask: impl FnOnce(&PolicyEvaluator<'_>, &[(PrincipalId, EntityUid)], &mut DecisionBuilder) -> CheckResult,
+        ask: impl FnOnce(
+            &PolicyEvaluator<'_>,
+            &[(PrincipalId, EntityUid)],
+            &mut DecisionBuilder,
+        ) -> CheckResult,
     ) -> Decision {
         let mut tally = DecisionBuilder { strict: facts.is_strict(), ..DecisionBuilder::default() };
         let outcome =
@@ -120,8 +125,11 @@ impl Policies {
         let below = facts.reads.iter().filter(|read| read.through_view);
         let through_views: Vec<_> =
             below.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
-        let others =
-            ExtraEntities { schemas: &schemas, functions: &functions, through_views: &through_views };
+        let others = ExtraEntities {
+            schemas: &schemas,
+            functions: &functions,
+            through_views: &through_views,
+        };
         Ok(PolicyEvaluator {
             policies: self,
             entities: entities(s, &tables, &[], &others)?,
@@ -132,7 +140,9 @@ impl Policies {
 }
 
 /// Returns the connected principal and its delegation chain.
-pub(crate) fn principals(s: &PolicySubject<'_>) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
+pub(crate) fn principals(
+    s: &PolicySubject<'_>,
+) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
     let all = std::iter::once(&s.actor.principal).chain(&s.actor.chain);
     all.map(|principal| Ok((principal.id.clone(), principal_uid(principal)?))).collect()
 }
@@ -164,7 +174,10 @@ impl RequiredPermission {
 
 /// Returns the permissions that the statement needs, ordered so that the first denial is the most
 /// informative.
-fn questions(s: &PolicySubject<'_>, facts: &StatementFacts) -> Result<Vec<RequiredPermission>, BuildError> {
+fn questions(
+    s: &PolicySubject<'_>,
+    facts: &StatementFacts,
+) -> Result<Vec<RequiredPermission>, BuildError> {
     use StatementKind as K;
     let database = database_uid(s)?;
     let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
@@ -219,7 +232,10 @@ fn questions(s: &PolicySubject<'_>, facts: &StatementFacts) -> Result<Vec<Requir
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
 /// database if it uses no table or defines objects.
-fn without_approval(s: &PolicySubject<'_>, facts: &StatementFacts) -> Result<Vec<RequiredPermission>, BuildError> {
+fn without_approval(
+    s: &PolicySubject<'_>,
+    facts: &StatementFacts,
+) -> Result<Vec<RequiredPermission>, BuildError> {
     let mut found = BTreeMap::new();
     for table in facts.reads.iter().chain(&facts.writes) {
         let unless_forbidden =
@@ -279,7 +295,9 @@ fn approval(
         AuthorizationResult::No(rules) if rules.is_empty() => {
             Err(closed(action, resource.id().unescaped(), facts))
         }
-        AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => Err(forbidden(&rules)),
+        AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => {
+            Err(forbidden(&rules))
+        }
         AuthorizationResult::No(rules) => {
             note(&rules, tally);
             rules.iter().filter_map(|r| r.hold.as_ref()).try_for_each(|terms| merge(tally, terms))

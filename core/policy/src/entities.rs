@@ -110,7 +110,10 @@ pub(crate) fn schema_uid(s: &PolicySubject<'_>, schema: &str) -> Result<EntityUi
     uid("Schema", &path(&[s.database.name.as_str(), schema]))
 }
 
-pub(crate) fn function_uid(s: &PolicySubject<'_>, f: &CalledFunction) -> Result<EntityUid, BuildError> {
+pub(crate) fn function_uid(
+    s: &PolicySubject<'_>,
+    f: &CalledFunction,
+) -> Result<EntityUid, BuildError> {
     uid("Function", &path(&[s.database.name.as_str(), &f.schema, &f.name]))
 }
 

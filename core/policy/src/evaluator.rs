@@ -3,7 +3,7 @@
 use cedar_policy::{Authorizer, Context, Decision as Cedar, Entities, EntityUid, Request};
 use writ_model::RuleId;
 
-use crate::compile::{Policies, CompiledRule};
+use crate::compile::{CompiledRule, Policies};
 use crate::depth;
 use crate::entities::{BuildError, uid};
 

@@ -13,7 +13,8 @@ pub(crate) type PolicyDenial = (BTreeSet<RuleId>, Denial);
 
 pub(crate) fn forbidden(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
-    let first = |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
+    let first =
+        |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
     let denial = Denial {
         reason: first(|r| r.reason.as_ref()).unwrap_or_else(|| "a policy forbids it".to_owned()),
         next_step: first(|r| r.next_step.as_ref())
@@ -99,9 +100,7 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
             "leave the masked columns out and select rows by other columns, or ask someone with unmasked access",
         ),
         OpaqueReason::Oracle(_) => (
-            format!(
-                "the constraint {detail} would reveal whether a masked value exists"
-            ),
+            format!("the constraint {detail} would reveal whether a masked value exists"),
             "leave the columns of that constraint out, ask a person to run it, or ask an administrator for unmasked \
              access to them",
         ),

@@ -4,19 +4,19 @@
 //! Evaluation is pure and total. An evaluation error is a denial (C5), and anything that no rule
 //! permits is denied.
 
-mod evaluator;
 mod calls;
 mod compile;
 mod decide;
 mod depth;
 mod entities;
+mod evaluator;
 mod explain;
 mod limits;
 mod masks;
 
 pub use compile::{Policies, PolicyError, PolicyProblem, default_pack};
 pub use depth::DEPTH_MAX;
-pub use entities::{ColumnSensitivity, RequestContext, PolicySubject};
+pub use entities::{ColumnSensitivity, PolicySubject, RequestContext};
 pub use writ_model::config::PolicyFile;
 
 /// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file

@@ -1,7 +1,7 @@
 //! Parses and validates the limit annotations of `permit` rules.
 
 use cedar_policy::{ActionConstraint, Effect, EntityUid, Policy};
-use writ_model::{LeakLimit, Budget, Limits, PrincipalId, RuleId, BudgetWindow};
+use writ_model::{Budget, BudgetWindow, LeakLimit, Limits, PrincipalId, RuleId};
 
 use crate::compile::UNMASKED;
 
@@ -58,9 +58,11 @@ impl RuleLimits {
             None => false,
             Some("read_only") if covers(policy, "Connect") => true,
             Some("read_only") => {
-                return Err("@access_mode applies to a whole session; write it on a rule that permits \
+                return Err(
+                    "@access_mode applies to a whole session; write it on a rule that permits \
                             Action::\"Connect\""
-                    .to_owned());
+                        .to_owned(),
+                );
             }
             Some(other) => {
                 return Err(format!("@access_mode(\"{other}\") is not known; write \"read_only\""));

@@ -6,12 +6,12 @@ use cedar_policy::{Authorizer, EntityUid};
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 
-use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::compile::{MATCH, Policies, UNMASKED};
 use crate::decide::{no_statement, principals};
 use crate::entities::{
-    ColumnSensitivity, ExtraEntities, RequestContext, PolicySubject, column_uid, context, entities,
+    ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid, context, entities,
 };
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, errored};
 
 impl Policies {

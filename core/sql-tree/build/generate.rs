@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 
-use crate::fields::{FieldSpec, ParserSchema, NodeSpec, FieldKind};
+use crate::fields::{FieldKind, FieldSpec, NodeSpec, ParserSchema};
 
 /// Field names that are Rust keywords.
 const KEYWORDS: &[&str] = &["type", "override", "ref", "match", "final", "move", "loop", "where"];

@@ -45,13 +45,14 @@ type Converter = unsafe fn(*const c::Node, &mut Slot) -> Result<(), Odd>;
 
 #[allow(clippy::all, clippy::undocumented_unsafe_blocks, unused_unsafe, dead_code)]
 mod generated {
-    use super::{Converter, Level, Odd, Slot, convert_string, letter, list, pointer, text};
+    use pg_query::{NodeEnum, protobuf as pb};
+
     use super::{
-        node_a_const, node_bit_string, node_boolean, node_float, node_int_list, node_integer,
-        node_list, node_oid_list, node_string,
+        Converter, Level, Odd, Slot, convert_string, letter, list, node_a_const, node_bit_string,
+        node_boolean, node_float, node_int_list, node_integer, node_list, node_oid_list,
+        node_string, pointer, text,
     };
     use crate::c;
-    use pg_query::{NodeEnum, protobuf as pb};
 
     include!(concat!(env!("OUT_DIR"), "/convert.rs"));
 

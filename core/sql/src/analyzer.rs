@@ -10,19 +10,19 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind};
 
-use crate::statements::dml::all_columns;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
-use crate::statements::write_extent::WriteExtents;
 use crate::ddl::ddl_over_masked::DataRetention;
 use crate::masking::mask_write_back::MaskWriteBack;
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::statements::on_conflict::ProposedRows;
-use crate::resolve::overlay::{CreatedRelations, CatalogOverlay};
-use crate::resolve::scope::{RangeEntry, QueryLevel, SYSTEM_COLUMNS, RangeSource, family};
-use crate::sql_text::splice::Splice;
-use crate::routines::{implicit_code, function_bodies};
-use crate::syntax_tree::parse;
+use crate::resolve::overlay::{CatalogOverlay, CreatedRelations};
 use crate::resolve::qualify;
+use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource, SYSTEM_COLUMNS, family};
+use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::routines::{function_bodies, implicit_code};
+use crate::sql_text::splice::Splice;
+use crate::statements::dml::all_columns;
+use crate::statements::on_conflict::ProposedRows;
+use crate::statements::write_extent::WriteExtents;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
 use crate::system_catalogs;
 
 /// The maximum depth of nested views that is followed.
@@ -124,7 +124,11 @@ pub(crate) struct Analyzer<'a> {
 }
 
 impl<'a> Analyzer<'a> {
-    pub(crate) fn new(catalog: CatalogOverlay<'a>, names: &'a NameContext, masks: Option<&'a ColumnMasks>) -> Self {
+    pub(crate) fn new(
+        catalog: CatalogOverlay<'a>,
+        names: &'a NameContext,
+        masks: Option<&'a ColumnMasks>,
+    ) -> Self {
         Self {
             catalog,
             names: Cow::Borrowed(names),
@@ -271,7 +275,8 @@ impl<'a> Analyzer<'a> {
         self.settle_name(relation, found);
         let made = self.made(schema, name).is_some();
         let gone = self.temporary_gone && found == ResolvedRelation::Temporary && self.hides(name);
-        if moved || self.definitions_changed || gone || (made && found != ResolvedRelation::Unknown) {
+        if moved || self.definitions_changed || gone || (made && found != ResolvedRelation::Unknown)
+        {
             self.meaning_changed(name);
         } else if found == ResolvedRelation::Unknown {
             if made {
@@ -296,7 +301,8 @@ impl<'a> Analyzer<'a> {
 
     /// Records the use of a name whose meaning an earlier statement may have changed.
     pub(crate) fn meaning_changed(&mut self, name: &str) {
-        let why = format!("{name}: an earlier statement in this query string may change its meaning");
+        let why =
+            format!("{name}: an earlier statement in this query string may change its meaning");
         self.opaque(OpaqueReason::Session(why));
     }
 

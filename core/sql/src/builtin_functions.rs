@@ -235,5 +235,9 @@ pub(crate) fn tells(catalog: CatalogOverlay<'_>, name: &str) -> FunctionDisclosu
     let is_own = |f: &&Function| is_system_schema(&f.schema) && f.oid < FIRST_USER_OID;
     let mut own = catalog.functions_named(name).filter(is_own);
     let computes = own.all(|f| f.volatility == Volatility::Immutable);
-    if computes || is_harmless(name) { FunctionDisclosure::Nothing } else { FunctionDisclosure::Unknown }
+    if computes || is_harmless(name) {
+        FunctionDisclosure::Nothing
+    } else {
+        FunctionDisclosure::Unknown
+    }
 }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use writ_model::Function;
-use writ_model::implicit_code::FunctionBody;
 use writ_model::catalog::Volatility;
+use writ_model::implicit_code::FunctionBody;
 
 use crate::builtin_functions::is_comment;
 use crate::resolve::overlay::CatalogOverlay;

@@ -10,53 +10,51 @@
 //! View definitions in the snapshot should use schema-qualified names, as `pg_get_viewdef` prints
 //! them when `search_path` is `pg_catalog`. An unqualified name is resolved only if it is unique.
 
-mod masking;
-mod routines;
-mod resolve;
-mod syntax_tree;
-mod statements;
-mod sql_text;
+mod analyzer;
+mod builtin_functions;
 mod charset;
 mod compiled_functions;
 mod ddl;
-mod builtin_functions;
 mod lineage;
-mod system_catalogs;
-mod analyzer;
+mod masking;
+mod resolve;
+mod routines;
 mod side_channels;
-
-pub use sql_text::ascii::in_ascii;
-pub use charset::{Charset, CharsetError};
-pub use routines::derived_columns::{DerivedColumn, derived_columns};
-pub use routines::fast_path::function_call_text;
-pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
-pub use masking::hmac_masks::MASK_KEY_SETTINGS;
-pub use ddl::concurrent_ddl::code_may_run;
-pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
-pub use resolve::search_path::{DefaultSearchPath, NameContext, schemas_of};
-pub use resolve::qualify::QualifiedSql;
-pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
-pub use sql_text::redact::{VALUE, without_values};
-pub use statements::settings::may_begin_with;
-pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, StatementShape, ShapeTemplate};
-pub use system_catalogs::{SystemColumn, sensitive_system_columns};
-pub use routines::trigger_writes::trigger_writes;
-pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
-pub use sql_text::normalize::{NormalizedStatement, written};
+mod sql_text;
+mod statements;
+mod syntax_tree;
+mod system_catalogs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use analyzer::Analyzer;
+pub use charset::{Charset, CharsetError};
+pub use ddl::concurrent_ddl::code_may_run;
+pub use masking::hmac_masks::MASK_KEY_SETTINGS;
+pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
 use pg_query::protobuf as pb;
+pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
+use resolve::overlay::{CatalogOverlay, RelationChangeList};
+pub use resolve::qualify::QualifiedSql;
+pub use resolve::search_path::{DefaultSearchPath, NameContext, schemas_of};
+pub use routines::derived_columns::{DerivedColumn, derived_columns};
+pub use routines::fast_path::function_call_text;
+pub use routines::trigger_writes::trigger_writes;
+pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
+pub use sql_text::ascii::in_ascii;
+pub use sql_text::normalize::{NormalizedStatement, written};
+pub use sql_text::redact::{VALUE, without_values};
+pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
+use statements::on_conflict::ProposedRows;
+pub use statements::settings::may_begin_with;
+pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
+pub use system_catalogs::{SystemColumn, sensitive_system_columns};
 use writ_model::facts::SessionEffect;
 use writ_model::mask::ColumnMask;
 use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
     StatementFacts, StatementKind,
 };
-
-use statements::on_conflict::ProposedRows;
-use resolve::overlay::{RelationChangeList, CatalogOverlay};
-use analyzer::Analyzer;
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_LEVELS: usize = 16;
@@ -135,7 +133,9 @@ pub fn readable_columns(
         let walk = Analyzer::new(catalog.into(), &names, None);
         walk.view_reaches(relation, masks) && walk.closed_store(relation, masks)
     };
-    if relation.definition.is_some() && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true) {
+    if relation.definition.is_some()
+        && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
+    {
         return Vec::new();
     }
     let masked = masks_of(catalog, masks, relation);
@@ -143,7 +143,10 @@ pub fn readable_columns(
         relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
     // These count the changes of a row, which may have been to a masked value.
     let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
-    let system = masking::system_columns::SHOWN.into_iter().chain(of_changes).filter(|_| masking::mask::has_places(relation));
+    let system = masking::system_columns::SHOWN
+        .into_iter()
+        .chain(of_changes)
+        .filter(|_| masking::mask::has_places(relation));
     open.chain(system).map(str::to_owned).collect()
 }
 
@@ -203,7 +206,8 @@ fn facts_of(
     names: &NameContext,
 ) -> Result<Option<(StatementFacts, AnalysisExtras)>, OpaqueReason> {
     if !names.standard_conforming_strings && text.contains('\\') {
-        let why = "the statement contains a backslash while standard_conforming_strings is off".to_owned();
+        let why = "the statement contains a backslash while standard_conforming_strings is off"
+            .to_owned();
         return Err(OpaqueReason::Session(why));
     }
     let mut tree = syntax_tree::parse::parse(text)?;
@@ -279,7 +283,8 @@ impl Analysis {
             // The snapshot does not have the new definitions.
             return unknown();
         }
-        let of_tree = || Ok(Some(lineage::of(&syntax_tree::parse::parse(&self.text)?, catalog, names)));
+        let of_tree =
+            || Ok(Some(lineage::of(&syntax_tree::parse::parse(&self.text)?, catalog, names)));
         syntax_tree::parse::with_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
     }
 
@@ -345,8 +350,9 @@ impl Analysis {
     /// Returns a reason for each function that reads masked columns. Policy may permit such a
     /// function by name.
     fn code_that_reads_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
-        let shows =
-            |(_, facts): &&(String, StatementFacts)| masking::mask::touched(catalog.into(), masks, facts);
+        let shows = |(_, facts): &&(String, StatementFacts)| {
+            masking::mask::touched(catalog.into(), masks, facts)
+        };
         let found = self.code_reads.iter().filter(shows);
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
     }
@@ -363,7 +369,8 @@ impl Analysis {
     /// earlier insertion was itself a probe.
     #[must_use]
     pub fn tells_of_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.offered.answers_always(catalog, masks) || masking::constraint_oracles::frees(catalog, masks, &self.facts)
+        self.offered.answers_always(catalog, masks)
+            || masking::constraint_oracles::frees(catalog, masks, &self.facts)
     }
 
     /// Returns every way in which the query string can probe masked values (E3), as reasons for
@@ -435,7 +442,8 @@ impl Analysis {
                 false => Vec::new(),
             };
             let changes = RelationChangeList::default();
-            let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
+            let mut walk =
+                Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
             walk.known_reads = Some(&self.facts.reads);
             walk_all(&mut walk, &mut tree);
             if walk.too_deep {
@@ -463,13 +471,21 @@ impl Analysis {
             }
             side_channels::quiet(&mut tree, tells, expects);
             let written_back = std::mem::take(&mut walk.kept);
-            let is_precaution = !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
-            let rewrite = match sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
-                Some(spliced) => Rewrite::Text(spliced),
-                None => Rewrite::Text(syntax_tree::parse::print(tree)?),
-            };
+            let is_precaution =
+                !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
+            let rewrite =
+                match sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
+                    Some(spliced) => Rewrite::Text(spliced),
+                    None => Rewrite::Text(syntax_tree::parse::print(tree)?),
+                };
             let defined_over = BTreeSet::new();
-            Ok(Some(RewriteOutcome { rewrite, written_back, defined_over, is_precaution, computed_on }))
+            Ok(Some(RewriteOutcome {
+                rewrite,
+                written_back,
+                defined_over,
+                is_precaution,
+                computed_on,
+            }))
         })
     }
 }

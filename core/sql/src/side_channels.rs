@@ -91,7 +91,9 @@ pub(crate) fn functions(
         return Vec::new();
     }
     let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
-    let telling = of_server.filter(|name| builtin_functions::tells(catalog.into(), name) != FunctionDisclosure::Nothing);
+    let telling = of_server.filter(|name| {
+        builtin_functions::tells(catalog.into(), name) != FunctionDisclosure::Nothing
+    });
     telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
 }
 

@@ -1,9 +1,10 @@
 //! A private PostgreSQL server for one test, listening on a Unix socket in a temporary directory.
 
+use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::{fs, io::Write as _};
 
 use writ_model::{Catalog, Function, Relation};
 

@@ -5,8 +5,8 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use writ_edge_testkit::gates::{NOW, PolicyGate, gate};
 use writ_edge_core::Gate;
+use writ_edge_testkit::gates::{NOW, PolicyGate, gate};
 
 /// The number of statements of each kind that are timed individually.
 const NEW_TEXTS: u32 = 4_000;

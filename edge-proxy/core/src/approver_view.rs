@@ -6,10 +6,9 @@ use std::fmt::Write;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::sqlstate;
 
-use crate::wire::binary;
-use crate::wire::frame;
 use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
+use crate::wire::{binary, frame};
 
 /// The separator between a statement and the prepared statements that it executes.
 pub(crate) const PREPARED_BEFORE: &str = "\n\n-- prepared before, and run by it:\n";
@@ -126,7 +125,8 @@ mod tests {
         let long = [vec![b'x'; 500], b"' OR true".to_vec()].concat();
         let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&long, b"7"])), false);
         assert!(shown.values.contains("xx' OR true\", $2 = \"7\""), "{}", shown.values);
-        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
+        let shown =
+            ApproverView::new(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
         assert_eq!(shown.values, "$1 = \\x0000002a (42 as an integer), $2 = \\x61");
         let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[b"secret"])), true);
         assert!(!shown.values.contains("secret"));
@@ -137,11 +137,19 @@ mod tests {
         let just = vec![b' '; SHOWN_TEXT_BYTES_MAX];
         assert_eq!(ApproverView::new(&just, &[], BindParameters::default(), false).refusal(), None);
         let over = [just.as_slice(), b"x"].concat();
-        let refused = ApproverView::new(&over, &[], BindParameters::default(), false).refusal().expect("refused");
+        let refused = ApproverView::new(&over, &[], BindParameters::default(), false)
+            .refusal()
+            .expect("refused");
         assert!(refused.message.contains("65537 bytes"), "{}", refused.message);
-        assert!(ApproverView::new(b"EXECUTE p", &[&just], BindParameters::default(), false).refusal().is_some());
         assert!(
-            ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&just])), false).refusal().is_some()
+            ApproverView::new(b"EXECUTE p", &[&just], BindParameters::default(), false)
+                .refusal()
+                .is_some()
+        );
+        assert!(
+            ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&just])), false)
+                .refusal()
+                .is_some()
         );
     }
 }

@@ -9,18 +9,18 @@ use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, BudgetWindow, StatementFacts, Timestamp,
+    BasisDigest, Budget, BudgetWindow, Decision, DurationMs, Limits, PrincipalId, StatementFacts,
+    Timestamp,
 };
-use writ_sql::{QualifiedSql, MaskWriteBack};
+use writ_sql::{MaskWriteBack, QualifiedSql};
 
-use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::catalog::NameResolutionRow;
-use crate::wire::frame;
-use crate::message_redaction;
-use crate::screen::{ValueDetector, ScreeningRules};
-use crate::secrets;
+use crate::pre_approval::{ApprovedChange, DependencyDigests};
+use crate::screen::{ScreeningRules, ValueDetector};
 use crate::stop_session::StopRequest;
+use crate::wire::frame;
 use crate::wire::write::ErrorPositions;
+use crate::{message_redaction, secrets};
 
 /// A version number for every input to a decision except the SQL: epoch, catalog and name
 /// resolution. Within one gate, the same SQL and the same stamp give the same decision.
@@ -201,9 +201,9 @@ impl StatementDecision {
             (Some(sent), _) => told
                 .and_then(|told| position_before_rewrite(&self.text, sent, told))
                 .map_or(ErrorPositions::LeftOut, ErrorPositions::At),
-            (None, Some(qualified)) => {
-                told.map_or(ErrorPositions::Kept, |told| ErrorPositions::At(qualified.position_before(told)))
-            }
+            (None, Some(qualified)) => told.map_or(ErrorPositions::Kept, |told| {
+                ErrorPositions::At(qualified.position_before(told))
+            }),
             (None, None) => ErrorPositions::Kept,
         }
     }
@@ -407,7 +407,11 @@ pub trait Gate: DdlWatch {
     }
     /// Returns the decision to record for a statement that requests pre-approval of other
     /// statements. It is recorded as held, not as denied.
-    fn asking(&mut self, ruling: &Arc<StatementDecision>, _decision: Decision) -> Arc<StatementDecision> {
+    fn asking(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        _decision: Decision,
+    ) -> Arc<StatementDecision> {
         Arc::clone(ruling)
     }
     /// Returns the decision that a refused statement would get if its unresolved names existed.
@@ -424,7 +428,8 @@ pub trait Gate: DdlWatch {
     /// `None` if the function is unknown.
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String>;
     /// Builds a refusal for input that is not readable SQL, such as an oversized message.
-    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision>;
+    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str)
+    -> Arc<StatementDecision>;
     /// Returns true if errors must not quote rows of this relation, because it has masked columns.
     fn hides_rows(&self, schema: &str, relation: &str) -> bool;
     /// Decides the SQL of `before` again, using name resolution state that the session had at
@@ -477,7 +482,12 @@ pub trait Gate: DdlWatch {
     }
     /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no
     /// estimate.
-    fn rule_expecting(&mut self, text: &[u8], _rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
+    fn rule_expecting(
+        &mut self,
+        text: &[u8],
+        _rows: Option<u64>,
+        now: Timestamp,
+    ) -> Arc<StatementDecision> {
         self.rule(text, now)
     }
     /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns

@@ -3,12 +3,12 @@
 
 use bytes::BytesMut;
 use writ_audit::{IntentRef, OutcomeRef};
-use writ_model::pre_approval::PreApproval;
 use writ_model::approval::GrantBinding;
+use writ_model::pre_approval::PreApproval;
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, HoldTerms, Timestamp};
 
-use crate::gate::{Permit, TouchedColumn};
 use crate::approver_view::ApproverView;
+use crate::gate::{Permit, TouchedColumn};
 use crate::stop_session::StopRequest;
 
 /// The audit spool is full, so the record was not written.

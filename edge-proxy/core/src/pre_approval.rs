@@ -34,11 +34,19 @@ pub enum DependencyAspect {
 
 /// Builds a `DependencyDigests` from parts of definitions. The server may return the parts in any order.
 #[derive(Debug, Default)]
-pub(crate) struct DependencyDigestBuilder(BTreeMap<(DependencyAspect, String), (String, Vec<String>)>);
+pub(crate) struct DependencyDigestBuilder(
+    BTreeMap<(DependencyAspect, String), (String, Vec<String>)>,
+);
 
 impl DependencyDigestBuilder {
     /// Adds one part of a definition. `name` is the name that DDL uses for the object.
-    pub(crate) fn add(&mut self, sort: DependencyAspect, thing: &dyn Debug, name: &str, part: &dyn Debug) {
+    pub(crate) fn add(
+        &mut self,
+        sort: DependencyAspect,
+        thing: &dyn Debug,
+        name: &str,
+        part: &dyn Debug,
+    ) {
         // `Debug` escapes strings, so different parts never have the same representation.
         let known = self.0.entry((sort, format!("{thing:?}"))).or_default();
         name.clone_into(&mut known.0);

@@ -143,7 +143,9 @@ mod tests {
                     at = turn;
                     count += 1;
                 }
-                RateLimitOutcome::TooLate => panic!("one session never waits longer than for one turn"),
+                RateLimitOutcome::TooLate => {
+                    panic!("one session never waits longer than for one turn")
+                }
             }
         }
         assert!((43..=45).contains(&count), "{count}: 4 a second for 10 s, and 4 saved up");

@@ -125,7 +125,12 @@ fn columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScre
 }
 
 /// Hides sensitive values in a complete DataRow. Returns the number of values changed.
-pub fn row(row: &mut [u8], plan: &ScreeningPlan, screen: &ScreeningRules, detect: &dyn ValueDetector) -> u64 {
+pub fn row(
+    row: &mut [u8],
+    plan: &ScreeningPlan,
+    screen: &ScreeningRules,
+    detect: &dyn ValueDetector,
+) -> u64 {
     let mut changed = 0;
     let mut at = HEADER_BYTES + 2;
     let count = row
@@ -149,7 +154,12 @@ pub fn row(row: &mut [u8], plan: &ScreeningPlan, screen: &ScreeningRules, detect
 }
 
 /// Hides sensitive values in a complete CopyData message. Every column is screened.
-pub fn copied(message: &mut [u8], binary: bool, screen: &ScreeningRules, detect: &dyn ValueDetector) -> u64 {
+pub fn copied(
+    message: &mut [u8],
+    binary: bool,
+    screen: &ScreeningRules,
+    detect: &dyn ValueDetector,
+) -> u64 {
     let body = message.get_mut(HEADER_BYTES..).unwrap_or_default();
     if !binary {
         return u64::from(hide(body, ColumnScreening::Text, screen, detect));
@@ -193,7 +203,12 @@ fn elements_at(value: &[u8]) -> usize {
     usize::try_from(dimensions).unwrap_or(usize::MAX).saturating_mul(8).saturating_add(12)
 }
 
-fn hide(value: &mut [u8], look: ColumnScreening, screen: &ScreeningRules, detect: &dyn ValueDetector) -> bool {
+fn hide(
+    value: &mut [u8],
+    look: ColumnScreening,
+    screen: &ScreeningRules,
+    detect: &dyn ValueDetector,
+) -> bool {
     match look {
         ColumnScreening::Not => return false,
         ColumnScreening::Elements => {

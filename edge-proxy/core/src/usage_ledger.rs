@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use writ_model::{Budget, UsageCounter, PrincipalId, Timestamp, Usage};
+use writ_model::{Budget, PrincipalId, Timestamp, Usage, UsageCounter};
 
 /// The maximum number of principals with their own account. Further principals share one account,
 /// which only makes their limits stricter.
@@ -235,9 +235,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use writ_model::BudgetWindow;
+
+    use super::*;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp(seconds * 1_000_000)

@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
 
+use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
+use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::session::listing;
 use crate::session::registry::SessionRegistry;
-use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
-use crate::database::registry::DatabaseRegistry;
 
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.

@@ -8,9 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prost::Message;
 use writ_edge_core::usage_ledger::UsageLedger;
-
-use writ_node::{Clock, files};
 use writ_node::usage::{UsageTable, wire_count};
+use writ_node::{Clock, files};
 use writ_proto::v1;
 
 /// Interval between usage reports.
@@ -96,7 +95,7 @@ impl SharedUsage {
 
 #[cfg(test)]
 mod tests {
-    use writ_model::{Budget, PrincipalId, BudgetWindow, Timestamp};
+    use writ_model::{Budget, BudgetWindow, PrincipalId, Timestamp};
 
     use super::*;
 

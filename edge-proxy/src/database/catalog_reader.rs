@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_edge_core::catalog::{
-    ParsedCatalog, DefinitionOids, LOCKED_QUERY, catalog_query_without, parse_catalog_after,
+    DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_after,
     parse_definitions,
 };
 use writ_model::Catalog;
@@ -34,7 +34,9 @@ pub(super) async fn read_catalog(
         match ask(upstream, &catalog_query_without(without)).await {
             Ok(rows) => break only_text(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
-            Err(DatabaseReadError::Query(error)) if tries < TRIES_MAX && error.connection_is_usable() => {
+            Err(DatabaseReadError::Query(error))
+                if tries < TRIES_MAX && error.connection_is_usable() =>
+            {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
                 tries = if is_timeout(&error) { TRIES_MAX } else { tries + 1 };
                 left_out.extend(locked(upstream).await?);
@@ -49,7 +51,9 @@ pub(super) async fn read_catalog(
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
-pub(super) async fn locked(upstream: &mut UpstreamConnection) -> Result<DefinitionOids, DatabaseReadError> {
+pub(super) async fn locked(
+    upstream: &mut UpstreamConnection,
+) -> Result<DefinitionOids, DatabaseReadError> {
     Ok(parse_definitions(&only_text(ask(upstream, LOCKED_QUERY).await?)?)?)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use writ_audit::bypass_detection::LOGIN_ROLES_MAX;
-use writ_audit::{RecordBody, LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use writ_audit::{LoginRole, RecordBody, ServerDatabase, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 use writ_model::config::Database;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::{DatabaseReadError, ask, only_text, open, quoted};
-use crate::upstream::{ConnectLimits, QueryParameters, ResultRow, ConnectTarget};
+use crate::upstream::{ConnectLimits, ConnectTarget, QueryParameters, ResultRow};
 
 /// The `statement_timeout` for planning.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,7 +46,10 @@ pub async fn estimate_rows(
 ///
 /// Returns `None` on a timeout or if the statement cannot be planned, such as DDL or a statement on
 /// a session's temporary tables.
-pub async fn estimate(target: impl Into<ConnectTarget<'_>>, request: EstimateRequest<'_>) -> Option<f64> {
+pub async fn estimate(
+    target: impl Into<ConnectTarget<'_>>,
+    request: EstimateRequest<'_>,
+) -> Option<f64> {
     let target = target.into();
     let answer = tokio::time::timeout(ESTIMATE_WAIT_MAX, explain(target, request)).await;
     match answer {
@@ -69,7 +72,8 @@ pub async fn expected_rows(
     parameters: u32,
 ) -> Option<u64> {
     let target = target.into();
-    let request = EstimateRequest { search_path, role, sql, parameters: QueryParameters::default() };
+    let request =
+        EstimateRequest { search_path, role, sql, parameters: QueryParameters::default() };
     let rows = match parameters {
         0 => estimate(target, request).await,
         // More than a Bind message has room for: nobody will ever execute it.
@@ -104,7 +108,10 @@ async fn explain_generic(
     planned_rows(rows?)
 }
 
-async fn explain(target: ConnectTarget<'_>, request: EstimateRequest<'_>) -> Result<f64, DatabaseReadError> {
+async fn explain(
+    target: ConnectTarget<'_>,
+    request: EstimateRequest<'_>,
+) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
     let mut upstream = open(target, &limits, STATEMENT_TIMEOUT).await?;
     ask(&mut upstream, &format!("BEGIN READ ONLY; {}", begin_as(request))).await?;
@@ -117,7 +124,8 @@ async fn explain(target: ConnectTarget<'_>, request: EstimateRequest<'_>) -> Res
 
 fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
     let json = only_text(rows)?;
-    let explained: Vec<ExplainOutput> = serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
+    let explained: Vec<ExplainOutput> =
+        serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
     let plan = &explained.first().ok_or(DatabaseReadError::Shape)?.plan;
     Ok(plan.changed_rows().unwrap_or(plan.rows))
 }

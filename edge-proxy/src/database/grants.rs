@@ -6,7 +6,10 @@ use super::{DatabaseReadError, ask, only_text};
 use crate::upstream::UpstreamConnection;
 
 /// Returns the privileges of `role`, including those of PUBLIC. A role that does not exist has none.
-pub(super) async fn read(upstream: &mut UpstreamConnection, role: &str) -> Result<ColumnGrants, DatabaseReadError> {
+pub(super) async fn read(
+    upstream: &mut UpstreamConnection,
+    role: &str,
+) -> Result<ColumnGrants, DatabaseReadError> {
     let role = role.replace('\'', "''");
     let query = format!(
         "SELECT COALESCE(json_object_agg(attrelid, numbers), '{{}}') FROM (

@@ -1,17 +1,17 @@
 //! Tracks each database's catalog and column classifications, and gets row estimates from its
 //! planner.
 
+mod catalog_reader;
+mod census;
 pub mod classifier;
 pub mod ddl_tracker;
+mod estimate;
+mod grants;
 pub mod override_bindings;
 pub mod registry;
-mod census;
-mod estimate;
-mod sampler_task;
-mod grants;
-mod table_growth;
-mod catalog_reader;
 mod sample;
+mod sampler_task;
+mod table_growth;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -19,16 +19,17 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use census::end as end_census;
+pub use census::{AuditRecordSink, CensusPorts};
+pub use estimate::{EstimateRequest, estimate, estimate_rows, expected_rows};
+pub use watch::DatabaseWatch;
 use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER, ColumnClassification};
 
-use crate::upstream::{ConnectError, ConnectLimits, QueryError, ResultRow, ConnectTarget, UpstreamConnection, connect};
-
-pub(crate) use census::end as end_census;
-pub use census::{CensusPorts, AuditRecordSink};
-pub use estimate::{EstimateRequest, estimate, estimate_rows, expected_rows};
-pub use watch::DatabaseWatch;
+use crate::upstream::{
+    ConnectError, ConnectLimits, ConnectTarget, QueryError, ResultRow, UpstreamConnection, connect,
+};
 
 /// The client-side timeout for the edge's own queries, in case the server's timeout does not fire.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -91,7 +92,8 @@ pub struct TableSample {
 
 /// Classifies the columns of sampled tables. Must be pure. May be slow, because it runs on a
 /// blocking thread.
-pub type ColumnClassifierFn = Arc<dyn Fn(&[TableSample]) -> Vec<ColumnClassification> + Send + Sync>;
+pub type ColumnClassifierFn =
+    Arc<dyn Fn(&[TableSample]) -> Vec<ColumnClassification> + Send + Sync>;
 
 /// An error while reading a database. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
@@ -156,7 +158,10 @@ async fn open_reader(target: ConnectTarget<'_>) -> Result<UpstreamConnection, Da
 
 /// Runs one simple query with a timeout. After an error, drop the connection unless the error
 /// reports it as usable.
-async fn ask(upstream: &mut UpstreamConnection, sql: &str) -> Result<Vec<ResultRow>, DatabaseReadError> {
+async fn ask(
+    upstream: &mut UpstreamConnection,
+    sql: &str,
+) -> Result<Vec<ResultRow>, DatabaseReadError> {
     match tokio::time::timeout(ANSWER_WAIT_MAX, upstream.query(sql)).await {
         Ok(answer) => Ok(answer?),
         Err(_) => Err(DatabaseReadError::Silent),

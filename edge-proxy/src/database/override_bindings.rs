@@ -108,9 +108,19 @@ mod tests {
             known.into_iter().map(|known| known.column.column).collect()
         };
         let before = catalog(["note", "ssn"]);
-        assert_eq!(names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &before)), ["note"]);
+        assert_eq!(
+            names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &before)),
+            ["note"]
+        );
         let swapped = catalog(["colour", "note"]);
-        assert_eq!(names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &swapped)), ["colour"]);
-        assert_eq!(names(OverrideBindingStore::default().follow(&harmless, &swapped)), ["note"], "control");
+        assert_eq!(
+            names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &swapped)),
+            ["colour"]
+        );
+        assert_eq!(
+            names(OverrideBindingStore::default().follow(&harmless, &swapped)),
+            ["note"],
+            "control"
+        );
     }
 }

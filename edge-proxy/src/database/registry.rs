@@ -11,26 +11,26 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_core::gate::CatalogFreshness;
-use writ_edge_core::usage_ledger::UsageLedger;
 use writ_edge_core::policy_gate::DatabaseStateSource;
 use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 use writ_edge_core::policy_gate::state::DatabaseState;
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_core::screen::ValueDetector;
-use writ_model::pre_approval::DigestList;
+use writ_edge_core::usage_ledger::UsageLedger;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
+use writ_model::pre_approval::DigestList;
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
-use writ_policy::Policies;
 use writ_node::{Clock, LastContact};
+use writ_policy::Policies;
 use writ_proto::v1;
 
+use crate::database::ddl_tracker::DdlTracker;
+use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::upstream::pool::{ConnectionPool, QUEUE_WAIT_MAX};
-use crate::database::ddl_tracker::DdlTracker;
-use crate::database::override_bindings::OverrideBindingStore;
-use crate::upstream::{CredentialSources, ConnectTarget};
+use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// Time that a client waits for a database whose catalog has not been loaded yet.
 pub const CATALOG_WAIT: Duration = Duration::from_secs(5);
@@ -201,7 +201,9 @@ impl DatabaseRegistry {
     fn serve(&self, database: Database) -> Arc<DatabaseHandle> {
         let pool = crate::upstream::pool::connections_max(&database)
             .map(|max| (max, Arc::clone(&self.metrics), self.background.clone()))
-            .map(|(max, metrics, background)| ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background));
+            .map(|(max, metrics, background)| {
+                ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
+            });
         let name = database.name.clone();
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new),
@@ -226,9 +228,9 @@ impl DatabaseRegistry {
             ready: watch::channel(false).0,
             task: Mutex::new(None),
             redefinitions: Arc::default(),
-            spoken: Mutex::new(
-                self.dir.get().map_or_else(OverrideBindingStore::default, |dir| OverrideBindingStore::open(dir, &name)),
-            ),
+            spoken: Mutex::new(self.dir.get().map_or_else(OverrideBindingStore::default, |dir| {
+                OverrideBindingStore::open(dir, &name)
+            })),
         });
         let (views, name) = (served.watch.view(), served.database.name.clone());
         let rebuilt = rebuild_at_each_view(Arc::downgrade(&served), views.clone());

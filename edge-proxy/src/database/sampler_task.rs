@@ -11,10 +11,10 @@ use tokio::time::{Instant, MissedTickBehavior};
 use writ_model::Catalog;
 use writ_model::config::{ColumnClassification, Database};
 
-use super::table_growth::RowCounts;
 use super::sample::{DatabaseFindings, look_into};
+use super::table_growth::RowCounts;
 use super::{ColumnClassifierFn, DatabaseReadError, open_reader};
-use crate::upstream::{CredentialSources, ConnectTarget, UpstreamConnection};
+use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
 
 /// The interval at which empty tables are sampled again.
 const EMPTY_TABLES_AGAIN: Duration = Duration::from_secs(60);
@@ -66,7 +66,8 @@ impl TableSamplerHandle {
     /// Sampling continues after the timeout.
     pub(super) async fn look_into(&mut self, catalog: &Arc<Catalog>, wait: Duration) {
         self.catalogs.send_replace(Some(Arc::clone(catalog)));
-        let is_it = |done: &SampledCatalog| done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
+        let is_it =
+            |done: &SampledCatalog| done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
         // Tables that have not been sampled by then stay unclassified.
         let _ = tokio::time::timeout(wait, self.done.wait_for(is_it)).await;
     }
@@ -131,11 +132,16 @@ impl TableSamplerTask {
         }
     }
 
-    async fn look(&mut self, catalog: &Arc<Catalog>, is_tick: bool) -> Result<(), DatabaseReadError> {
+    async fn look(
+        &mut self,
+        catalog: &Arc<Catalog>,
+        is_tick: bool,
+    ) -> Result<(), DatabaseReadError> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
             None => {
-                let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+                let target =
+                    ConnectTarget { database: &self.database, credentials: &self.credentials };
                 open_reader(target).await?
             }
         };

@@ -17,11 +17,13 @@ use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_node::Clock;
 
-use super::census::{ServerCensus, CensusPorts};
-use super::sampler_task::TableSamplerHandle;
 use super::catalog_reader::{locked, read_catalog};
-use super::{CONNECT, ColumnClassifierFn, DatabaseView, DatabaseReadError, ask, grants, only_text, open};
-use crate::upstream::{CredentialSources, ConnectTarget, UpstreamConnection};
+use super::census::{CensusPorts, ServerCensus};
+use super::sampler_task::TableSamplerHandle;
+use super::{
+    CONNECT, ColumnClassifierFn, DatabaseReadError, DatabaseView, ask, grants, only_text, open,
+};
+use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
 
 /// The interval at which the database is polled for catalog changes.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -91,7 +93,11 @@ impl DatabaseWatch {
         let (refreshes, requests) = mpsc::channel(REFRESH_QUEUE_MAX);
         let observed = Arc::new(ServerObservations::default());
         let reader = CatalogReaderTask {
-            examination: TableSamplerHandle::start(database.clone(), Arc::clone(&credentials), classifier),
+            examination: TableSamplerHandle::start(
+                database.clone(),
+                Arc::clone(&credentials),
+                classifier,
+            ),
             census: census
                 .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
             database,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, StepContext, EndReason, ApprovalPurpose};
+use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext};
 use writ_model::{ApprovalId, BindingDigest, Epoch, sqlstate};
 
 use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
-use crate::session::task::SessionTask;
 use crate::database::estimate_rows;
+use crate::session::task::SessionTask;
 
 impl SessionTask {
     fn news_of(&self, number: u64) -> ApprovalNotifier {

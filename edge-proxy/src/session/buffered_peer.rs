@@ -8,9 +8,9 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use writ_edge_core::Outbox;
 
-use crate::session::read_batching::ReadBatching;
-use crate::session::buffer_pool::{SPARE_BYTES, lend, take_back};
 use crate::accept::handshake::ClientStream;
+use crate::session::buffer_pool::{SPARE_BYTES, lend, take_back};
+use crate::session::read_batching::ReadBatching;
 use crate::upstream::UpstreamStream;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{StepContext, EndReason};
+use writ_edge_core::{EndReason, StepContext};
 use writ_model::Timestamp;
 
-use crate::session::task::SessionTask;
 use crate::limits::LimitKind;
 use crate::session::registry::SessionEvent;
+use crate::session::task::SessionTask;
 
 /// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
 /// is enough for messages in transit.
@@ -49,7 +49,8 @@ impl SessionTask {
             return;
         }
         self.shared.metrics.limited(LimitKind::Buffers);
-        let crate::accept::acceptor::ClientRefusal { code, reason, hint } = self.buffers.all().refusal();
+        let crate::accept::acceptor::ClientRefusal { code, reason, hint } =
+            self.buffers.all().refusal();
         let message = DiagnosticMessage::fatal(code, reason, hint);
         let now = (self.shared.clock)();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };

@@ -70,7 +70,11 @@ fn weight(state: v1::SessionState) -> u8 {
     }
 }
 
-fn row(reach: &SessionHandle, described: Option<&ActivityReport>, shows_text: bool) -> v1::LiveSession {
+fn row(
+    reach: &SessionHandle,
+    described: Option<&ActivityReport>,
+    shows_text: bool,
+) -> v1::LiveSession {
     let SessionHandle { profile, opened_at, .. } = reach;
     let mut row = v1::LiveSession {
         session: profile.session.to_string(),
@@ -106,8 +110,10 @@ fn row(reach: &SessionHandle, described: Option<&ActivityReport>, shows_text: bo
 /// Ends the session that the control plane names.
 pub fn end(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
     let v1::EndSession { number, session, by, reason, event } = order;
-    let (event, next_step) = (Some(event), "contact the person who ended the session before you reconnect");
-    let killed = Arc::new(crate::session::registry::TerminationNotice { by, reason, event, next_step });
+    let (event, next_step) =
+        (Some(event), "contact the person who ended the session before you reconnect");
+    let killed =
+        Arc::new(crate::session::registry::TerminationNotice { by, reason, event, next_step });
     let found = session.parse().is_ok_and(|id: SessionId| sessions.kill(&id, &killed));
     v1::SessionEnded { number, found }
 }
@@ -166,8 +172,9 @@ mod tests {
             let (_two, mut two) = enter(&sessions, "user:ada", "two");
             let texts_of = texts_of.into_iter().map(str::to_owned).collect();
             let ask = v1::ListSessions { number: 1, session: "one".into(), texts_of };
-            let answering =
-                async { says(one.recv().await, SessionState::Running { since: Timestamp(9) }, "one") };
+            let answering = async {
+                says(one.recv().await, SessionState::Running { since: Timestamp(9) }, "one")
+            };
             let (listed, ()) = tokio::join!(list(&sessions, ask), answering);
             assert_eq!(listed.sessions.len(), 1, "only the one");
             assert_eq!(listed.sessions[0].statement_text, shown);

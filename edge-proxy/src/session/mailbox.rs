@@ -39,7 +39,10 @@ pub struct SessionOver;
 /// Creates the mailbox for a new session.
 #[must_use]
 pub fn mailbox() -> (EventSender, EventReceiver) {
-    let mail = Arc::new(MailboxState { events: Mutex::new(Some(VecDeque::new())), ..MailboxState::default() });
+    let mail = Arc::new(MailboxState {
+        events: Mutex::new(Some(VecDeque::new())),
+        ..MailboxState::default()
+    });
     (EventSender(Arc::clone(&mail)), EventReceiver(mail))
 }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use writ_edge_core::StepContext;
-use writ_edge_core::EndReason;
 use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_core::{EndReason, StepContext};
 
-use crate::accept::acceptor::{ClientRefusal, client_encoding, connect, no_connection, put_parameter};
-use crate::session::task::{AcquireResult, SessionTask, UpstreamLink, PooledLink};
+use crate::accept::acceptor::{
+    ClientRefusal, client_encoding, connect, no_connection, put_parameter,
+};
+use crate::session::task::{AcquireResult, PooledLink, SessionTask, UpstreamLink};
 use crate::upstream::pool::LeasedConnection;
 
 impl SessionTask {

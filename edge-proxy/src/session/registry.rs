@@ -17,8 +17,8 @@ use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
 use writ_proto::{session_credentials, v1};
 
-use crate::limits::cancel_rate;
 use crate::accept::authentication::{CurrentConfigFn, VerifiedIdentity, client_cas};
+use crate::limits::cancel_rate;
 use crate::session::mailbox::EventSender;
 
 /// An event that a session receives from outside its two sockets.
@@ -147,7 +147,11 @@ impl SessionRegistry {
     ///
     /// A new configuration takes effect before its sweep, and this function reads the configuration
     /// after it registers the session. One of the two checks therefore sees every revocation (C6).
-    pub(crate) fn enter(self: &Arc<Self>, reach: SessionHandle, newest: CurrentConfigFn<'_>) -> Option<SessionRegistration> {
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        reach: SessionHandle,
+        newest: CurrentConfigFn<'_>,
+    ) -> Option<SessionRegistration> {
         let proven = Arc::clone(&reach.proven);
         let place = self.place(reach);
         // Check early revocations before the configuration. One is dropped only after the
@@ -253,7 +257,9 @@ impl SessionRegistry {
     pub fn grounds(&self) -> Vec<u32> {
         let all = self.all();
         let all = all.iter().flat_map(|(proven, _)| proven.grounds());
-        session_credentials::bounded(all.map(|ground| session_credentials::digest(&ground)).collect())
+        session_credentials::bounded(
+            all.map(|ground| session_credentials::digest(&ground)).collect(),
+        )
     }
 
     /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
@@ -287,8 +293,9 @@ impl SessionRegistry {
         answers: &mpsc::UnboundedSender<ActivityReport>,
     ) -> Vec<SessionHandle> {
         let open = self.open.lock();
-        let wanted =
-            |reach: &&SessionHandle| session.is_empty() || reach.profile.session.as_str() == session;
+        let wanted = |reach: &&SessionHandle| {
+            session.is_empty() || reach.profile.session.as_str() == session
+        };
         let asked: Vec<SessionHandle> =
             open.values().map(|open| &open.reach).filter(wanted).cloned().collect();
         for reach in &asked {
@@ -368,7 +375,10 @@ pub(crate) mod testing {
     }
 
     /// Registers a session without checking the configuration.
-    pub(crate) fn take_in(sessions: &Arc<SessionRegistry>, reach: SessionHandle) -> SessionRegistration {
+    pub(crate) fn take_in(
+        sessions: &Arc<SessionRegistry>,
+        reach: SessionHandle,
+    ) -> SessionRegistration {
         sessions.place(reach)
     }
 

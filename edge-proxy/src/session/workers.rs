@@ -52,7 +52,11 @@ impl SessionWorkers {
                 .name(format!("sessions-{number}"))
                 .stack_size(STACK_BYTES)
                 .spawn(move || runtime.block_on(stop.cancelled_owned()))?;
-            workers.workers.push(WorkerThread { handle, load: Arc::default(), thread: Some(thread) });
+            workers.workers.push(WorkerThread {
+                handle,
+                load: Arc::default(),
+                thread: Some(thread),
+            });
         }
         Ok(workers)
     }

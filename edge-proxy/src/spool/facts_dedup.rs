@@ -59,8 +59,9 @@ mod tests {
 
     use writ_audit::record::RECORD_VERSION;
     use writ_audit::{
-        BindValuesRef, RecordBody, DecisionInputs, StatementEffect, EncodedSession, EncodedStatement, RecordedFacts,
-        IntentRef, ProtocolKind, Record, SessionProfile, StatementProfile, TextValue,
+        BindValuesRef, DecisionInputs, EncodedSession, EncodedStatement, IntentRef, ProtocolKind,
+        Record, RecordBody, RecordedFacts, SessionProfile, StatementEffect, StatementProfile,
+        TextValue,
     };
     use writ_edge_core::Journal;
     use writ_model::{Epoch, StatementFacts};

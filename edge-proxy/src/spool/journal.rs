@@ -1,12 +1,15 @@
 //! The implementation of the session core's `Journal`, which writes audit records to the spool.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
 use writ_audit::record::{
     ConnectionRefused, FACTS_VERSION, RecordGap, SERVER_VERSION, SessionClosed, SessionOpened,
     SourceStarted,
 };
 use writ_audit::{
-    APART_VERSION, RecordBody, EncodedInputs, RecordHeader, IntentRef, OutcomeRef, Record, SaltedDigest,
-    SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
+    APART_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
+    SaltedDigest, SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
     is_lone_stream,
 };
 use writ_edge_core::{Journal, JournalFull};
@@ -15,12 +18,10 @@ use writ_node::Clock;
 
 use crate::database::AuditRecordSink;
 use crate::spool::facts_dedup::{WrittenFacts, period};
-use crate::telemetry::metrics::{StatementMetrics, EdgeMetrics};
-use crate::spool::{SpoolRecoveryReport, Spool, SpoolFull};
 use crate::spool::quotas::{SpoolQuota, SpoolQuotas};
+use crate::spool::{Spool, SpoolFull, SpoolRecoveryReport};
+use crate::telemetry::metrics::{EdgeMetrics, StatementMetrics};
 use crate::telemetry::{SessionTrace, Telemetry};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Percentage of the spool that intents may not use. It leaves room for their outcomes and for
 /// session records.
@@ -357,9 +358,10 @@ impl Journal for SpoolJournal {
 
 #[cfg(test)]
 mod tests {
+    use writ_audit::{ServerDatabase, ServerRoles};
+
     use super::*;
     use crate::spool::SpoolConfig;
-    use writ_audit::{ServerDatabase, ServerRoles};
 
     /// A journal on a small spool.
     fn journal() -> (tempfile::TempDir, Spool, SpoolJournal) {
@@ -411,7 +413,12 @@ mod tests {
     #[test]
     fn what_a_start_finds_lost_is_named() {
         let (_directory, spool, journal) = journal();
-        let found = |fresh, torn_bytes| SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes, fresh };
+        let found = |fresh, torn_bytes| SpoolRecoveryReport {
+            last_seq: 0,
+            clean: false,
+            torn_bytes,
+            fresh,
+        };
         journal.started(Timestamp(0), "prod", &found(true, 0));
         assert_eq!(gaps(&spool), [""; 0], "the first start of all");
         journal.started(Timestamp(0), "prod", &found(false, 0));

@@ -13,11 +13,9 @@
 #![allow(unsafe_code)]
 
 use std::fs::File;
-use std::io;
-use std::ptr;
-use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::{io, ptr, slice};
 
 use memmap2::{MmapOptions, MmapRaw};
 

@@ -7,18 +7,18 @@
 //! the sender of [`Spool::durable`] has been dropped, no more records will become durable, and the
 //! statement must be refused.
 
+pub mod directories;
 pub(crate) mod facts_dedup;
 pub mod journal;
-pub mod shipper;
-pub(crate) mod quotas;
-pub mod directories;
 mod mapped_file;
+pub(crate) mod quotas;
 mod recover;
 mod segment;
+mod segment_allocator;
 mod shared;
+pub mod shipper;
 mod signal;
 mod state_file;
-mod segment_allocator;
 #[cfg(test)]
 mod tests;
 
@@ -31,12 +31,11 @@ use std::task::{Context, Poll};
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
+use shared::SpoolCore;
+pub use state_file::all_shipped;
 use tokio::sync::watch;
 use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
-
-use shared::SpoolCore;
-pub use state_file::all_shipped;
 
 /// The minimum segment size, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 4096;
@@ -364,7 +363,11 @@ impl Spool {
     }
 
     /// Like [`Spool::read_after`], with additional limits.
-    pub fn read_within(&self, seq: u64, limits: ReadLimits) -> Result<Vec<ChainedRecord>, SpoolError> {
+    pub fn read_within(
+        &self,
+        seq: u64,
+        limits: ReadLimits,
+    ) -> Result<Vec<ChainedRecord>, SpoolError> {
         self.0.shared.read(seq, limits)
     }
 

@@ -106,7 +106,8 @@ mod tests {
             if counts && !share.has_room(&spool) {
                 return false;
             }
-            let record = |_: writ_audit::RecordHeader<'_>, out: &mut Vec<u8>| out.resize(RECORD_BYTES, 0);
+            let record =
+                |_: writ_audit::RecordHeader<'_>, out: &mut Vec<u8>| out.resize(RECORD_BYTES, 0);
             let Ok(seq) = spool.append(Timestamp(0), record) else { return false };
             if counts {
                 share.take(seq, RECORD_BYTES);

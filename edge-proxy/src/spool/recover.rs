@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use writ_audit::ChainState;
 
-use super::segment::{ActiveSegment, UnplacedSegment, SegmentHeaderCheck, IndexedSegment, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX};
+use super::segment::{
+    ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, SegmentHeaderCheck,
+    UnplacedSegment,
+};
 use super::state_file::{PersistedSpoolState, StateFile};
-use super::{SpoolRecoveryReport, SpoolConfig, SpoolError};
+use super::{SpoolConfig, SpoolError, SpoolRecoveryReport};
 
 const LOCK_FILE: &str = "lock";
 /// The extension given to a segment that does not continue the chain. The file is kept for manual
@@ -120,7 +123,9 @@ impl RecoveryScan<'_> {
                 blank.discard().map_err(io(&path))
             }
             SegmentHeaderCheck::Damaged(bytes) => self.set_aside(&path, bytes),
-            SegmentHeaderCheck::Placed(before) if self.torn || self.last.is_some_and(|last| last != before) => {
+            SegmentHeaderCheck::Placed(before)
+                if self.torn || self.last.is_some_and(|last| last != before) =>
+            {
                 self.set_aside(&path, blank.bytes())
             }
             SegmentHeaderCheck::Placed(before) => {
@@ -143,7 +148,10 @@ impl RecoveryScan<'_> {
         fs::rename(path, &aside).map_err(io(path))
     }
 
-    fn finish(mut self, remembered: Option<PersistedSpoolState>) -> Result<RecoveryScanResult, SpoolError> {
+    fn finish(
+        mut self,
+        remembered: Option<PersistedSpoolState>,
+    ) -> Result<RecoveryScanResult, SpoolError> {
         let first = self.held.front().map(|held| held.before);
         let acked = match (remembered, first) {
             (Some(state), _) => state.acked,

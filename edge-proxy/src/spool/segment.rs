@@ -140,7 +140,8 @@ impl UnplacedSegment {
     pub(super) fn create(dir: &Path, index: u64, bytes: u64) -> io::Result<Self> {
         let path = segment_path(dir, index);
         let file = allocate(&path, bytes)?;
-        let writer = MappedFileWriter::new(&file, usize::try_from(bytes).map_err(io::Error::other)?)?;
+        let writer =
+            MappedFileWriter::new(&file, usize::try_from(bytes).map_err(io::Error::other)?)?;
         Ok(Self { path, file, writer })
     }
 
@@ -183,7 +184,11 @@ impl UnplacedSegment {
     }
 
     /// Writes the header, which gives an unused file its position in the chain.
-    pub(super) fn place(mut self, before: ChainState, source: &str) -> (IndexedSegment, ActiveSegment) {
+    pub(super) fn place(
+        mut self,
+        before: ChainState,
+        source: &str,
+    ) -> (IndexedSegment, ActiveSegment) {
         self.writer.write(0, &header_bytes(before, source));
         self.split(before, before.seq, SEGMENT_HEADER_BYTES, Vec::new())
     }
@@ -312,8 +317,11 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>,
     let (chain, rest) = rest.split_first_chunk()?;
     let payload = rest.get(..length)?;
     let next = at.checked_add(entry_bytes(length)).filter(|next| *next <= bytes.len())?;
-    let record =
-        ChainedRecordRef { seq: u64::from_le_bytes(*seq), bytes: payload, chain: ChainHash(*chain) };
+    let record = ChainedRecordRef {
+        seq: u64::from_le_bytes(*seq),
+        bytes: payload,
+        chain: ChainHash(*chain),
+    };
     Some((record, next))
 }
 

@@ -17,11 +17,15 @@ use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
 
 use super::recover::{self, RecoveredSpool};
-use super::segment::{ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_bytes};
-use super::signal::{AppendNotifier, WorkSignal, DurabilityNotifier};
-use super::state_file::{PersistedSpoolState, StateFile};
+use super::segment::{
+    ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_bytes,
+};
 use super::segment_allocator::SegmentAllocator;
-use super::{ReadLimits, SpoolRecoveryReport, SpoolConfig, SpoolError, SpoolFull, SpoolStats, SyncPort};
+use super::signal::{AppendNotifier, DurabilityNotifier, WorkSignal};
+use super::state_file::{PersistedSpoolState, StateFile};
+use super::{
+    ReadLimits, SpoolConfig, SpoolError, SpoolFull, SpoolRecoveryReport, SpoolStats, SyncPort,
+};
 
 /// The maximum capacity that the encoding buffer keeps between records, in bytes.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
@@ -231,7 +235,11 @@ impl SpoolCore {
         Ok(())
     }
 
-    pub(super) fn read(&self, seq: u64, limits: ReadLimits) -> Result<Vec<ChainedRecord>, SpoolError> {
+    pub(super) fn read(
+        &self,
+        seq: u64,
+        limits: ReadLimits,
+    ) -> Result<Vec<ChainedRecord>, SpoolError> {
         let (segments, mut at) = self.segments_after(seq, limits.bytes_max)?;
         let mut records = Vec::new();
         let mut bytes = 0_usize;
@@ -244,8 +252,11 @@ impl SpoolCore {
                 if record.seq > limits.up_to || enough {
                     return Ok(records);
                 }
-                let framed =
-                    ChainedRecord { seq: record.seq, bytes: record.bytes.to_vec(), chain: record.chain };
+                let framed = ChainedRecord {
+                    seq: record.seq,
+                    bytes: record.bytes.to_vec(),
+                    chain: record.chain,
+                };
                 records.push(framed);
                 at = next;
             }

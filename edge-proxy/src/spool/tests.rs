@@ -94,7 +94,10 @@ fn overwrite(dir: &Path, at: usize, with: &[u8]) {
 fn records_come_back_in_order_over_many_segments_and_runs() {
     let dir = TempDir::new().expect("dir");
     let (spool, recovered) = open(dir.path());
-    assert_eq!(recovered, SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes: 0, fresh: true });
+    assert_eq!(
+        recovered,
+        SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes: 0, fresh: true }
+    );
     append_many(&spool, 300);
     let end = walk(&spool, ChainState::default());
     assert_eq!(end.seq, 300);
@@ -103,7 +106,10 @@ fn records_come_back_in_order_over_many_segments_and_runs() {
     drop(spool);
 
     let (spool, recovered) = open(dir.path());
-    assert_eq!(recovered, SpoolRecoveryReport { last_seq: 300, clean: true, torn_bytes: 0, fresh: false });
+    assert_eq!(
+        recovered,
+        SpoolRecoveryReport { last_seq: 300, clean: true, torn_bytes: 0, fresh: false }
+    );
     assert_eq!(*spool.durable().borrow(), 300);
     assert_eq!(append(&spool), Ok(301));
     assert_eq!(walk(&spool, end).seq, 301);

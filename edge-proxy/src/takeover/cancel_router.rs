@@ -14,7 +14,7 @@ use writ_model::Secret;
 use writ_node::Clock;
 
 use super::wire::TakeoverConnection;
-use super::{SuccessorMessage, PredecessorMessage};
+use super::{PredecessorMessage, SuccessorMessage};
 use crate::session::registry::{CancelDelivery, SessionRegistry};
 
 /// The maximum time to wait for a cancel request to reach the database.
@@ -119,7 +119,10 @@ impl CancelRouter {
     }
 }
 
-async fn ask_for(wire: &mut TakeoverConnection, asked: &mut mpsc::Receiver<ForwardedCancel>) -> io::Result<()> {
+async fn ask_for(
+    wire: &mut TakeoverConnection,
+    asked: &mut mpsc::Receiver<ForwardedCancel>,
+) -> io::Result<()> {
     let mut waiting: HashMap<u64, oneshot::Sender<CancelRequestOutcome>> = HashMap::new();
     let mut number = 0;
     loop {

@@ -18,9 +18,9 @@
 
 pub mod cancel_router;
 pub mod control_socket;
-pub mod successor;
 pub mod predecessor;
 pub mod retire;
+pub mod successor;
 #[cfg(test)]
 mod tests;
 pub mod wire;
@@ -151,7 +151,9 @@ impl EdgeReadiness {
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
     /// The control socket cannot be used.
-    #[error("could not use the running edge's socket {path}: {source}; check that both processes run as the same user")]
+    #[error(
+        "could not use the running edge's socket {path}: {source}; check that both processes run as the same user"
+    )]
     Socket {
         /// The socket's path.
         path: std::path::PathBuf,

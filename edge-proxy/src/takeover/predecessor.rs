@@ -14,7 +14,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::wire::TakeoverConnection;
-use super::{ANSWER_WITHIN, SuccessorMessage, PredecessorMessage, ListenerDescription, EdgeReadiness, READY_WITHIN, ListenerRole, VERSIONS};
+use super::{
+    ANSWER_WITHIN, EdgeReadiness, ListenerDescription, ListenerRole, PredecessorMessage,
+    READY_WITHIN, SuccessorMessage, VERSIONS,
+};
 
 /// The maximum number of concurrent connections to the control socket. Further ones are closed.
 const TALKS_MAX: usize = 8;
@@ -161,7 +164,10 @@ impl TakeoverServer {
     }
 }
 
-async fn heard(wire: &mut TakeoverConnection, within: Duration) -> Result<SuccessorMessage, String> {
+async fn heard(
+    wire: &mut TakeoverConnection,
+    within: Duration,
+) -> Result<SuccessorMessage, String> {
     match tokio::time::timeout(within, wire.receive()).await {
         Ok(Ok(Some((message, _)))) => Ok(message),
         Ok(Ok(None)) => Err("the new process exited before it was ready".to_owned()),

@@ -11,7 +11,10 @@ use socket2::SockRef;
 use tokio::time::Instant;
 
 use super::wire::TakeoverConnection;
-use super::{ANSWER_WITHIN, SuccessorMessage, PredecessorMessage, ListenerDescription, EdgeReadiness, READY_WITHIN, ListenerRole, TakeOverError, VERSIONS, control_socket};
+use super::{
+    ANSWER_WITHIN, EdgeReadiness, ListenerDescription, ListenerRole, PredecessorMessage,
+    READY_WITHIN, SuccessorMessage, TakeOverError, VERSIONS, control_socket,
+};
 
 /// The interval at which this process checks whether it is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -62,14 +65,18 @@ pub(super) async fn begin_as(
             let (listeners, serving) = match_up(listeners, descriptors)?;
             Ok(Some(TakeoverOffer { wire, listeners, serving: Some(serving), at }))
         }
-        Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => Err(TakeOverError::Refused(reason)),
+        Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
+            Err(TakeOverError::Refused(reason))
+        }
         Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
         Ok(Ok(None)) => Err(TakeOverError::Silent("it closed the connection".to_owned())),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
             Err(TakeOverError::Protocol(error.to_string()))
         }
         Ok(Err(error)) => Err(TakeOverError::Silent(error.to_string())),
-        Err(_) => Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs()))),
+        Err(_) => {
+            Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs())))
+        }
     }
 }
 
@@ -133,7 +140,9 @@ impl TakeoverOffer {
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
         match tokio::time::timeout(ANSWER_WITHIN, self.wire.receive()).await {
             Ok(Ok(Some((PredecessorMessage::Yours, _)))) => Ok(Some(self.wire)),
-            Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => Err(TakeOverError::Refused(reason)),
+            Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
+                Err(TakeOverError::Refused(reason))
+            }
             Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
                 Err(TakeOverError::Protocol(error.to_string()))
@@ -141,9 +150,7 @@ impl TakeoverOffer {
             // An old process that keeps serving would have sent a refusal. It has exited, so the
             // sockets are ours.
             Ok(Ok(None) | Err(_)) => {
-                tracing::warn!(
-                    "the running edge exited during the takeover; serving in its place"
-                );
+                tracing::warn!("the running edge exited during the takeover; serving in its place");
                 Ok(None)
             }
             Err(_) => {

@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 use writ_edge_core::wire::startup::CancelRequest;
 use writ_model::{Secret, Timestamp};
 
-use super::cancel_router::{CancelRouter, CancelRequestOutcome};
+use super::cancel_router::{CancelRequestOutcome, CancelRouter};
 use super::control_socket::PendingControlSocket;
-use super::successor::{TakeoverOffer, begin, begin_as};
 use super::predecessor::{HandoverDescriptors, TakeoverServer};
+use super::successor::{TakeoverOffer, begin, begin_as};
 use super::wire::{MESSAGE_BYTES_MAX, TakeoverConnection};
 use super::*;
 use crate::session::registry::testing::{reach, take_in};
@@ -46,7 +46,9 @@ async fn runs_as(user: u32) -> Runs {
     let mut holdings = HandoverDescriptors::new(serving);
     holdings.add(ListenerRole::Clients, address, &listener).expect("copied");
     let old = TakeoverServer::new("edge-1".into(), holdings, Arc::new(|| position(7, &["away"])));
-    let socket = PendingControlSocket::new(dir.path()).and_then(PendingControlSocket::put_in_place).expect("a socket");
+    let socket = PendingControlSocket::new(dir.path())
+        .and_then(PendingControlSocket::put_in_place)
+        .expect("a socket");
     let task = tokio::spawn(Arc::new(old.of_user(user)).serve(socket));
     Runs { dir, address, task }
 }
@@ -155,7 +157,10 @@ async fn who_does_not_speak_the_protocol_is_told_so_and_changes_nothing() {
     }
     assert!(!runs.task.is_finished(), "it goes on");
     let newer = says(&runs, &hello(1, 9, "edge-1")).await;
-    assert!(matches!(newer, Some(PredecessorMessage::Handing { version: 1, .. })), "control: {newer:?}");
+    assert!(
+        matches!(newer, Some(PredecessorMessage::Handing { version: 1, .. })),
+        "control: {newer:?}"
+    );
 }
 
 #[tokio::test]
@@ -176,7 +181,9 @@ async fn where_no_edge_runs_there_is_nothing_to_take_over() {
     let deep =
         dir.path().join("a directory with a name ".repeat(8)).join("and another one ".repeat(8));
     assert!(begin(&deep, "edge-1").await.expect("asked").is_none(), "nothing ever ran");
-    let socket = PendingControlSocket::new(&deep).and_then(PendingControlSocket::put_in_place).expect("a long path");
+    let socket = PendingControlSocket::new(&deep)
+        .and_then(PendingControlSocket::put_in_place)
+        .expect("a long path");
     drop(socket);
     assert!(begin(&deep, "edge-1").await.expect("asked").is_none(), "the last one was killed");
 }
@@ -226,11 +233,13 @@ async fn a_message_arrives_whole_with_its_descriptors() {
         assert!(one.send(&too_long, &[]).await.is_err());
     };
     let receiving = async {
-        let (message, descriptors) = two.receive::<PredecessorMessage>().await.expect("read").expect("one");
+        let (message, descriptors) =
+            two.receive::<PredecessorMessage>().await.expect("read").expect("one");
         assert_eq!((message, descriptors.len()), (long.clone(), 1));
         let came = std::fs::File::from(descriptors.into_iter().next().expect("one"));
         assert_eq!(came.metadata().expect("a file").len(), 1);
-        let (message, descriptors) = two.receive::<PredecessorMessage>().await.expect("read").expect("one");
+        let (message, descriptors) =
+            two.receive::<PredecessorMessage>().await.expect("read").expect("one");
         assert_eq!((message, descriptors.len()), (PredecessorMessage::Yours, 0));
     };
     tokio::join!(sending, receiving);

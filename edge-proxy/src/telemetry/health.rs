@@ -5,13 +5,13 @@ use std::sync::Arc;
 use writ_model::DatabaseName;
 use writ_node::Clock;
 
+use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::limits::ResourceLimiter;
-use crate::telemetry::metrics::HealthSource;
 use crate::session::registry::SessionRegistry;
 use crate::spool::Spool;
-use crate::database::registry::DatabaseRegistry;
 use crate::takeover::EdgeReadiness;
+use crate::telemetry::metrics::HealthSource;
 
 /// The sources of the edge's readiness and status gauges.
 pub(crate) struct EdgeHealth {
@@ -61,9 +61,17 @@ impl HealthSource for EdgeHealth {
             ("behind_milliseconds", "Time since the last contact with the control plane", behind),
             ("spool_bytes", "Bytes in the spool", stats.bytes_used),
             ("spool_bytes_max", "Maximum size of the spool", stats.bytes_max),
-            ("draining", "1 if the edge refuses new sessions", u64::from(self.drain.reason().is_some())),
+            (
+                "draining",
+                "1 if the edge refuses new sessions",
+                u64::from(self.drain.reason().is_some()),
+            ),
             ("buffer_bytes", "Bytes in sessions' buffers", self.limits.buffers().held() as u64),
-            ("records_unshipped", "Records not yet acknowledged by the lake", stats.records_unshipped),
+            (
+                "records_unshipped",
+                "Records not yet acknowledged by the lake",
+                stats.records_unshipped,
+            ),
         ]
     }
 

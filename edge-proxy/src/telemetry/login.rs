@@ -8,7 +8,7 @@ use writ_audit::SessionProfile;
 use writ_model::Timestamp;
 use writ_model::sqlstate::SqlState;
 
-use super::spans::{FinishedOperation, TimeInterval, LoginSpanData, TimedPhase, PhaseKind};
+use super::spans::{FinishedOperation, LoginSpanData, PhaseKind, TimeInterval, TimedPhase};
 use super::{SpanIds, Telemetry};
 
 /// A completed step of a login.

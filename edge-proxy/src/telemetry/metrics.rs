@@ -157,7 +157,9 @@ impl TypedMetric for Histogram {
 impl EncodeMetric for Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
         let count = |bucket: usize| {
-            let of = |part: &HistogramBuckets| part.counts.get(bucket).map(|n| n.load(Ordering::Relaxed));
+            let of = |part: &HistogramBuckets| {
+                part.counts.get(bucket).map(|n| n.load(Ordering::Relaxed))
+            };
             self.0.sum(|part| of(part).unwrap_or(0))
         };
         let bounds = BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::MAX]);
@@ -276,8 +278,9 @@ impl EdgeMetrics {
 
     fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("writ_edge");
-        let mut add =
-            |name: &str, help: &str, metric: &dyn RegisterMetric| metric.add(&mut registry, name, help);
+        let mut add = |name: &str, help: &str, metric: &dyn RegisterMetric| {
+            metric.add(&mut registry, name, help)
+        };
         add("sessions", "Sessions open now", &self.sessions);
         add("held_statements", "Statements waiting for approval", &self.held);
         add("pool_connections", "Open pooled connections", &self.pool_connections);
@@ -298,7 +301,11 @@ impl EdgeMetrics {
         add("statements_delayed", delayed, &self.statements_delayed);
         add("limit_refusals", "Refusals caused by a limit", &self.limited);
         add("spans_exported", "Spans accepted by the trace collector", &self.spans_exported);
-        add("spans_dropped", "Spans dropped by a full queue or a failed export", &self.spans_dropped);
+        add(
+            "spans_dropped",
+            "Spans dropped by a full queue or a failed export",
+            &self.spans_dropped,
+        );
         add("decisions", "Statements by decision", &self.decisions);
         add("login", "Time from the first byte to an open session", &self.login);
         add("pool_wait", "Time spent waiting for a pooled connection", &self.pool_wait);

@@ -5,10 +5,10 @@
 //! it without blocking. A span holds the principal, the kind of operation, the duration and the
 //! outcome. It never holds SQL, values or error messages.
 
-pub(crate) mod health;
-pub mod metrics;
 mod export;
+pub(crate) mod health;
 mod login;
+pub mod metrics;
 mod session;
 mod settings;
 mod spans;
@@ -17,20 +17,17 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use export::{FLUSH_MAX, SpanExporter};
+pub use login::{LoginTrace, LoginTraceStep};
+pub use session::{SessionTrace, SessionWaits};
+pub use settings::{RootSampler, TraceSampler, TracingSettings};
+use spans::FinishedOperation;
 use tokio::sync::mpsc;
 use writ_edge_core::trace_context::TraceContext;
 use writ_model::Timestamp;
 use writ_node::Clock;
 
-use crate::telemetry::metrics::Counter;
-use crate::telemetry::metrics::EdgeMetrics;
-
-pub use export::{SpanExporter, FLUSH_MAX};
-pub use login::{LoginTrace, LoginTraceStep};
-pub use session::{SessionTrace, SessionWaits};
-pub use settings::{RootSampler, TraceSampler, TracingSettings};
-
-use spans::FinishedOperation;
+use crate::telemetry::metrics::{Counter, EdgeMetrics};
 
 /// The maximum number of finished logins and statements queued for export. Further ones are dropped
 /// and counted.

@@ -3,12 +3,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use writ_audit::{StatementEffect, IntentRef, OutcomeRef, ProtocolKind, SessionProfile};
+use writ_audit::{IntentRef, OutcomeRef, ProtocolKind, SessionProfile, StatementEffect};
 use writ_edge_core::trace_context;
 use writ_model::Timestamp;
 use writ_model::server::ServerAddress;
 
-use super::spans::{FinishedOperation, TimeInterval, TimedPhase, ServerSpanData, SessionSpanData, StatementSpanData, PhaseKind};
+use super::spans::{
+    FinishedOperation, PhaseKind, ServerSpanData, SessionSpanData, StatementSpanData, TimeInterval,
+    TimedPhase,
+};
 use super::{SpanIds, Telemetry};
 
 /// The maximum number of statements per session that await an outcome. Further ones get no span.

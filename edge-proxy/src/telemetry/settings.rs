@@ -105,7 +105,10 @@ impl TracingSettings {
                 .map_or(EXPORT_TIMEOUT, |some| some.min(EXPORT_TIMEOUT_MAX)),
             delay: milliseconds("OTEL_BSP_SCHEDULE_DELAY", said("OTEL_BSP_SCHEDULE_DELAY"))?
                 .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
-            sampler: TraceSampler::read(said("OTEL_TRACES_SAMPLER"), said("OTEL_TRACES_SAMPLER_ARG"))?,
+            sampler: TraceSampler::read(
+                said("OTEL_TRACES_SAMPLER"),
+                said("OTEL_TRACES_SAMPLER_ARG"),
+            )?,
             resource,
             people,
             ..Self::new(endpoint)
@@ -133,9 +136,9 @@ impl TracingSettings {
         }
         let roots = Certificate::from_pem(self.roots()?);
         let tls = ClientTlsConfig::new().ca_certificate(roots);
-        endpoint.tls_config(tls).map_err(|error| {
-            format!("invalid CA certificates for {url}: {error}")
-        })
+        endpoint
+            .tls_config(tls)
+            .map_err(|error| format!("invalid CA certificates for {url}: {error}"))
     }
 
     fn roots(&self) -> Result<Vec<u8>, String> {
@@ -152,9 +155,8 @@ impl TracingSettings {
     /// Returns the headers as gRPC metadata.
     pub(super) fn metadata(&self) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, String> {
         let header = |(key, value): &(String, Secret<String>)| {
-            let bad = || {
-                format!("OTEL_EXPORTER_OTLP_HEADERS: invalid header {key:?}; use name=value,…")
-            };
+            let bad =
+                || format!("OTEL_EXPORTER_OTLP_HEADERS: invalid header {key:?}; use name=value,…");
             let name = AsciiMetadataKey::from_bytes(key.to_ascii_lowercase().as_bytes());
             let value = value.expose().parse::<AsciiMetadataValue>();
             Ok((name.map_err(|_| bad())?, value.map_err(|_| bad())?))
@@ -212,10 +214,13 @@ impl TraceSampler {
                 let text = argument.unwrap_or_else(|| "1".to_owned());
                 let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
                 let next = "a number from 0 to 1";
-                RootSampler::Share(share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?)
+                RootSampler::Share(
+                    share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?,
+                )
             }
             _ => {
-                let next = "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
+                let next =
+                    "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
                 return Err(wrong("OTEL_TRACES_SAMPLER", &name, next));
             }
         };
@@ -279,7 +284,10 @@ fn unescaped(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(option: Option<&str>, variables: &[(&str, &str)]) -> Result<Option<TracingSettings>, String> {
+    fn read(
+        option: Option<&str>,
+        variables: &[(&str, &str)],
+    ) -> Result<Option<TracingSettings>, String> {
         let variable = |name: &str| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
@@ -340,7 +348,10 @@ mod tests {
         assert_eq!(metadata[0].1.to_str().ok(), Some("s=cret"));
         assert_eq!(metadata[1].0.as_str(), "x-tenant");
         assert_eq!((found.timeout.as_millis(), found.delay), (1_500, EXPORT_DELAY_MAX));
-        assert_eq!(found.sampler, TraceSampler { root: RootSampler::Share(0.25), parent_based: false });
+        assert_eq!(
+            found.sampler,
+            TraceSampler { root: RootSampler::Share(0.25), parent_based: false }
+        );
         assert!(!format!("{found:?}").contains("s=cret"), "headers are secret");
     }
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use writ_audit::{StatementEffect, ProtocolKind, SessionProfile};
+use writ_audit::{ProtocolKind, SessionProfile, StatementEffect};
 use writ_model::{PrincipalId, Timestamp};
 use writ_proto::otlp::any_value::Value;
 use writ_proto::otlp::span::Kind;

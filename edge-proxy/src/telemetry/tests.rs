@@ -9,8 +9,8 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 use writ_audit::record::{DecisionKind, StatementProfile, TextValue};
 use writ_audit::{
-    BindValuesRef, StatementEffect, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
-    SessionProfile,
+    BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
+    SessionProfile, StatementEffect,
 };
 use writ_model::server::ServerAddress;
 use writ_model::sqlstate::SqlState;
@@ -108,7 +108,10 @@ impl World {
 }
 
 fn settings(address: SocketAddr) -> TracingSettings {
-    TracingSettings { delay: Duration::from_millis(10), ..TracingSettings::new(format!("http://{address}")) }
+    TracingSettings {
+        delay: Duration::from_millis(10),
+        ..TracingSettings::new(format!("http://{address}"))
+    }
 }
 
 fn profile() -> SessionProfile {
@@ -229,8 +232,14 @@ async fn a_held_statement_says_what_it_waited_for() {
     let began = world.at(2_000_000);
     world.at(2_005_000);
     trace.turn_ended(began, SessionWaits { in_line: true, held: true, connection: false });
-    trace.turn_ended(world.at(3_000_000), SessionWaits { in_line: true, held: true, connection: false });
-    trace.turn_ended(world.at(4_000_000), SessionWaits { in_line: true, held: true, connection: true });
+    trace.turn_ended(
+        world.at(3_000_000),
+        SessionWaits { in_line: true, held: true, connection: false },
+    );
+    trace.turn_ended(
+        world.at(4_000_000),
+        SessionWaits { in_line: true, held: true, connection: true },
+    );
     let looked = world.at(4_500_000);
     world.at(4_500_050);
     delete.begin(&mut trace, looked);
@@ -294,7 +303,8 @@ async fn an_error_is_its_code_and_nothing_that_is_no_code() {
     let collected = Arc::new(Collected::default());
     let world = World::new(&settings(collect(Arc::clone(&collected)).await));
     let mut trace = world.session();
-    let refused = Statement { decided: "deny", effect: StatementEffect::Withheld, ..Statement::default() };
+    let refused =
+        Statement { decided: "deny", effect: StatementEffect::Withheld, ..Statement::default() };
     refused.begin(&mut trace, world.at(2_000_000));
     refused.end(&mut trace, world.at(2_100_000), ("", Some("42501"), 100_000));
     let strange = Statement { id: "s-1-2", ..Statement::default() };
@@ -322,9 +332,11 @@ async fn a_login_is_told_by_its_steps() {
     let client = SocketAddr::from(([192, 0, 2, 7], 50_000));
     world.at(1_000_000);
     let mut login = LoginTrace::begin(Some(&world.telemetry), client);
-    for (at, step) in
-        [(1_002_000, LoginTraceStep::Tls), (1_010_000, LoginTraceStep::Authentication), (1_030_000, LoginTraceStep::Connection)]
-    {
+    for (at, step) in [
+        (1_002_000, LoginTraceStep::Tls),
+        (1_010_000, LoginTraceStep::Authentication),
+        (1_030_000, LoginTraceStep::Connection),
+    ] {
         world.at(at);
         login.step(step);
     }

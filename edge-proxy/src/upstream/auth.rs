@@ -49,8 +49,12 @@ pub(super) async fn authenticate(
             let hash = md5_hash(database.username.as_bytes(), password.expose().as_bytes(), salt);
             answer(upstream, &[hash.as_bytes(), b"\0"]).await?;
         }
-        ServerAuthRequest::Sasl(mechanisms) => return scram(upstream, target, &mechanisms, used).await,
-        ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => return Err(unexpected(b'R')),
+        ServerAuthRequest::Sasl(mechanisms) => {
+            return scram(upstream, target, &mechanisms, used).await;
+        }
+        ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => {
+            return Err(unexpected(b'R'));
+        }
     }
     match ask(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
@@ -118,7 +122,10 @@ async fn answer(upstream: &mut UpstreamConnection, parts: &[&[u8]]) -> Result<()
     Ok(upstream.send(&out).await?)
 }
 
-async fn ask(upstream: &mut UpstreamConnection, database: &Database) -> Result<ServerAuthRequest, ConnectError> {
+async fn ask(
+    upstream: &mut UpstreamConnection,
+    database: &Database,
+) -> Result<ServerAuthRequest, ConnectError> {
     loop {
         let BackendFrame { tag, body } = upstream.login_message().await?;
         match tag {

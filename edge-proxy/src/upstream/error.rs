@@ -195,8 +195,9 @@ pub(super) fn server_error(body: &[u8]) -> ServerError {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use writ_model::config::{ConnectionPooling, CredentialRef, Database, UpstreamTls};
+
     use super::*;
-    use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
 
     pub(in crate::upstream) fn database() -> Database {
         Database {

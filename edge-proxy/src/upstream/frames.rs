@@ -50,7 +50,10 @@ pub(super) async fn read(
     }
 }
 
-fn take(buffer: &mut BytesMut, body_bytes_max: usize) -> Result<Option<BackendFrame>, FrameIoError> {
+fn take(
+    buffer: &mut BytesMut,
+    body_bytes_max: usize,
+) -> Result<Option<BackendFrame>, FrameIoError> {
     let Some((header, _)) = buffer.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let [tag, length @ ..] = *header;
     let length = i32::from_be_bytes(length);

@@ -3,12 +3,12 @@
 //!
 //! Clients never see the credentials used here, and no error or `Debug` output contains them.
 
-pub mod pool;
 mod auth;
+mod connection_counts;
 mod credential;
 mod error;
 mod frames;
-mod connection_counts;
+pub mod pool;
 mod query;
 mod stream;
 #[cfg(test)]
@@ -18,29 +18,26 @@ mod tests;
 mod tls;
 mod vault;
 
-pub(crate) use tls::end_point;
-
 use std::fmt;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+pub use connection_counts::ConnectionCounters;
+pub(crate) use connection_counts::name as opened_name;
+#[cfg(test)]
+pub(crate) use credential::ANYWHERE;
+use credential::UsedCredentials;
+pub use credential::{ConnectTarget, CredentialSources};
+pub use error::{ConnectError, QueryError, ServerError};
+use frames::{BackendFrame, FrameIoError, cstr};
+pub use query::{QueryParameters, ResultRow};
+pub use stream::UpstreamStream;
+pub(crate) use tls::end_point;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+pub use vault::{VaultClient, VaultConfig};
 use writ_edge_core::wire::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
 use writ_model::server::{ServerAddress, SessionAttrs};
-
-#[cfg(test)]
-pub(crate) use credential::ANYWHERE;
-pub use credential::{CredentialSources, ConnectTarget};
-pub use error::{ConnectError, QueryError, ServerError};
-pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::name as opened_name;
-pub use query::{QueryParameters, ResultRow};
-pub use stream::UpstreamStream;
-pub use vault::{VaultClient, VaultConfig};
-
-use credential::UsedCredentials;
-use frames::{BackendFrame, FrameIoError, cstr};
 
 /// Protocol 3.0, which all supported servers and poolers speak. Version 3.2 adds only longer cancel
 /// keys. libpq does not request it by default, because some poolers close the connection instead of
@@ -186,7 +183,10 @@ async fn connect_to(
 /// Sends a CancelRequest for the backend with this key.
 ///
 /// The server never reports whether it cancelled anything.
-pub async fn cancel(target: impl Into<ConnectTarget<'_>>, key: &CancelKey) -> Result<(), ConnectError> {
+pub async fn cancel(
+    target: impl Into<ConnectTarget<'_>>,
+    key: &CancelKey,
+) -> Result<(), ConnectError> {
     let target = target.into();
     let CancelKey { server, process_id, secret } = key;
     let database = &target.database.at(server);

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
-use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
+use writ_model::config::{ConnectionPooling, CredentialRef, Database, UpstreamTls};
 
 use super::{ConnectLimits, UpstreamConnection, connect};
 

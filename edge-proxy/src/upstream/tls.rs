@@ -17,7 +17,7 @@ use writ_model::credential::ClientCertificate;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::address;
-use super::credential::{CredentialSources, ConnectTarget, UsedCredentials};
+use super::credential::{ConnectTarget, CredentialSources, UsedCredentials};
 use super::error::ConnectError;
 
 /// An SSLRequest: its length, and the request code.
@@ -55,7 +55,10 @@ pub(super) async fn start(
     })
 }
 
-async fn config(target: ConnectTarget<'_>, used: Option<&mut UsedCredentials>) -> Result<ClientConfig, String> {
+async fn config(
+    target: ConnectTarget<'_>,
+    used: Option<&mut UsedCredentials>,
+) -> Result<ClientConfig, String> {
     let ConnectTarget { database, credentials } = target;
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))

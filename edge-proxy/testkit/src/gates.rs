@@ -7,12 +7,12 @@ pub use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 pub use writ_edge_core::policy_gate::state::DatabaseState;
 pub use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
 pub use writ_edge_core::{Gate, SessionNames};
-pub use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 pub use writ_model::catalog::{Function, Volatility};
 pub use writ_model::config::{
-    ClassificationSource, ColumnClassification, CredentialRef, Database, EdgeConfig, Environment,
-    PolicyFile, ConnectionPooling, UpstreamTls, StaleConfigAction,
+    ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
+    EdgeConfig, Environment, PolicyFile, StaleConfigAction, UpstreamTls,
 };
+pub use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 pub use writ_model::{
     Catalog, Column, ColumnRef, DurationMs, Epoch, Principal, Relation, RelationKind, Timestamp,
     Verdict,
@@ -142,7 +142,10 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             security_definer: false,
         }],
     )
-    .with_behind(ImplicitCode { keys: [20_000, 20_001].map(by_id).into(), ..ImplicitCode::default() });
+    .with_behind(ImplicitCode {
+        keys: [20_000, 20_001].map(by_id).into(),
+        ..ImplicitCode::default()
+    });
     let found = [
         classified("customers", "id", None),
         classified("customers", "ssn", Some("pii.national_id")),

@@ -3,11 +3,13 @@
 //! excluded.
 
 use writ_audit::{
-    RecordHeader, IntentRef, OutcomeRef, SaltedDigest, SessionProfile, encode_intent_apart, encode_outcome,
+    IntentRef, OutcomeRef, RecordHeader, SaltedDigest, SessionProfile, encode_intent_apart,
+    encode_outcome,
 };
 use writ_edge_core::policy_gate::PolicyGate;
 use writ_edge_core::{
-    BackendStatements, StepContext, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
+    BackendStatements, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
+    StepContext,
 };
 use writ_model::Timestamp;
 

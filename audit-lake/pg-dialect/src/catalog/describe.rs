@@ -4,7 +4,7 @@ use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
 
 use super::populate::{CATALOG, PUBLIC};
-use super::{PgCatalog, CatalogRow};
+use super::{CatalogRow, PgCatalog};
 use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
 use crate::functions::in_quotes;
 use crate::typing::type_and_modifiers;

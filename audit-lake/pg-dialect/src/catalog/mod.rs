@@ -16,7 +16,6 @@ use datafusion::catalog::{MemTable, SchemaProvider, TableProvider};
 use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
 use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
-
 pub(super) use table::{CatalogRow, CatalogTable};
 
 /// The queries that define views and table functions. Each follows a line `--- name`.

@@ -7,7 +7,7 @@ use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
 
 use super::describe::OWNER;
-use super::{PgCatalog, CatalogTable};
+use super::{CatalogTable, PgCatalog};
 use crate::values::{PgType, PgValue};
 use crate::{functions, typing};
 
@@ -117,7 +117,12 @@ impl PgCatalog {
         Ok(())
     }
 
-    fn add_relation(&mut self, number: i64, said: &str, columns: &[(String, PgType)]) -> Result<()> {
+    fn add_relation(
+        &mut self,
+        number: i64,
+        said: &str,
+        columns: &[(String, PgType)],
+    ) -> Result<()> {
         let all = format!(
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
             OWNER.0, OWNER.1

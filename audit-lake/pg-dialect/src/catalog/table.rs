@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::error::Result;
 use datafusion_pg_catalog::pg_catalog::oid_field::OID_ALIAS_KEY;
 
-use crate::values::{PgType, ValueReader, PgValue, ValueWriter, PgTimeZone, text};
+use crate::values::{PgTimeZone, PgType, PgValue, ValueReader, ValueWriter, text};
 
 pub(crate) struct CatalogTable {
     columns: Vec<(String, PgType)>,

@@ -100,7 +100,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
 ];
 
-fn chained<'a>(a: &CallArgs<'a>, first: &[PgValue<'a>], then: &[PgValue<'a>]) -> Result<PgValue<'a>> {
+fn chained<'a>(
+    a: &CallArgs<'a>,
+    first: &[PgValue<'a>],
+    then: &[PgValue<'a>],
+) -> Result<PgValue<'a>> {
     a.list(first.iter().chain(then).cloned().map(Ok))
 }
 
@@ -182,7 +186,9 @@ fn series<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     }
     let next = |last: &Result<PgValue<'a>>| match (last.as_ref().ok()?, step) {
         (PgValue::Numeric(last), _) => Some(last.plus(step.numeric()).map(PgValue::from)),
-        (last, PgValue::Interval(step)) => Some(step.after(last.int(), a.clocks(0)).map(PgValue::from)),
+        (last, PgValue::Interval(step)) => {
+            Some(step.after(last.int(), a.clocks(0)).map(PgValue::from))
+        }
         (last, _) => last.int().checked_add(step.int()).map(ok),
     };
     let is_within = |item: &Result<PgValue<'a>>| {

@@ -19,7 +19,7 @@ use super::patterns::CompiledRegex;
 use super::{FunctionImpl, FunctionOverload, known, time_parts};
 use crate::CancelFlag;
 use crate::error::{OUT_OF_MEMORY, fault};
-use crate::values::{Decimal, PgInterval, PgType, ValueReader, PgValue, ValueWriter, PgTimeZone};
+use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, ValueReader, ValueWriter};
 
 /// The UDF name for functions whose results are no longer than their arguments.
 pub const PLAIN: &str = "pg";

@@ -5,9 +5,8 @@ use writ_model::sqlstate::SqlState;
 
 use super::{CallArgs, FunctionEntry, ok, rows};
 use crate::error::{INVALID_VALUE, fault, unsupported};
-use crate::values::json;
 use crate::values::json::ShallowJson;
-use crate::values::{Decimal, PgType, PgValue};
+use crate::values::{Decimal, PgType, PgValue, json};
 
 pub(super) const ALL: &[FunctionEntry] = &[
     rows("->(JSON, text) JSON", |a| part(a, ShallowJson::of(a.text(0))?.member(a.text(1)))),
@@ -118,7 +117,9 @@ fn pretty(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
     a.stop.check()?;
     let (open, close, parts): (_, _, Vec<_>) = match ShallowJson::of(value)? {
         ShallowJson::Scalar(alone) => return Ok(alone.to_owned()),
-        ShallowJson::Array(all) => ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect()),
+        ShallowJson::Array(all) => {
+            ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect())
+        }
         ShallowJson::Object(all) => {
             ('{', '}', all.into_iter().map(|(name, it)| (json::string(&name) + ": ", it)).collect())
         }
@@ -168,7 +169,8 @@ fn below<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
         a.stop.check()?;
-        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::of).transpose()? else {
+        let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::of).transpose()?
+        else {
             return Ok(PgValue::Null);
         };
         found = level
@@ -295,7 +297,9 @@ fn merged<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         _ => vec![a.text(at)],
     };
     match (ShallowJson::of(a.text(0))?, ShallowJson::of(a.text(1))?) {
-        (ShallowJson::Object(first), ShallowJson::Object(then)) => object(a, first.into_iter().chain(then)),
+        (ShallowJson::Object(first), ShallowJson::Object(then)) => {
+            object(a, first.into_iter().chain(then))
+        }
         (first, then) => array(a, elements(first, 0).into_iter().chain(elements(then, 1))),
     }
 }
@@ -334,7 +338,9 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
                         .map_or(Ok(false), |whole| contains(whole, part, false))?)
             })
         }
-        (ShallowJson::Array(all), ShallowJson::Array(parts)) if all.len() * parts.len() > PAIRS_MAX => {
+        (ShallowJson::Array(all), ShallowJson::Array(parts))
+            if all.len() * parts.len() > PAIRS_MAX =>
+        {
             Err(unsupported("@> between two arrays of this length"))
         }
         (ShallowJson::Array(all), ShallowJson::Array(parts)) => {

@@ -3,24 +3,22 @@
 //! A function exists only if one of these tables lists it. DataFusion has hundreds more, and many
 //! of them share a name with a PostgreSQL function but behave differently.
 
+mod arrays;
 mod call;
 mod json;
-mod arrays;
 mod numbers;
 pub(super) mod patterns;
-mod system;
 mod strings;
+mod system;
 mod time_parts;
 mod times;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use datafusion::error::Result;
-
-pub(super) use call::CallArgs;
+pub(super) use call::{CallArgs, CallDescriptor, udf};
 pub use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
-pub(super) use call::{CallDescriptor, udf};
+use datafusion::error::Result;
 pub use strings::in_quotes;
 
 use super::values::{PgType, PgValue};
@@ -135,7 +133,9 @@ const TABLES: [&[FunctionEntry]; 8] = [
 
 static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<FunctionOverload>> = HashMap::new();
-    for (name, function) in TABLES.into_iter().flatten().filter_map(FunctionEntry::functions).flatten() {
+    for (name, function) in
+        TABLES.into_iter().flatten().filter_map(FunctionEntry::functions).flatten()
+    {
         all.entry(name).or_default().push(function);
     }
     all
@@ -234,7 +234,9 @@ impl FunctionOverload {
                 SignatureType::Kind(wanted) if kind.is_like(wanted) => exact += 1,
                 SignatureType::Kind(wanted) if !kind.widens_to(wanted) => return None,
                 SignatureType::Kind(PgType::Text) => liked += 2,
-                SignatureType::Kind(PgType::Float8 | PgType::Timestamptz | PgType::Interval) => liked += 1,
+                SignatureType::Kind(PgType::Float8 | PgType::Timestamptz | PgType::Interval) => {
+                    liked += 1
+                }
                 SignatureType::List if kind.item().is_some() => exact += 1,
                 SignatureType::List if *kind != PgType::Unknown => return None,
                 SignatureType::Item if kind.item().is_some() => return None,

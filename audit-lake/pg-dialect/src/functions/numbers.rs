@@ -134,7 +134,9 @@ pub(super) const ALL: &[FunctionEntry] = &[
 ];
 
 fn whole<'a>(a: &CallArgs<'a>, result: Option<i64>) -> Result<PgValue<'a>> {
-    result.map(PgValue::Int).ok_or_else(|| fault(OUT_OF_RANGE, format!("{} out of range", a.gives())))
+    result
+        .map(PgValue::Int)
+        .ok_or_else(|| fault(OUT_OF_RANGE, format!("{} out of range", a.gives())))
 }
 
 fn divisor(a: &CallArgs<'_>) -> Result<i64> {

@@ -332,8 +332,7 @@ fn first_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 fn matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let most = if a.text(2).contains('g') { usize::MAX } else { 1 };
     let written = |found| {
-        Ok(crate::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?
-            .into_owned())
+        Ok(crate::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?.into_owned())
     };
     with(a, a.text(2), |it| a.list(it.all(a).take(most).map(written)))
 }

@@ -276,7 +276,9 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             out.push('%');
             continue;
         }
-        place = said.map_or(Ok(place + 1), str::parse).map_err(|_| wrong("invalid argument position"))?;
+        place = said
+            .map_or(Ok(place + 1), str::parse)
+            .map_err(|_| wrong("invalid argument position"))?;
         let value =
             a.values.get(place).filter(|_| place > 0).ok_or_else(|| wrong("too few arguments"))?;
         let text = text::write(value, a.kind(place), a.zone())?;

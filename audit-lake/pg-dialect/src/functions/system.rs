@@ -3,9 +3,8 @@
 use datafusion::error::Result;
 
 use super::{CallArgs, FunctionEntry, engine, ok, rows};
-use crate::catalog::PgCatalog;
-use crate::catalog::describe;
 use crate::catalog::describe::OWNER;
+use crate::catalog::{PgCatalog, describe};
 use crate::error::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
 use crate::values::decimal::DIGITS_MAX;
 use crate::values::{PgType, PgValue};
@@ -86,7 +85,10 @@ pub(super) const ALL: &[FunctionEntry] = &[
     rows("pg_get_indexdef(int8, int8, bool) text", |a| {
         ok(PgCatalog::get()?.index(a.int(0), a.int(1)))
     }),
-    rows("pg_get_constraintdef(int8, bool...) text", |a| ok(PgCatalog::get()?.constraint(a.int(0)))),
+    rows(
+        "pg_get_constraintdef(int8, bool...) text",
+        |a| ok(PgCatalog::get()?.constraint(a.int(0))),
+    ),
     rows("pg_get_function_arguments|pg_get_function_identity_arguments(int8) text", |a| {
         ok(PgCatalog::get()?.arguments(a.int(0)))
     }),
@@ -99,10 +101,9 @@ pub(super) const ALL: &[FunctionEntry] = &[
     rows("obj_description(int8, text...) text", |a| {
         ok(PgCatalog::get()?.row("pg_description", a.int(0)).map(|row| row.text("description")))
     }),
-    rows(
-        "pg_table_is_visible(int8) bool",
-        |a| ok(PgCatalog::get()?.is_visible("pg_class", a.int(0))),
-    ),
+    rows("pg_table_is_visible(int8) bool", |a| {
+        ok(PgCatalog::get()?.is_visible("pg_class", a.int(0)))
+    }),
     rows("pg_function_is_visible(int8) bool", |a| {
         ok(PgCatalog::get()?.is_visible("pg_proc", a.int(0)))
     }),

@@ -11,9 +11,8 @@ use datafusion::error::{DataFusionError, Result};
 use super::{CallArgs, CallDescriptor, FunctionEntry, ok, rows, times};
 use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 use crate::values::interval::{DAYS_PER_MONTH, DateTimeUnit};
-use crate::values::time;
 use crate::values::time::{DAY, HOUR, MINUTE, SECOND};
-use crate::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
+use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
 
 /// The day of the week of 1970-01-01, a Thursday.
 const FIRST_WEEKDAY: i64 = 4;
@@ -185,7 +184,8 @@ fn truncated<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
         DateTimeUnit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
         _ => {
             // Centuries and millennia begin with their year 1.
-            let (date, first) = (time::civil(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
+            let (date, first) =
+                (time::civil(local)?, if unit > DateTimeUnit::Decade { 12 } else { 0 });
             let months = date.year() * 12 + date.month0() as i32;
             let months = i64::from(months - (months - first) % length.months);
             zone.moment(time::day(months / 12, months % 12 + 1, 1)?)

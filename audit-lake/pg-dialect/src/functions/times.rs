@@ -7,9 +7,8 @@ use super::{CallArgs, FunctionEntry, ok, rows};
 use crate::error::{INVALID_TIME, fault, quoted, unsupported};
 use crate::values::decimal::by_zero;
 use crate::values::interval::DAYS_PER_MONTH;
-use crate::values::time;
 use crate::values::time::{DAY, HOUR, MINUTE, MONTHS, SECOND};
-use crate::values::{Decimal, PgInterval, PgType, PgValue, PgTimeZone};
+use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
 
 pub(super) const ALL: &[FunctionEntry] = &[
     rows("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
@@ -17,8 +16,12 @@ pub(super) const ALL: &[FunctionEntry] = &[
     rows("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
     rows("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
     rows("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
-    rows("+(date, interval) timestamp", |a| ok(a.interval(1).after(a.int(0) * DAY, PgTimeZone::UTC)?)),
-    rows("+(interval, date) timestamp", |a| ok(a.interval(0).after(a.int(1) * DAY, PgTimeZone::UTC)?)),
+    rows("+(date, interval) timestamp", |a| {
+        ok(a.interval(1).after(a.int(0) * DAY, PgTimeZone::UTC)?)
+    }),
+    rows("+(interval, date) timestamp", |a| {
+        ok(a.interval(0).after(a.int(1) * DAY, PgTimeZone::UTC)?)
+    }),
     rows("-(date, interval) timestamp", |a| {
         ok(a.interval(1).negated()?.after(a.int(0) * DAY, PgTimeZone::UTC)?)
     }),
@@ -27,7 +30,9 @@ pub(super) const ALL: &[FunctionEntry] = &[
     rows("-(STAMP, interval) STAMP", |a| {
         ok(a.interval(1).negated()?.after(a.int(0), a.clocks(0))?)
     }),
-    rows("-(STAMP, STAMP) interval", |a| ok(PgInterval::between(a.int(0).saturating_sub(a.int(1)))?)),
+    rows("-(STAMP, STAMP) interval", |a| {
+        ok(PgInterval::between(a.int(0).saturating_sub(a.int(1)))?)
+    }),
     rows("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
     rows("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
     rows("-(time, time) interval", |a| ok(PgInterval::new(0, 0, a.int(0) - a.int(1))?)),
@@ -101,7 +106,9 @@ pub(super) const ALL: &[FunctionEntry] = &[
         ok(a.zone().moment(made(a)?))
     }),
     rows("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
-        ok(PgTimeZone::of_name(a.text(6)).map_or_else(|| PgTimeZone::read(a.text(6)), Ok)?.moment(made(a)?))
+        ok(PgTimeZone::of_name(a.text(6))
+            .map_or_else(|| PgTimeZone::read(a.text(6)), Ok)?
+            .moment(made(a)?))
     }),
     rows("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
         let micros = (a.int(4) * HOUR)

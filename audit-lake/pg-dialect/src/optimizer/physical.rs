@@ -128,8 +128,8 @@ fn pad(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
         return Ok(Transformed::no(plan));
     }
     let sides = plan.children().into_iter().map(Arc::clone).zip([JoinType::Left, JoinType::Right]);
-    let sides =
-        sides.map(|(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.around(side) });
+    let sides = sides
+        .map(|(side, whole)| if kind == Some(whole) { side } else { PropertyBarrier.around(side) });
     let (sides, anew) =
         (sides.collect(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
     plan.replace_children(sides, anew).map(Transformed::yes)
@@ -231,7 +231,8 @@ fn fence(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
 /// the others would wait forever. The barrier keeps the filter from reaching the scans, and so the
 /// filter is not built.
 fn fence_waiting_joins(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
-    let mode = |plan: &PhysicalPlanRef| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
+    let mode =
+        |plan: &PhysicalPlanRef| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
     if mode(&plan) != Some(PartitionMode::Partitioned) && !plan.is::<SortMergeJoinExec>() {
         return Ok(Transformed::no(plan));
     }

@@ -179,9 +179,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Join(it) if matches!(it.join_type, JoinType::Inner | JoinType::Left) => {
                 self.both(it, domain)?.project(own.into_iter().chain(domain.keys()))?.build()
             }
-            _ => {
-                Err(unsupported("this correlated subquery; write it as a join"))
-            }
+            _ => Err(unsupported("this correlated subquery; write it as a join")),
         }
     }
 
@@ -276,7 +274,11 @@ impl Decorrelator<'_> {
             .build()
     }
 
-    fn recursive(&mut self, it: &RecursiveQuery, domain: &CorrelationDomain) -> Result<LogicalPlan> {
+    fn recursive(
+        &mut self,
+        it: &RecursiveQuery,
+        domain: &CorrelationDomain,
+    ) -> Result<LogicalPlan> {
         let mut term = |term: &LogicalPlan, domain: &CorrelationDomain| {
             Builder::from(self.through(term.clone(), domain)?)
                 .project(columns(term).into_iter().chain(domain.keys()))
@@ -305,7 +307,11 @@ impl Decorrelator<'_> {
         ));
         let later = term(
             &it.recursive_term,
-            &CorrelationDomain { plan: domain.plan.clone(), columns: domain.columns.clone(), round },
+            &CorrelationDomain {
+                plan: domain.plan.clone(),
+                columns: domain.columns.clone(),
+                round,
+            },
         )?;
         first.to_recursive_query(it.name.clone(), later.build()?, it.is_distinct)?.build()
     }
@@ -327,9 +333,7 @@ impl Decorrelator<'_> {
         let (SkipType::Literal(skip), FetchType::Literal(fetch)) =
             (plain.get_skip_type()?, plain.get_fetch_type()?)
         else {
-            return Err(unsupported(
-                "a non-constant LIMIT in a correlated subquery",
-            ));
+            return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
         let (sorted, keys) =
             self.ordered(&it.input)?.unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));

@@ -411,7 +411,8 @@ impl Decorrelator<'_> {
         if !outer(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
             return Ok(LogicalPlan::Join(join));
         }
-        let left = plan_fixups::settled(LogicalPlan::clone(&join.left), MaterializedRows::default())?;
+        let left =
+            plan_fixups::settled(LogicalPlan::clone(&join.left), MaterializedRows::default())?;
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }

@@ -15,9 +15,9 @@ use datafusion::logical_expr::{
 
 use super::{Decorrelator, columns, of, outer};
 use crate::error::unsupported;
+use crate::materialize::MaterializedRows;
 use crate::values::PgType;
 use crate::{MARK, has};
-use crate::materialize::MaterializedRows;
 
 /// Aggregates whose result does not depend on row order, except for floating-point input.
 const STEADY: [&str; 7] = ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];

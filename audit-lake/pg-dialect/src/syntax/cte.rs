@@ -68,11 +68,18 @@ impl CteScope {
                 return Err(fault(SqlState("42712"), text));
             }
             if name.starts_with("pg_") && catalog::has(&name) {
-                return Err(unsupported(format!("{name} as the name of a WITH query, because it is a system catalog name")));
+                return Err(unsupported(format!(
+                    "{name} as the name of a WITH query, because it is a system catalog name"
+                )));
             }
             let own = exact(format!("{name}{MARK}with{}", self.count));
             let alias = TableAlias { name: own, ..table.alias.clone() };
-            self.around.push(CteBinding { name, alias, columns: None, is_recursive: with.recursive });
+            self.around.push(CteBinding {
+                name,
+                alias,
+                columns: None,
+                is_recursive: with.recursive,
+            });
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::{builtin, call, exact, function, column_names, null, number, relations, take, text};
+use super::{builtin, call, column_names, exact, function, null, number, relations, take, text};
 use crate::error::{WRONG_STATEMENT, fault, quoted, unsupported};
 use crate::values::PgType;
 use crate::{MARK, typing};

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
-use super::scope::{self, ScopeColumn, TableOrigin, NameScope};
+use super::scope::{self, NameScope, ScopeColumn, TableOrigin};
 use super::select::SelectList;
 use super::{SyntaxRewriter, and, call, exact, folded, relations};
 use crate::error::{fault, quoted, unsupported};
@@ -39,11 +39,16 @@ fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint
 
 /// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
 /// `NATURAL`.
-fn merged_by(how: &JoinConstraint, left: &NameScope, right: &NameScope) -> Result<Option<Vec<String>>> {
+fn merged_by(
+    how: &JoinConstraint,
+    left: &NameScope,
+    right: &NameScope,
+) -> Result<Option<Vec<String>>> {
     let plain = |said: &ObjectName| {
         let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
-        own.map(scope::name)
-            .ok_or_else(|| fault(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified"))
+        own.map(scope::name).ok_or_else(|| {
+            fault(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified")
+        })
     };
     match how {
         JoinConstraint::Using(names) => names.iter().map(plain).collect::<Result<_>>().map(Some),
@@ -58,7 +63,11 @@ fn merged_by(how: &JoinConstraint, left: &NameScope, right: &NameScope) -> Resul
 impl SyntaxRewriter {
     /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
     /// their left, which `LATERAL` may reference.
-    pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &NameScope) -> Result<NameScope> {
+    pub(super) fn joined(
+        &mut self,
+        all: &mut TableWithJoins,
+        before: &NameScope,
+    ) -> Result<NameScope> {
         let mut left = self.table(&mut all.relation, before)?;
         for join in &mut all.joins {
             let right = self.table(&mut join.relation, &before.beside(&left))?;
@@ -198,7 +207,8 @@ impl SyntaxRewriter {
         let schema = schema.as_deref().unwrap_or("public");
         *name = ObjectName::from(vec![exact(schema), exact(&own)]);
         catalog::columns(schema, &own)?.ok_or_else(|| {
-            let text = format!("relation {} does not exist; \\d lists the lake's tables", quoted(&said));
+            let text =
+                format!("relation {} does not exist; \\d lists the lake's tables", quoted(&said));
             fault(UNDEFINED_TABLE, text)
         })
     }

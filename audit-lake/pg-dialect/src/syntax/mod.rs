@@ -1,16 +1,16 @@
 //! Rewrites a query's syntax tree into the form that [`super::typing`] needs. This pass has no type
 //! information.
 
+mod column_names;
+mod cte;
 mod expressions;
 mod joins;
-mod column_names;
 mod parser_fixups;
 mod relations;
 mod scope;
 mod select;
 mod size_limits;
 mod windows;
-mod cte;
 
 use std::ops::ControlFlow;
 
@@ -20,12 +20,10 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArguments, Ident, LimitClause, ObjectName, Query, SetExpr, Value, VisitMut, VisitorMut,
     visit_expressions_mut,
 };
-use writ_model::sqlstate::REFUSED;
-
 pub(super) use relations::{derived, of_body};
-
 use scope::{NameScope, ScopeStack};
 use size_limits::TreeBudget;
+use writ_model::sqlstate::REFUSED;
 
 use super::error::{fault, unsupported};
 use super::{tokens, typing};
@@ -65,7 +63,9 @@ impl SyntaxRewriter {
         query.with.iter_mut().try_for_each(|with| self.name_queries(with))?;
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.select(select, &mut query.order_by)?,
-            _ if query.order_by.is_some() => return Err(unsupported("ORDER BY in a recursive query")),
+            _ if query.order_by.is_some() => {
+                return Err(unsupported("ORDER BY in a recursive query"));
+            }
             other => self.rows(other, recursion)?,
         };
         self.part(&mut query.limit_clause)?;

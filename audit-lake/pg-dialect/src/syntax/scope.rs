@@ -100,7 +100,10 @@ pub(super) fn field(value: &Expr) -> Option<&String> {
 }
 
 /// Finds the column with this name. Fails if there are several.
-pub(super) fn only<'c>(columns: &'c [Rc<ScopeColumn>], name: &str) -> Result<Option<&'c Rc<ScopeColumn>>> {
+pub(super) fn only<'c>(
+    columns: &'c [Rc<ScopeColumn>],
+    name: &str,
+) -> Result<Option<&'c Rc<ScopeColumn>>> {
     let mut named = columns.iter().filter(|column| column.name == name);
     match (named.next(), named.next()) {
         (found, None) => Ok(found),
@@ -153,7 +156,8 @@ impl NameScope {
             Rc::new(ScopeColumn { name: shown(&own).to_owned(), value })
         };
         let columns: Vec<_> = columns.into_iter().map(column).collect();
-        let table = ScopeTable { name, columns: columns.clone(), origin, is_optional: Cell::default() };
+        let table =
+            ScopeTable { name, columns: columns.clone(), origin, is_optional: Cell::default() };
         Ok(Self { tables: vec![Rc::new(table)], columns })
     }
 
@@ -170,7 +174,8 @@ impl NameScope {
 
     /// Concatenates two scopes of the same `FROM` clause. Fails on a duplicate table name.
     pub(super) fn and(&self, right: &Self) -> Result<Self> {
-        let is_known = |table: &&Rc<ScopeTable>| self.tables.iter().any(|own| own.name == table.name);
+        let is_known =
+            |table: &&Rc<ScopeTable>| self.tables.iter().any(|own| own.name == table.name);
         if let Some(twice) = right.tables.iter().find(is_known) {
             let text = format!("table name {} specified more than once", quoted(&twice.name));
             return Err(fault(SqlState("42712"), text));

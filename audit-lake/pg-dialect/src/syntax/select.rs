@@ -10,10 +10,12 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::SYNTAX_ERROR;
 
-use super::scope::{self, ScopeColumn, NameScope};
-use super::size_limits;
+use super::scope::{self, NameScope, ScopeColumn};
 use super::size_limits::{ITEMS_MAX, within};
-use super::{SyntaxRewriter, and, call, exact, function, column_names, number, path, read_only, take, windows};
+use super::{
+    SyntaxRewriter, and, call, column_names, exact, function, number, path, read_only, size_limits,
+    take, windows,
+};
 use crate::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted, unsupported};
 use crate::shown;
 
@@ -177,7 +179,8 @@ impl SyntaxRewriter {
 
     /// Expands a select list item into its columns.
     fn item(&mut self, item: SelectItem, from: &NameScope) -> Result<Vec<ScopeColumn>> {
-        let name = column_names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
+        let name =
+            column_names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
@@ -213,7 +216,12 @@ impl SyntaxRewriter {
 
     /// Resolves a `GROUP BY` key, where an input column takes precedence over an output column with
     /// the same name.
-    fn group_key(&mut self, key: &mut Expr, items: &SelectList, from: &NameScope) -> Result<Option<usize>> {
+    fn group_key(
+        &mut self,
+        key: &mut Expr,
+        items: &SelectList,
+        from: &NameScope,
+    ) -> Result<Option<usize>> {
         unwrap(key);
         let is_read = matches!(key, Expr::Identifier(said) if scope::only(&from.columns, &scope::name(said))?.is_some());
         let meant = if is_read { None } else { items.meant(key, "GROUP BY")? };
@@ -223,7 +231,12 @@ impl SyntaxRewriter {
         Ok(meant)
     }
 
-    fn group_by(&mut self, keys: Vec<Expr>, items: &SelectList, from: &NameScope) -> Result<Vec<Expr>> {
+    fn group_by(
+        &mut self,
+        keys: Vec<Expr>,
+        items: &SelectList,
+        from: &NameScope,
+    ) -> Result<Vec<Expr>> {
         let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
         let mut keys: Vec<Expr> = keys.into_iter().flat_map(flat).collect();
         for key in &mut keys {

@@ -51,7 +51,11 @@ fn levels(expr: &Expr) -> usize {
 impl TreeBudget {
     fn count(&mut self, parts: usize) -> Result<()> {
         self.parts += parts;
-        within(self.parts, PARTS_MAX, "expression nodes after expansion; split it into smaller statements")
+        within(
+            self.parts,
+            PARTS_MAX,
+            "expression nodes after expansion; split it into smaller statements",
+        )
     }
 
     pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
@@ -109,5 +113,9 @@ pub(super) fn select(select: &Select) -> Result<()> {
         .map(size)
         .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
     within(sets, GROUPING_SETS_MAX, "grouping sets")?;
-    within(keys, if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX }, "keys in this kind of GROUP BY")
+    within(
+        keys,
+        if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX },
+        "keys in this kind of GROUP BY",
+    )
 }

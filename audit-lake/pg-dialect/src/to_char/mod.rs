@@ -90,7 +90,9 @@ fn write(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
                 Ok(pattern.write(&array_value_to_string(values, at)?))
             })
         }
-        other => Err(refused(format!("to_char does not support type {other}; it formats only times and numbers"))),
+        other => Err(refused(format!(
+            "to_char does not support type {other}; it formats only times and numbers"
+        ))),
     }
 }
 
@@ -128,8 +130,9 @@ fn write_each<'p, P>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use datafusion::prelude::SessionContext;
+
+    use super::*;
 
     /// Checks `to_char` against the output of PostgreSQL 15.
     async fn check(value: &str, cases: &[(&str, &str)]) {

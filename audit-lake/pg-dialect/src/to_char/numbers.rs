@@ -112,7 +112,9 @@ impl NumberPattern {
             '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.whole).push(next),
             ',' | 'G' | 'g' if self.fraction.is_none() => self.whole.push(','),
             '.' | 'D' | 'd' if self.fraction.is_none() => self.fraction = Some(Vec::new()),
-            'S' | 's' => self.sign = if has_digits { SignPosition::After } else { SignPosition::Before },
+            'S' | 's' => {
+                self.sign = if has_digits { SignPosition::After } else { SignPosition::Before }
+            }
             '"' => {
                 let (quoted, rest) = rest.split_once('"')?;
                 let literal = if has_digits { &mut self.after } else { &mut self.before };

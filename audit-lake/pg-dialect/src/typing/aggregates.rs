@@ -327,9 +327,9 @@ impl AggregateInput<'_> {
                 if kinds.iter().all(|kind| kind.widens_to(&PgType::Text)) =>
             {
                 let between = place.convert(between.clone(), &PgType::Text)?;
-                let between = place.constant(&between)?.ok_or_else(|| {
-                    unsupported("string_agg with a non-constant delimiter")
-                })?;
+                let between = place
+                    .constant(&between)?
+                    .ok_or_else(|| unsupported("string_agg with a non-constant delimiter"))?;
                 let value = if kinds[0] == PgType::Unknown {
                     place.convert(value.clone(), &PgType::Text)?
                 } else {
@@ -437,8 +437,8 @@ impl AggregateInput<'_> {
             return self.of_fractions(name, fraction);
         }
         let fraction = place.constant(&place.convert(fraction, &PgType::Float8)?)?;
-        let fraction = fraction
-            .ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
+        let fraction =
+            fraction.ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
         if !(0.0..=1.0).contains(&fraction.float()) {
             return Err(fault(
                 OUT_OF_RANGE,

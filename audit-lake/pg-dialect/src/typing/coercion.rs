@@ -11,7 +11,7 @@ use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, fault, quoted, u
 use crate::functions;
 use crate::functions::CallDescriptor;
 use crate::values::decimal::DIGITS_MAX;
-use crate::values::{PgType, ValueReader, PgValue, ValueWriter, casts};
+use crate::values::{PgType, PgValue, ValueReader, ValueWriter, casts};
 
 /// Splits a type such as `numeric(5,2)[]` into its name, `numeric[]`, and its modifiers, 5 and 2.
 pub(crate) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
@@ -74,13 +74,19 @@ pub(super) fn literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
         value.items().iter().chain([value]).map(|number| number.numeric().scale).max().unwrap_or(0);
     let kind = match kind {
         PgType::Numeric(_) => PgType::Numeric(decimals),
-        PgType::List(item) if matches!(**item, PgType::Numeric(_)) => PgType::Numeric(decimals).list(),
+        PgType::List(item) if matches!(**item, PgType::Numeric(_)) => {
+            PgType::Numeric(decimals).list()
+        }
         other => other.clone(),
     };
     let mut column = ValueWriter::new(&kind, 1);
     column.push(value)?;
     let literal = lit(ScalarValue::try_from_array(&column.finish()?, 0)?);
-    Ok(if matches!(kind, PgType::Text | PgType::Int8) { cast(literal, kind.arrow()) } else { literal })
+    Ok(if matches!(kind, PgType::Text | PgType::Int8) {
+        cast(literal, kind.arrow())
+    } else {
+        literal
+    })
 }
 
 impl ExprContext<'_> {
@@ -88,7 +94,9 @@ impl ExprContext<'_> {
         // DataFusion would traverse the whole expression on every call.
         Ok(match expr {
             Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => PgType::Unknown,
-            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => PgType::Bool,
+            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
+                PgType::Bool
+            }
             _ => match own_call(expr).and_then(|(said, _)| CallDescriptor::gives(said)) {
                 Some(kind) => kind,
                 None => PgType::of(&expr.get_type(self.schema)?),
@@ -161,8 +169,9 @@ impl ExprContext<'_> {
         if from == PgType::Unknown {
             return Ok(cast(expr, to.arrow()));
         }
-        let has_length =
-            |kind: &PgType| matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_));
+        let has_length = |kind: &PgType| {
+            matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_))
+        };
         let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
         let function =
             functions::resolve(name, &[from]).ok_or_else(|| self.undefined(name, &[]))?;
@@ -178,9 +187,10 @@ impl ExprContext<'_> {
             && (to.is_integer() || matches!(to, PgType::Numeric(_)))
             && *kind != to
         {
-            true if self.constant(&expr)?.is_none() => {
-                Ok(cast(expr, if to.is_integer() { to.arrow() } else { PgType::Numeric(0).arrow() }))
-            }
+            true if self.constant(&expr)?.is_none() => Ok(cast(
+                expr,
+                if to.is_integer() { to.arrow() } else { PgType::Numeric(0).arrow() },
+            )),
             _ => self.convert(expr, &to),
         };
         let all = all.into_iter().zip(&kinds).map(converted).collect::<Result<Vec<_>>>()?;
@@ -202,7 +212,10 @@ impl ExprContext<'_> {
         }
         let wide = |(expr, kind): (Expr, &PgType)| {
             let is_open = *kind == PgType::Unknown && kinds[0] == PgType::Float4;
-            self.convert(if is_open { self.convert(expr, &kinds[0])? } else { expr }, &PgType::Float8)
+            self.convert(
+                if is_open { self.convert(expr, &kinds[0])? } else { expr },
+                &PgType::Float8,
+            )
         };
         all.into_iter().zip(&kinds).map(wide).collect()
     }
@@ -236,8 +249,11 @@ impl ExprContext<'_> {
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
             .ok_or_else(unknown)?;
         if name.starts_with("reg") && to == PgType::Oid {
-            let expr =
-                if self.kind(&expr)?.is_integer() { self.convert(expr, &PgType::Oid)? } else { expr };
+            let expr = if self.kind(&expr)?.is_integer() {
+                self.convert(expr, &PgType::Oid)?
+            } else {
+                expr
+            };
             return self.function("number as", vec![lit(name), expr]);
         }
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed

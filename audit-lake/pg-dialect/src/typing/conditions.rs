@@ -228,7 +228,9 @@ impl ExprContext<'_> {
 
     fn in_array(self, operator: &str, value: Expr, list: Expr, is_any: bool) -> Result<Expr> {
         let list = match self.kind(&list)? {
-            PgType::Unknown => self.convert(list, &coercion::common([self.kind(&value)?])?.list())?,
+            PgType::Unknown => {
+                self.convert(list, &coercion::common([self.kind(&value)?])?.list())?
+            }
             _ => list,
         };
         let kind = self.kind(&list)?;

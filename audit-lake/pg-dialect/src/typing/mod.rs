@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
+pub(super) use aggregates::is_aggregate;
+pub(super) use coercion::type_and_modifiers;
+pub(super) use conditions::fields;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, ScalarValue, internal_err};
@@ -23,16 +26,12 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use parking_lot::Mutex;
 use writ_model::sqlstate::{SqlState, TOO_LARGE, UNDEFINED_FUNCTION};
 
-pub(super) use aggregates::is_aggregate;
-pub(super) use coercion::type_and_modifiers;
-pub(super) use conditions::fields;
-
 use super::error::{fault, unsupported};
-use super::functions::{self, FunctionImpl, CallDescriptor, FunctionOverload, SignatureType};
+use super::functions::{self, CallDescriptor, FunctionImpl, FunctionOverload, SignatureType};
 use super::values::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 use super::values::interval::DateTimeUnit;
-use super::values::{PgType, PgTimeZone};
-use super::{SettingChange, QueryParameter, PlannedQuery, StatementContext, CancelFlag};
+use super::values::{PgTimeZone, PgType};
+use super::{CancelFlag, PlannedQuery, QueryParameter, SettingChange, StatementContext};
 
 /// The placeholder function that holds a call's arguments until the call is resolved.
 pub(super) const ARGUMENTS: &str = "arguments";
@@ -74,7 +73,11 @@ pub(super) struct ExprContext<'t> {
 }
 
 impl TypeResolver {
-    pub(super) fn new(engine: SessionState, scene: StatementContext, parameters: Vec<QueryParameter>) -> Self {
+    pub(super) fn new(
+        engine: SessionState,
+        scene: StatementContext,
+        parameters: Vec<QueryParameter>,
+    ) -> Self {
         Self {
             engine,
             scene,
@@ -264,7 +267,9 @@ impl ExprContext<'_> {
             ("[]", [record, _]) if self.kind(record)? == PgType::Record => {
                 self.engine("get_field", arguments)
             }
-            ("[]", [json, _]) if self.kind(json)? == PgType::Jsonb => self.function("->", arguments),
+            ("[]", [json, _]) if self.kind(json)? == PgType::Jsonb => {
+                self.function("->", arguments)
+            }
             ("[]", [list, place]) => {
                 let place = self.convert(std::mem::take(place), &PgType::Int4)?;
                 let place =
@@ -373,15 +378,24 @@ impl ExprContext<'_> {
     }
 
     /// Returns a function's result type for these arguments.
-    fn result(self, function: &FunctionOverload, arguments: &[Expr], item: PgType) -> Result<PgType> {
+    fn result(
+        self,
+        function: &FunctionOverload,
+        arguments: &[Expr],
+        item: PgType,
+    ) -> Result<PgType> {
         let kinds = self.kinds(arguments)?;
         let (first, widest) = (
             kinds.first().cloned().unwrap_or(PgType::Unknown),
             kinds.iter().map(PgType::scale).max().unwrap_or(0),
         );
         Ok(match &function.gives {
-            SignatureType::Kind(kind) if *kind == PgType::NUMERIC => PgType::Numeric(widest.max(QUOTIENT_SCALE)),
-            SignatureType::Kind(kind) if *kind == PgType::NUMERIC.list() => PgType::Numeric(widest).list(),
+            SignatureType::Kind(kind) if *kind == PgType::NUMERIC => {
+                PgType::Numeric(widest.max(QUOTIENT_SCALE))
+            }
+            SignatureType::Kind(kind) if *kind == PgType::NUMERIC.list() => {
+                PgType::Numeric(widest).list()
+            }
             SignatureType::Kind(kind) => kind.clone(),
             SignatureType::Any | SignatureType::Same => first,
             SignatureType::Item | SignatureType::List => {
@@ -415,7 +429,11 @@ impl ExprContext<'_> {
                     {
                         6
                     }
-                    Some(field) if DateTimeUnit::named(&field) == Some(DateTimeUnit::Millisecond) => 3,
+                    Some(field)
+                        if DateTimeUnit::named(&field) == Some(DateTimeUnit::Millisecond) =>
+                    {
+                        3
+                    }
                     Some(_) => 0,
                     None => QUOTIENT_SCALE,
                 },

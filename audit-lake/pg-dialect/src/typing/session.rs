@@ -10,8 +10,7 @@ use super::coercion::literal;
 use super::{ExprContext, said};
 use crate::error::{UNDEFINED_OBJECT, fault, quoted, unsupported};
 use crate::values::{PgType, PgValue};
-use crate::{SettingChange, QueryParameter};
-use crate::DATABASE;
+use crate::{DATABASE, QueryParameter, SettingChange};
 
 /// The maximum number of parameters that the wire protocol allows.
 const PARAMETERS_MAX: usize = u16::MAX as usize;
@@ -21,8 +20,9 @@ impl ExprContext<'_> {
     pub(super) fn of_session(self, name: &str, arguments: &[Expr]) -> Result<Option<Expr>> {
         let (scene, who) = (&self.typing.scene, &self.typing.scene.who);
         let text = |text: Option<&str>| literal(&text.into(), &PgType::Text);
-        let now =
-            |kind: PgType| self.convert(literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind);
+        let now = |kind: PgType| {
+            self.convert(literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind)
+        };
         let answer = match (name, arguments) {
             ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use datafusion::error::Result;
 
 use super::time::DAY;
-use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text};
+use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
 use crate::error::{INVALID_BINARY, fault, unsupported};
 
 /// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
@@ -41,7 +41,9 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
         PgType::Numeric(_) => write_numeric(text::shown(value.numeric()), out),
         PgType::Float4 => out.put_f32(value.float() as f32),
         PgType::Float8 => out.put_f64(value.float()),
-        PgType::Unknown | PgType::Text | PgType::Json | PgType::Bytea => out.put_slice(value.bytes()),
+        PgType::Unknown | PgType::Text | PgType::Json | PgType::Bytea => {
+            out.put_slice(value.bytes())
+        }
         PgType::Jsonb => out.extend([&[JSONB_VERSION], value.bytes()].concat()),
         PgType::Date => out.put_i32((value.int() - EPOCH_DAYS) as i32),
         PgType::Timestamp | PgType::Timestamptz => {
@@ -126,7 +128,9 @@ fn fixed(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
         PgType::Int4 => bytes.try_get_i32().ok()?.into(),
         PgType::Oid => bytes.try_get_u32().ok()?.into(),
         PgType::Int8 => bytes.try_get_i64().ok()?.into(),
-        PgType::Time => bytes.try_get_i64().ok().filter(|micros| (0..=DAY).contains(micros))?.into(),
+        PgType::Time => {
+            bytes.try_get_i64().ok().filter(|micros| (0..=DAY).contains(micros))?.into()
+        }
         PgType::Float4 => f64::from(bytes.try_get_f32().ok()?).into(),
         PgType::Float8 => bytes.try_get_f64().ok()?.into(),
         PgType::Date => (i64::from(bytes.try_get_i32().ok()?) + EPOCH_DAYS).into(),

@@ -3,7 +3,7 @@
 use datafusion::error::Result;
 
 use super::time::DAY;
-use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text};
+use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
 use crate::error::{OUT_OF_RANGE, fault};
 
 /// Returns true if there is a cast from `from` to `to`.
@@ -50,7 +50,9 @@ pub(crate) fn cast<'v>(
         (PgValue::Float(number), K::Float4, K::Numeric(_)) => {
             Decimal::of_float(*number, f32::DIGITS)?.into()
         }
-        (PgValue::Float(number), _, K::Numeric(_)) => Decimal::of_float(*number, f64::DIGITS)?.into(),
+        (PgValue::Float(number), _, K::Numeric(_)) => {
+            Decimal::of_float(*number, f64::DIGITS)?.into()
+        }
         (_, _, K::Numeric(_)) => value.numeric().into(),
         (PgValue::Float(number), ..) => {
             let whole = Some(number.round_ties_even())

@@ -13,7 +13,7 @@ use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNano};
 use datafusion::error::Result;
 
-use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, text, time};
+use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text, time};
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
 
 /// The maximum number of elements in an array value that is read.
@@ -90,7 +90,9 @@ impl ValueReader {
         Ok(match &self.values {
             TypedColumn::Bool(all) => all.value(row).into(),
             TypedColumn::Int(all) => all.value(row).into(),
-            TypedColumn::Numeric(all, scale) => Decimal { digits: all.value(row), scale: *scale }.into(),
+            TypedColumn::Numeric(all, scale) => {
+                Decimal { digits: all.value(row), scale: *scale }.into()
+            }
             TypedColumn::Float(all) => all.value(row).into(),
             TypedColumn::Text(all) => all.value(row).into(),
             TypedColumn::Bytes(all) => all.value(row).into(),
@@ -144,12 +146,18 @@ impl ValueWriter {
             PgType::Numeric(_) => TypedBuilder::Numeric(
                 Decimal128Builder::with_capacity(rows).with_data_type(kind.arrow()),
             ),
-            PgType::Float4 | PgType::Float8 => TypedBuilder::Float(Float64Builder::with_capacity(rows)),
-            PgType::Text | PgType::Record => TypedBuilder::Text(StringBuilder::with_capacity(rows, 0)),
+            PgType::Float4 | PgType::Float8 => {
+                TypedBuilder::Float(Float64Builder::with_capacity(rows))
+            }
+            PgType::Text | PgType::Record => {
+                TypedBuilder::Text(StringBuilder::with_capacity(rows, 0))
+            }
             PgType::Bytea | PgType::Json | PgType::Jsonb => {
                 TypedBuilder::Bytes(BinaryBuilder::with_capacity(rows, 0))
             }
-            PgType::Interval => TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
+            PgType::Interval => {
+                TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows))
+            }
             PgType::List(item) => {
                 TypedBuilder::List(Vec::with_capacity(rows), Box::new(Self::new(item, rows)))
             }

@@ -181,7 +181,9 @@ impl PgInterval {
         let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
         let mut all = Self::default();
         for (at, (count, unit)) in parts.iter().enumerate() {
-            if *unit == DateTimeUnit::Quarter || parts[..at].iter().any(|(_, before)| before == unit) {
+            if *unit == DateTimeUnit::Quarter
+                || parts[..at].iter().any(|(_, before)| before == unit)
+            {
                 return Err(invalid());
             }
             all = all.plus(unit.times(*count)?)?;
@@ -248,7 +250,10 @@ fn of_iso(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     for (half, m) in [(date, DateTimeUnit::Month), (clock, DateTimeUnit::Minute)] {
         for part in half.split_inclusive(|letter: char| letter.is_ascii_alphabetic()) {
             let (count, unit) = counted(part);
-            parts.push((count.parse().ok()?, if unit == "m" { m } else { DateTimeUnit::named(unit)? }));
+            parts.push((
+                count.parse().ok()?,
+                if unit == "m" { m } else { DateTimeUnit::named(unit)? },
+            ));
         }
     }
     Some(parts)

@@ -10,7 +10,7 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::{Decimal, PgType, PgValue, PgTimeZone, text};
+use super::{Decimal, PgTimeZone, PgType, PgValue, text};
 use crate::error::{fault, unsupported};
 
 /// The maximum nesting depth when a whole document is processed.
@@ -44,7 +44,10 @@ impl<'j> Visitor<'j> for ShallowJsonVisitor {
             .map(ShallowJson::Object)
     }
 
-    fn visit_seq<A: serde::de::SeqAccess<'j>>(self, mut array: A) -> Result<ShallowJson<'j>, A::Error> {
+    fn visit_seq<A: serde::de::SeqAccess<'j>>(
+        self,
+        mut array: A,
+    ) -> Result<ShallowJson<'j>, A::Error> {
         let elements =
             std::iter::from_fn(|| array.next_element::<&RawValue>().transpose()).take(PARTS_MAX);
         elements
@@ -65,7 +68,9 @@ impl<'j> ShallowJson<'j> {
         if !text.starts_with(['{', '[']) {
             return Ok(Self::Scalar(text));
         }
-        serde_json::Deserializer::from_str(text).deserialize_any(ShallowJsonVisitor).map_err(|_| invalid(text))
+        serde_json::Deserializer::from_str(text)
+            .deserialize_any(ShallowJsonVisitor)
+            .map_err(|_| invalid(text))
     }
 
     /// Returns the last member with this key.
@@ -123,7 +128,9 @@ fn normal_within(text: &str, depth: usize) -> Result<String> {
             format!("[{}]", elements.into_iter().map(inner).collect::<Result<Vec<_>>>()?.join(", "))
         }
         ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
-        ShallowJson::Scalar(text) if text.starts_with('"') => string(&unquoted(text)?.unwrap_or_default()),
+        ShallowJson::Scalar(text) if text.starts_with('"') => {
+            string(&unquoted(text)?.unwrap_or_default())
+        }
         ShallowJson::Scalar(number) => Decimal::read(number)?.to_string(),
     })
 }

@@ -8,7 +8,7 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::decimal::QUOTIENT_SCALE;
 use super::time::{self, DAY};
-use super::{Decimal, PgInterval, PgType, PgValue, PgTimeZone, json};
+use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, json};
 use crate::error::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// Formats a value. NULL becomes an empty string.

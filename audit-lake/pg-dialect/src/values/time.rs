@@ -4,7 +4,7 @@
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 use datafusion::error::{DataFusionError, Result};
 
-use super::{PgType, PgTimeZone, zone};
+use super::{PgTimeZone, PgType, zone};
 use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 
 /// One second in microseconds. The following constants use the same unit.
@@ -225,7 +225,8 @@ impl DateTimeParts {
             self.numbers.extend([number(&word[..4])?, number(&word[4..6])?, number(&word[6..])?]);
             return Some(());
         }
-        let word = word.strip_suffix('z').inspect(|_| self.zone = Some(PgTimeZone::UTC)).unwrap_or(word);
+        let word =
+            word.strip_suffix('z').inspect(|_| self.zone = Some(PgTimeZone::UTC)).unwrap_or(word);
         for part in word.split(['-', '/', '.']) {
             match place_among(&MONTHS, part) {
                 Some(month) if self.month.is_none() => self.month = Some(month),

@@ -9,7 +9,6 @@ use datafusion::error::{DataFusionError, Result};
 use futures::FutureExt;
 use pgwire::api::ConnectionHandle;
 use tokio_util::sync::CancellationToken;
-
 use writ_lake_pg_dialect::error::{ENDED, INTERNAL, fault};
 use writ_lake_store::delta::table::MERGED_KEPT;
 

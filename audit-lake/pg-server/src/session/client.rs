@@ -11,12 +11,12 @@ use pgwire::messages::startup::Startup;
 use pgwire::messages::{
     DecodeContext, Message, PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion,
 };
+use writ_lake_pg_dialect::error::PgError;
 use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
 use super::message_stream::{LONG_BYTES, MessageStream};
-use super::rows::{ResultColumn, FormatCodes};
-use super::quotas::{TransitPermit, PersonQuota};
-use writ_lake_pg_dialect::error::PgError;
+use super::quotas::{PersonQuota, TransitPermit};
+use super::rows::{FormatCodes, ResultColumn};
 use crate::query_report::QueryReporter;
 
 /// The factor by which a message's size is multiplied in memory until it is answered: it is held as

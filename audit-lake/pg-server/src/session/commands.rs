@@ -6,17 +6,15 @@ use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use serde::{Deserialize, Serialize};
+use writ_lake_pg_dialect::error::{fault, quoted, unsupported};
+use writ_lake_pg_dialect::functions::in_quotes;
+use writ_lake_pg_dialect::tokens::syntax_error;
+use writ_lake_pg_dialect::values::text::truth;
+use writ_lake_pg_dialect::{BoundedDialect, SettingChange, read_only, tokens};
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::copy_out::CopyOutOptions;
 use super::settings;
-use writ_lake_pg_dialect::BoundedDialect;
-use writ_lake_pg_dialect::error::{fault, quoted, unsupported};
-use writ_lake_pg_dialect::functions::in_quotes;
-use writ_lake_pg_dialect::tokens;
-use writ_lake_pg_dialect::tokens::syntax_error;
-use writ_lake_pg_dialect::values::text::truth;
-use writ_lake_pg_dialect::{SettingChange, read_only};
 
 /// The leading keywords of the supported statements, other than queries.
 const COMMANDS: [&str; 21] = [
@@ -200,7 +198,7 @@ impl CommandParser<'_> {
             "-"
         } else {
             self.mark(&Token::Plus);
-""
+            ""
         };
         match self.0.peek_token().token {
             Token::SingleQuotedString(text) | Token::Number(text, _) => {

@@ -7,14 +7,14 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::copy::{CopyDone, CopyOutResponse};
 use serde::{Deserialize, Serialize};
+use writ_lake_pg_dialect::error::{INVALID_VALUE, fault, quoted, unsupported};
+use writ_lake_pg_dialect::values::PgTimeZone;
+use writ_lake_pg_dialect::values::text::truth;
 use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
 
 use super::commands::CommandParser;
 use super::rows::{FormatCodes, ResultRows};
 use super::runner::SessionConnection;
-use writ_lake_pg_dialect::error::{INVALID_VALUE, fault, quoted, unsupported};
-use writ_lake_pg_dialect::values::PgTimeZone;
-use writ_lake_pg_dialect::values::text::truth;
 
 /// The type byte of `CopyData`.
 const DATA: u8 = b'd';
@@ -78,9 +78,7 @@ impl CopyOutOptions {
     fn take(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let letter = || match value.map(str::as_bytes) {
             Some([letter]) => Ok(Some(char::from(*letter))),
-            _ => {
-                Err(unsupported(format!("a COPY {name} that is not a single one-byte character")))
-            }
+            _ => Err(unsupported(format!("a COPY {name} that is not a single one-byte character"))),
         };
         let invalid = || {
             fault(
@@ -141,7 +139,8 @@ impl CopyOutOptions {
 
     /// Returns the delimiter and the NULL string.
     fn marks(&self) -> (char, &str) {
-        let (delimiter, null) = if self.format == CopyOutFormat::Csv { (',', "") } else { ('\t', "\\N") };
+        let (delimiter, null) =
+            if self.format == CopyOutFormat::Csv { (',', "") } else { ('\t', "\\N") };
         (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
     }
 
@@ -263,7 +262,8 @@ mod tests {
     #[test]
     fn lines_are_as_postgresql_writes_them() {
         let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
-        let line = |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
+        let line =
+            |style: CopyOutOptions| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
         assert_eq!(line(CopyOutOptions::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
         let csv = CopyOutOptions { format: CopyOutFormat::Csv, ..CopyOutOptions::default() };
         assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");

@@ -11,10 +11,9 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use writ_model::sqlstate::TOO_LARGE;
-
 use writ_lake_pg_dialect::MARK;
 use writ_lake_pg_dialect::error::{fault, unsupported};
+use writ_model::sqlstate::TOO_LARGE;
 
 /// The maximum length of a query string, in bytes.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
@@ -168,7 +167,10 @@ fn expanded(tokens: &[Token]) -> u64 {
         match token {
             Token::LParen => {
                 let name = query.named.filter(|_| after_as);
-                outer.push(std::mem::replace(&mut query, QueryTokenCount { name, ..QueryTokenCount::default() }));
+                outer.push(std::mem::replace(
+                    &mut query,
+                    QueryTokenCount { name, ..QueryTokenCount::default() },
+                ));
             }
             Token::RParen => {
                 let Some(around) = outer.pop() else { continue };

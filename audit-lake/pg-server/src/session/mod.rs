@@ -8,22 +8,22 @@
 //! [runner](crate::runners) plans and executes its queries. [`remote_query`] is the session's side of
 //! that exchange, [`runner`] is the runner's side, and [`runner_protocol`] defines the messages.
 
-mod remote_query;
+mod cancellation;
 mod client;
 mod commands;
 mod copy_out;
 mod limits;
 mod message_stream;
+mod parsing;
 mod portals;
 mod protocol;
-mod parsing;
+mod quotas;
+mod remote_query;
 mod rows;
 mod runner;
-mod cancellation;
-mod settings;
 mod runner_protocol;
+mod settings;
 mod transaction;
-mod quotas;
 
 use std::collections::HashMap;
 use std::io;
@@ -31,31 +31,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use bytes::Bytes;
+pub use cancellation::STATEMENT_MAX;
+use client::ClientConnection;
+use message_stream::MessageStream;
 use pgwire::api::{ConnectionHandle, ConnectionManager};
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
+use portals::{Portal, PreparedStatement};
+use quotas::QuotaRegistry;
+use remote_query::QueryDispatcher;
+pub(crate) use remote_query::RunnerLocation;
+pub(crate) use runner::QueryExecutor;
+use settings::SessionSettings;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-
-use super::query_report::QueryReporter;
-use super::auditor::AuditorHeader;
-use writ_lake_pg_dialect::SessionIdentity;
-use writ_lake_pg_dialect::error::PgError;
-use crate::listen::DisconnectDetector;
-use writ_lake_pg_dialect::DATABASE;
-use remote_query::QueryDispatcher;
-use client::ClientConnection;
-use message_stream::MessageStream;
-use portals::{Portal, PreparedStatement};
-use settings::SessionSettings;
 use transaction::Transaction;
-use quotas::QuotaRegistry;
+use writ_lake_pg_dialect::error::PgError;
+use writ_lake_pg_dialect::{DATABASE, SessionIdentity};
 
-pub(crate) use remote_query::RunnerLocation;
-pub(crate) use runner::QueryExecutor;
-pub use cancellation::STATEMENT_MAX;
+use super::auditor::AuditorHeader;
+use super::query_report::QueryReporter;
+use crate::listen::DisconnectDetector;
 
 /// The maximum size of a cancel request, in bytes.
 const CANCEL_BYTES_MAX: usize = 512;

@@ -7,13 +7,13 @@
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::Query;
 use serde::{Deserialize, Serialize};
+use writ_lake_pg_dialect::error::fault;
+use writ_lake_pg_dialect::tokens;
+use writ_lake_pg_dialect::tokens::StatementTokens;
 use writ_model::sqlstate::TOO_LARGE;
 
 use super::commands::SessionCommand;
 use super::limits;
-use writ_lake_pg_dialect::error::fault;
-use writ_lake_pg_dialect::tokens;
-use writ_lake_pg_dialect::tokens::StatementTokens;
 
 /// The maximum length of a query string that a session parses itself, in bytes.
 const SHORT_BYTES_MAX: usize = 4 * 1024;
@@ -34,11 +34,16 @@ fn of(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<ParsedCommand>
     if pieces.len() > STATEMENTS_MAX {
         return Err(fault(
             TOO_LARGE,
-            format!("a query string may have at most {STATEMENTS_MAX} statements; send them in smaller batches"),
+            format!(
+                "a query string may have at most {STATEMENTS_MAX} statements; send them in smaller batches"
+            ),
         ));
     }
     let read = |piece: StatementTokens<'_>| {
-        Ok(ParsedCommand { text: piece.text.to_owned(), command: SessionCommand::read(piece.tokens)?.0 })
+        Ok(ParsedCommand {
+            text: piece.text.to_owned(),
+            command: SessionCommand::read(piece.tokens)?.0,
+        })
     };
     pieces.into_iter().map(read).collect()
 }

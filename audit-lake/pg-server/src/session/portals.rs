@@ -8,20 +8,22 @@ use pgwire::api::Type;
 use pgwire::messages::PgWireBackendMessage as Said;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
+use writ_lake_pg_dialect::error::{fault, quoted};
+use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
+use writ_lake_pg_dialect::{SettingChange, StatementContext, now};
+use writ_lake_query::plan::result_limits::rows_at_once;
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
-use super::remote_query::RemoteQuery;
-use super::commands::{SessionCommand, QueryPurpose};
+use super::commands::{QueryPurpose, SessionCommand};
 use super::message_stream::LONG_BYTES;
 use super::parsing::ParsedCommand;
-use super::rows::{COLUMN_BYTES, ResultColumn, FormatCodes};
-use super::runner_protocol::{FetchRequest, RawParameter, PlanSummary, PlanRequest, SnapshotChoice, RowEncoding};
 use super::quotas::RetainedMemory;
+use super::remote_query::RemoteQuery;
+use super::rows::{COLUMN_BYTES, FormatCodes, ResultColumn};
+use super::runner_protocol::{
+    FetchRequest, PlanRequest, PlanSummary, RawParameter, RowEncoding, SnapshotChoice,
+};
 use super::{Session, limits};
-use writ_lake_query::plan::result_limits::rows_at_once;
-use writ_lake_pg_dialect::error::{fault, quoted};
-use writ_lake_pg_dialect::values::{PgType, PgTimeZone};
-use writ_lake_pg_dialect::{SettingChange, StatementContext, now};
 use crate::query_report::QueryReport;
 
 /// The memory that a parsed list of short names takes per byte of its SQL.
@@ -50,7 +52,9 @@ impl PreparedStatement {
     pub(super) fn bytes(&self) -> usize {
         let has_lists = matches!(
             self.command,
-            SessionCommand::Query(QueryPurpose::Copy(_)) | SessionCommand::Set(..) | SessionCommand::Begin(..)
+            SessionCommand::Query(QueryPurpose::Copy(_))
+                | SessionCommand::Set(..)
+                | SessionCommand::Begin(..)
         );
         let columns = self.parameters.len() + self.columns.as_ref().map_or(0, Vec::len);
         size_of::<Self>()
@@ -134,7 +138,9 @@ impl Session {
     /// Infers the parameter types that the client left unspecified, and the result column types.
     pub(super) async fn prepare(&mut self, statement: &mut PreparedStatement) -> Result<()> {
         loop {
-            let planned = self.plan(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest).await?;
+            let planned = self
+                .plan(statement, (&[], &FormatCodes::default()), SnapshotChoice::Newest)
+                .await?;
             let planned = planned.map(|(_, outline)| outline);
             let found =
                 planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
@@ -151,7 +157,9 @@ impl Session {
                 }
                 let is_answered = matches!(
                     statement.command,
-                    SessionCommand::Query(QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. })
+                    SessionCommand::Query(
+                        QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. }
+                    )
                 );
                 statement.columns = planned.filter(|_| is_answered).map(|planned| planned.columns);
                 return Ok(());
@@ -255,7 +263,10 @@ impl Session {
             .ok_or_else(|| no_portal(cursor))
     }
 
-    pub(super) fn fetched_columns(&self, command: &SessionCommand) -> Result<Option<Vec<ResultColumn>>> {
+    pub(super) fn fetched_columns(
+        &self,
+        command: &SessionCommand,
+    ) -> Result<Option<Vec<ResultColumn>>> {
         Ok(self
             .fetched(command)?
             .and_then(|cursor| cursor.rows.as_ref())
@@ -271,14 +282,24 @@ impl Session {
     /// Returns a portal's result columns, or `None` if it returns no rows.
     pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<ResultColumn>>> {
         match (&portal.statement.command, portal.life) {
-            (SessionCommand::Query(QueryPurpose::Copy(_) | QueryPurpose::Declare { .. }), PortalLifetime::Bound) => Ok(None),
-            (SessionCommand::Query(..), _) => Ok(portal.rows.as_ref().map(|rows| rows.columns.clone())),
+            (
+                SessionCommand::Query(QueryPurpose::Copy(_) | QueryPurpose::Declare { .. }),
+                PortalLifetime::Bound,
+            ) => Ok(None),
+            (SessionCommand::Query(..), _) => {
+                Ok(portal.rows.as_ref().map(|rows| rows.columns.clone()))
+            }
             (other, _) => self.fetched_columns(other),
         }
     }
 
     /// Sends up to `most` rows and returns their number.
-    async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: RowEncoding) -> Result<u64> {
+    async fn send(
+        &mut self,
+        portal: &mut Portal,
+        most: Option<u64>,
+        shape: RowEncoding,
+    ) -> Result<u64> {
         self.client.questions.begin(portal.asked.clone());
         std::mem::take(&mut portal.changes)
             .iter()
@@ -397,7 +418,9 @@ impl Session {
                 self.transaction().save(name, (settings, kept))?;
             }
             SessionCommand::Release(name) => self.transaction().release(name)?,
-            SessionCommand::RollbackTo(name) => self.settings = self.transaction().roll_back_to(name)?,
+            SessionCommand::RollbackTo(name) => {
+                self.settings = self.transaction().roll_back_to(name)?
+            }
             SessionCommand::DiscardAll if self.transaction().is_block() => {
                 return Err(fault(
                     SqlState("25001"),

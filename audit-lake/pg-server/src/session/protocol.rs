@@ -17,21 +17,21 @@ use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
+use writ_lake_pg_dialect::error::{PgError, fault, quoted, unsupported};
+use writ_lake_pg_dialect::now;
+use writ_lake_pg_dialect::values::PgType;
 use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
+use super::cancellation::{end_of_statement, survive};
 use super::client::ClientInput;
 use super::commands::SessionCommand;
 use super::message_stream::LONG_BYTES;
 use super::portals::{PreparedStatement, no_portal};
 use super::rows::FormatCodes;
-use super::cancellation::{end_of_statement, survive};
 use super::transaction::Transaction;
 use super::{Session, limits};
-use writ_lake_pg_dialect::error::{PgError, fault, quoted, unsupported};
-use writ_lake_pg_dialect::now;
-use writ_lake_pg_dialect::values::PgType;
 
 /// How long the error for a cancelled statement is delayed while its work stops.
 const ENDING_MAX: Duration = Duration::from_millis(800);
@@ -186,7 +186,12 @@ impl Session {
 
     async fn at_once(&mut self, statement: PreparedStatement) -> Result<()> {
         let mut portal = self
-            .portal(Arc::new(statement), Vec::new(), &FormatCodes::default(), FormatCodes::default())
+            .portal(
+                Arc::new(statement),
+                Vec::new(),
+                &FormatCodes::default(),
+                FormatCodes::default(),
+            )
             .await?;
         if let Some(formats) = self.cursor_formats(&portal) {
             portal.formats = formats;
@@ -298,7 +303,12 @@ impl Session {
             self.portals.remove("");
         }
         let portal = self
-            .portal(statement, bind.parameters, &formats, FormatCodes(bind.result_column_format_codes))
+            .portal(
+                statement,
+                bind.parameters,
+                &formats,
+                FormatCodes(bind.result_column_format_codes),
+            )
             .await?;
         if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
             return Err(fault(

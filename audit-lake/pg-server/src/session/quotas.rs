@@ -8,9 +8,8 @@ use std::sync::{Arc, Weak};
 use datafusion::error::Result;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use writ_model::sqlstate::TOO_LARGE;
-
 use writ_lake_pg_dialect::error::fault;
+use writ_model::sqlstate::TOO_LARGE;
 
 /// The maximum number of concurrent statements per person. Further statements wait.
 const STATEMENTS_PER_PERSON_MAX: usize = 8;

@@ -10,21 +10,21 @@ use datafusion::error::{DataFusionError, Result};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use writ_lake_pg_dialect::error::{DISK_FULL, NEARLY_FULL, OUT_OF_MEMORY, fault};
+use writ_lake_query::memory::resident_memory::{RESIDENT_BYTES_MAX, ResidentSizes, outgrown};
+use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_model::sqlstate::SqlState;
 
 use super::client::ClientConnection;
 use super::message_stream::{LONG_BYTES, MessageStream};
-use super::parsing;
 use super::parsing::ParsedCommand;
+use super::quotas::{PersonQuota, RetainedMemory};
 use super::rows::ResultColumn;
 use super::runner::QueryExecutor;
-use super::runner_protocol;
-use super::runner_protocol::{FetchRequest, OURS, PlanSummary, PlanRequest, RunnerReply, RunnerRequest, SnapshotChoice};
-use super::quotas::{RetainedMemory, PersonQuota};
-use writ_lake_query::plan::read_detection::LakeReadFlag;
-use writ_lake_pg_dialect::error::{DISK_FULL, OUT_OF_MEMORY, fault};
-use writ_lake_pg_dialect::error::NEARLY_FULL;
-use writ_lake_query::memory::resident_memory::{RESIDENT_BYTES_MAX, ResidentSizes, outgrown};
+use super::runner_protocol::{
+    FetchRequest, OURS, PlanRequest, PlanSummary, RunnerReply, RunnerRequest, SnapshotChoice,
+};
+use super::{parsing, runner_protocol};
 use crate::runners::{KillReason, RunnerLease, RunnerPool};
 
 /// The number of times a query is retried if its runner dies before the first row.
@@ -234,7 +234,10 @@ impl RunnerConnection {
         }
     }
 
-    async fn planned(asker: &QueryDispatcher, question: &PlanRequest) -> Result<(Self, PlanSummary), RunnerFailure> {
+    async fn planned(
+        asker: &QueryDispatcher,
+        question: &PlanRequest,
+    ) -> Result<(Self, PlanSummary), RunnerFailure> {
         match Self::begin(asker, RunnerRequest::Plan(question)).await? {
             (call, RunnerReply::Planned(outline)) => Ok((call, outline)),
             (_, other) => Err(refusal(other)),
@@ -257,7 +260,9 @@ impl QueryDispatcher {
 
 fn refusal(reply: RunnerReply) -> RunnerFailure {
     match reply {
-        RunnerReply::Failed(state, text) => RunnerFailure::Failed(runner_protocol::failure(state, text)),
+        RunnerReply::Failed(state, text) => {
+            RunnerFailure::Failed(runner_protocol::failure(state, text))
+        }
         _ => unreachable(io::ErrorKind::InvalidData),
     }
 }
@@ -292,7 +297,10 @@ impl Drop for LakeReadGuard<'_> {
 }
 
 impl RemoteQuery {
-    pub(super) async fn plan(asker: &QueryDispatcher, mut question: PlanRequest) -> Result<(Self, PlanSummary)> {
+    pub(super) async fn plan(
+        asker: &QueryDispatcher,
+        mut question: PlanRequest,
+    ) -> Result<(Self, PlanSummary)> {
         let (call, outline) = RunnerConnection::planned(asker, &question).await?;
         if let Some(moment) = &outline.moment {
             question.sees = SnapshotChoice::Pinned(Some(moment.clone()));
@@ -304,7 +312,11 @@ impl RemoteQuery {
 
     /// Forwards rows to the client and returns their number. After an error, the query has no more
     /// rows.
-    pub(super) async fn fetch(&mut self, fetch: FetchRequest, client: &mut ClientConnection) -> Result<u64> {
+    pub(super) async fn fetch(
+        &mut self,
+        fetch: FetchRequest,
+        client: &mut ClientConnection,
+    ) -> Result<u64> {
         let Some(mut call) = self.call.take() else { return Ok(0) };
         let (mut unsaid, mut losses) = (LakeReadGuard(Some(&self.asker.asking)), LOSSES_MAX);
         let reply = loop {

@@ -16,15 +16,15 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use writ_model::sqlstate::TOO_LARGE;
-
-use super::runner::SessionConnection;
-use super::cancellation::survive;
-use writ_lake_pg_dialect::error::{PgError, OUT_OF_MEMORY, fault};
+use writ_lake_pg_dialect::error::{OUT_OF_MEMORY, PgError, fault};
 use writ_lake_pg_dialect::unmarked;
-use writ_lake_pg_dialect::values::{PgType, ValueReader, PgValue, PgTimeZone, binary, text};
+use writ_lake_pg_dialect::values::{PgTimeZone, PgType, PgValue, ValueReader, binary, text};
 use writ_lake_query::plan::join_sides;
 use writ_lake_query::plan::join_sides::JoinMeasurement;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::cancellation::survive;
+use super::runner::SessionConnection;
 
 /// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
 /// hash join, which could be replaced by a sort-merge join.
@@ -129,7 +129,11 @@ impl ResultRows {
 
     /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
     /// after an error.
-    pub(super) async fn next(&mut self, zone: PgTimeZone, caller: &mut SessionConnection) -> Result<Option<usize>> {
+    pub(super) async fn next(
+        &mut self,
+        zone: PgTimeZone,
+        caller: &mut SessionConnection,
+    ) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
             if let Some(row) = self.batch.1.next() {
@@ -179,7 +183,12 @@ impl ResultRows {
     }
 
     /// Writes a row in the layout of `DataRow`, which binary `COPY` also uses.
-    pub(super) fn write(&self, row: usize, formats: &FormatCodes, out: &mut BytesMut) -> Result<()> {
+    pub(super) fn write(
+        &self,
+        row: usize,
+        formats: &FormatCodes,
+        out: &mut BytesMut,
+    ) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
         self.values(row).enumerate().try_for_each(|(at, value)| {
             let (value, kind) = value?;
@@ -214,7 +223,11 @@ fn lacks_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
 /// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
 /// large. The first retry builds on the sides that are actually smaller. Later retries use
 /// sort-merge joins, which can spill to disk.
-async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut SessionConnection) -> Result<StartedResult> {
+async fn first(
+    plan: LogicalPlan,
+    mut state: SessionState,
+    caller: &mut SessionConnection,
+) -> Result<StartedResult> {
     let mut answer = begun(&plan, None, &state, caller).await;
     if !lacks_memory(&answer, JOIN) {
         return answer;

@@ -12,26 +12,28 @@ use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use writ_model::sqlstate::TOO_LARGE;
-
-use super::commands::{SessionCommand, QueryPurpose};
-use super::message_stream::MessageStream;
-use super::rows::ResultRows;
-use super::cancellation::survive;
-use super::runner_protocol;
-use super::runner_protocol::{FetchRequest, RawParameter, SerializedSnapshot, PlanSummary, PlanRequest, RunnerReply, RunnerRequest, SnapshotChoice, RowEncoding};
-use super::{copy_out, parsing};
-use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_lake_pg_dialect::error::{INTERNAL, external, fault};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
-use writ_lake_pg_dialect::{QueryParameter, PlannedQuery, StatementContext, CancelFlag};
-use crate::listen::DisconnectDetector;
+use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
 use writ_lake_query::plan::pin_snapshot::at_one_moment;
-use crate::query_report;
-use crate::auditor::AuditorHeader;
+use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_lake_query::sql::SqlEngine;
-use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_query::task_tracker::QueryTasks;
+use writ_lake_store::lake_view::LakeSnapshot;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::cancellation::survive;
+use super::commands::{QueryPurpose, SessionCommand};
+use super::message_stream::MessageStream;
+use super::rows::ResultRows;
+use super::runner_protocol::{
+    FetchRequest, PlanRequest, PlanSummary, RawParameter, RowEncoding, RunnerReply, RunnerRequest,
+    SerializedSnapshot, SnapshotChoice,
+};
+use super::{copy_out, parsing, runner_protocol};
+use crate::auditor::AuditorHeader;
+use crate::listen::DisconnectDetector;
+use crate::query_report;
 
 /// The maximum number of result columns, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
@@ -81,9 +83,12 @@ impl QueryExecutor {
     ///
     /// Call this on a runtime that queries cannot keep busy.
     pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
-        let (same, stop, work) = (DisconnectDetector::of(&stream)?, CancelFlag::default(), QueryTasks::new());
-        let (threads, caller) =
-            (self.threads.clone(), SessionConnection { link: MessageStream::new(stream), asking: Arc::default() });
+        let (same, stop, work) =
+            (DisconnectDetector::of(&stream)?, CancelFlag::default(), QueryTasks::new());
+        let (threads, caller) = (
+            self.threads.clone(),
+            SessionConnection { link: MessageStream::new(stream), asking: Arc::default() },
+        );
         let answer = work.clone().of(self.answer(caller, stop.clone(), work.clone()));
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
@@ -96,12 +101,20 @@ impl QueryExecutor {
         same.close().await
     }
 
-    async fn answer(self, mut caller: SessionConnection, stop: CancelFlag, work: QueryTasks) -> io::Result<()> {
-        let request: RunnerRequest<String, PlanRequest> = runner_protocol::hear(&mut caller.link).await?;
+    async fn answer(
+        self,
+        mut caller: SessionConnection,
+        stop: CancelFlag,
+        work: QueryTasks,
+    ) -> io::Result<()> {
+        let request: RunnerRequest<String, PlanRequest> =
+            runner_protocol::hear(&mut caller.link).await?;
         let mut rows = None;
         let first = async {
             match request {
-                RunnerRequest::Read(text) => parsing::statements(&text).map(RunnerReply::Statements),
+                RunnerRequest::Read(text) => {
+                    parsing::statements(&text).map(RunnerReply::Statements)
+                }
                 RunnerRequest::Plan(question) => {
                     let (outline, planned) = self.plan(question, &mut caller, &stop).await?;
                     rows = Some(planned);
@@ -150,8 +163,9 @@ impl QueryExecutor {
         let Some((SessionCommand::Query(purpose), query)) = parsing::query(&text)? else {
             return Err(fault(INTERNAL, "a runner received a statement that is not a query"));
         };
-        let following =
-            matches!(purpose, QueryPurpose::Answer).then(|| query_report::following(&query)).flatten();
+        let following = matches!(purpose, QueryPurpose::Answer)
+            .then(|| query_report::following(&query))
+            .flatten();
         let mut state = self.state(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(rows_at_once);
@@ -159,9 +173,13 @@ impl QueryExecutor {
         stop.of(&mut state);
         let parameters = parameters.into_iter().map(|given| read(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
-        let mut planned = writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
+        let mut planned =
+            writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            return Err(fault(TOO_LARGE, format!("a result may have at most {COLUMNS_MAX} columns")));
+            return Err(fault(
+                TOO_LARGE,
+                format!("a result may have at most {COLUMNS_MAX} columns"),
+            ));
         }
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
             planned = planned.explained(verbose, analyze)?;
@@ -188,7 +206,10 @@ fn snapshot_of(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
     Ok(Arc::new(LakeSnapshot { files: Arc::new(files), derived }))
 }
 
-fn read(RawParameter { kind, bytes, is_binary }: RawParameter, scene: &StatementContext) -> Result<QueryParameter> {
+fn read(
+    RawParameter { kind, bytes, is_binary }: RawParameter,
+    scene: &StatementContext,
+) -> Result<QueryParameter> {
     let bytes = bytes.map(hex::decode).transpose().map_err(external)?;
     let value = match &bytes {
         None => PgValue::Null,
@@ -199,7 +220,11 @@ fn read(RawParameter { kind, bytes, is_binary }: RawParameter, scene: &Statement
 }
 
 /// Sends the requested rows and returns their number.
-async fn send(rows: &mut ResultRows, fetch: FetchRequest, caller: &mut SessionConnection) -> Result<u64> {
+async fn send(
+    rows: &mut ResultRows,
+    fetch: FetchRequest,
+    caller: &mut SessionConnection,
+) -> Result<u64> {
     let FetchRequest { most, shape, zone } = fetch;
     if let RowEncoding::Copy(style) = &shape {
         return copy_out::send(rows, style, zone, caller).await;

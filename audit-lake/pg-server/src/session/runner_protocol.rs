@@ -13,17 +13,17 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use writ_lake_pg_dialect::error::{PgError, fault};
+use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
+use writ_lake_pg_dialect::{SettingChange, StatementContext};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::copy_out::CopyOutOptions;
 use super::message_stream::MessageStream;
 use super::parsing::ParsedCommand;
-use super::rows::{COLUMN_BYTES, ResultColumn, FormatCodes};
-use writ_lake_pg_dialect::error::{PgError, fault};
-use writ_lake_pg_dialect::values::{PgType, PgTimeZone};
-use writ_lake_pg_dialect::{SettingChange, StatementContext};
-use crate::query_report::TailPosition;
+use super::rows::{COLUMN_BYTES, FormatCodes, ResultColumn};
 use crate::auditor::AuditorHeader;
+use crate::query_report::TailPosition;
 
 /// The type byte of these messages, which no PostgreSQL message uses.
 pub(super) const OURS: u8 = b'!';
@@ -168,8 +168,11 @@ impl PlanRequest {
             .iter()
             .map(|it| size_of_val(it) + it.bytes.as_ref().map_or(0, String::len));
         let settings = self.scene.settings.iter().map(|(name, value)| name.len() + value.len());
-        let moment =
-            if let SnapshotChoice::Pinned(Some(moment)) = &self.sees { moment.get().len() } else { 0 };
+        let moment = if let SnapshotChoice::Pinned(Some(moment)) = &self.sees {
+            moment.get().len()
+        } else {
+            0
+        };
         2 * (self.text.len() + values.chain(settings).sum::<usize>()) + moment
     }
 }

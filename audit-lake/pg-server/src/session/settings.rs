@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use datafusion::error::Result;
-use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
-
 use writ_lake_pg_dialect::SettingChange;
 use writ_lake_pg_dialect::error::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
 use writ_lake_pg_dialect::values::PgTimeZone;
 use writ_lake_pg_dialect::values::text::truth;
 use writ_lake_pg_dialect::values::time::HOUR;
+use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
 
 /// The isolation levels. With the last two, all statements of a transaction see the snapshot of its
 /// first.
@@ -45,7 +44,12 @@ enum SettingRule {
 const ALL: [(&str, &str, SettingRule, bool); 34] = [
     ("application_name", "", SettingRule::Any, true),
     ("bytea_output", "hex", SettingRule::Only(&[]), false),
-    ("client_encoding", "UTF8", SettingRule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]), true),
+    (
+        "client_encoding",
+        "UTF8",
+        SettingRule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]),
+        true,
+    ),
     ("client_min_messages", "notice", SettingRule::Any, false),
     ("DateStyle", "ISO, MDY", SettingRule::Only(&["iso", "mdy", "iso,mdy"]), true),
     ("default_table_access_method", "heap", SettingRule::Fixed, false),
@@ -119,7 +123,9 @@ impl SessionSettings {
                     is_local: false,
                 }),
             ) {
-                (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => return Err(error),
+                (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => {
+                    return Err(error);
+                }
                 _ => settings.first = settings.session.clone(),
             }
         }
@@ -180,7 +186,10 @@ impl SessionSettings {
         let (default, rule) = match known(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
-                return Err(fault(REFUSED, "DataFusion settings apply to all sessions and cannot be changed"));
+                return Err(fault(
+                    REFUSED,
+                    "DataFusion settings apply to all sessions and cannot be changed",
+                ));
             }
             None if name.contains('.') => ("", SettingRule::Any),
             None => {
@@ -289,7 +298,11 @@ fn zone(said: &str) -> Option<String> {
         return Some(format!("<{}>{}", short(ahead), short(-ahead)));
     }
     PgTimeZone::named(said).map(|zone| {
-        if let PgTimeZone::Named(known) = zone { known.name().to_owned() } else { said.to_uppercase() }
+        if let PgTimeZone::Named(known) = zone {
+            known.name().to_owned()
+        } else {
+            said.to_uppercase()
+        }
     })
 }
 

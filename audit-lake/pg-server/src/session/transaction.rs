@@ -6,12 +6,12 @@
 
 use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
+use writ_lake_pg_dialect::error::{fault, quoted};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
-use super::settings::SessionSettings;
-use super::runner_protocol::SerializedSnapshot;
 use super::quotas::RetainedMemory;
-use writ_lake_pg_dialect::error::{fault, quoted};
+use super::runner_protocol::SerializedSnapshot;
+use super::settings::SessionSettings;
 
 /// The maximum number of savepoints in a transaction.
 const SAVEPOINTS_MAX: usize = 256;
@@ -56,7 +56,11 @@ impl Transaction {
         }
     }
 
-    pub(super) fn save(&mut self, name: &str, settings: (SessionSettings, RetainedMemory)) -> Result<()> {
+    pub(super) fn save(
+        &mut self,
+        name: &str,
+        settings: (SessionSettings, RetainedMemory),
+    ) -> Result<()> {
         self.needed_for("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(fault(

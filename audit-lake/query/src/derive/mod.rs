@@ -18,16 +18,18 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::GreedyMemoryPool;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::{DataFrame, SessionContext};
-
+use writ_lake_store::delta::table::DataFile;
+use writ_lake_store::derived::tables::{
+    ACCESS_ORDER, DerivedRows, ENDED, NEWEST, OpenRecords, open_records_sql, plain,
+};
+use writ_lake_store::derived::{DerivedTable, OPEN_BYTES_MAX};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_store::records::columns;
 use writ_lake_store::records::data_files::{bytes_of_records, part_records};
-use writ_lake_store::derived::tables::{ACCESS_ORDER, ENDED, NEWEST, OpenRecords, DerivedRows, open_records_sql, plain};
-use writ_lake_store::derived::{OPEN_BYTES_MAX, DerivedTable};
-use writ_lake_store::error::StoreError;
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
-use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
-use writ_lake_store::lake_view::LakeSnapshot;
+
+use crate::provider::{LakeTableProvider, RowSubset, register_stores};
 
 /// The memory limit for the sorts and joins of one part, in bytes.
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -93,7 +95,6 @@ async fn rows(
     Ok(DerivedRows { parts, open, is_aside, newest })
 }
 
-
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.
 pub(crate) fn over(
     runtime: &Arc<RuntimeEnv>,
@@ -124,4 +125,3 @@ async fn collect(rows: DataFrame) -> Result<RecordBatch> {
     let batches = batches.iter().map(again).collect::<std::result::Result<Vec<_>, _>>()?;
     Ok(concat_batches(&schema, &batches)?)
 }
-

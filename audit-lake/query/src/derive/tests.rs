@@ -2,29 +2,32 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use parking_lot::Mutex;
-use tempfile::TempDir;
-
-use super::{derive, over};
-use std::sync::Arc;
-use std::time::Duration;
-use arrow::array::RecordBatch;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use tempfile::TempDir;
 use writ_audit::keys::{PublicKey, SigningKey};
-use writ_lake_store::delta::table::DataFile;
-use writ_lake_store::derived::{DIRECTORY, DerivedFile, OPEN_BYTES_MAX, DerivedManifest, DerivedTable, LIST, STEP_BYTES, SignedDerivedManifest, extend, merging, put, read, said, write_list};
-use writ_lake_store::error::StoreError;
-use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::delta::log::{CommittedFile, DeltaLog};
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use writ_lake_store::delta::table::DataFile;
+use writ_lake_store::derived::{
+    DIRECTORY, DerivedFile, DerivedManifest, DerivedTable, LIST, OPEN_BYTES_MAX, STEP_BYTES,
+    SignedDerivedManifest, extend, merging, put, read, said, write_list,
+};
+use writ_lake_store::error::StoreError;
+use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
 use writ_lake_store::records::row::{ColumnAccessRow, RecordRow, bigint};
-use crate::sql::SqlEngine;
+use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::verify::{Finding, check_derived};
 use writ_lake_store::views::VIEWS;
-use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
+
+use super::{derive, over};
+use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use crate::sql::SqlEngine;
 
 /// The size of a test record's canonical bytes.
 const RECORD_BYTES: usize = 100;
@@ -345,7 +348,8 @@ async fn a_list_that_cannot_be_read_costs_no_answer() {
     let mut disordered = derived.clone();
     disordered.parts.swap(0, 1);
     // Whoever can write the list says that there is nothing, or that something ran.
-    let hides = DerivedManifest { begin: 200, parts: Vec::new(), open: Vec::new(), ..derived.clone() };
+    let hides =
+        DerivedManifest { begin: 200, parts: Vec::new(), open: Vec::new(), ..derived.clone() };
     let forged = DerivedManifest { begin: 0, ..hides.clone() };
     let of_another_version = DerivedManifest { projection: "another".to_owned(), ..derived };
     let other = SigningKey::from_seed(&[8; 32]).expect("a seed");
@@ -462,7 +466,8 @@ async fn what_has_no_end_for_long_is_set_aside() {
 async fn a_question_reads_no_file_that_it_does_not_need() {
     let (rows, lake) = (records(&mut TestRng(3), 300), FakeLakeView::new());
     let files = vec![lake.put(&rows[..100]), lake.put(&rows[100..200]), lake.put(&rows[200..])];
-    let oldest = lake.directory().join(writ_lake_store::delta::table::DIRECTORY).join(&files[0].path);
+    let oldest =
+        lake.directory().join(writ_lake_store::delta::table::DIRECTORY).join(&files[0].path);
     lake.show(files);
     assert!(lake.extend(150));
     let ask = async |sql: &str| {

@@ -129,7 +129,8 @@ impl MemoryPool for MemoryShare {
         let mut all = self.all.used_bytes.lock();
         let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let here = *all + additional;
-        let elsewhere = self.all.account.as_ref().map(|account| account.of_others(SharedResource::Memory));
+        let elsewhere =
+            self.all.account.as_ref().map(|account| account.of_others(SharedResource::Memory));
         let wanted = here + elsewhere.unwrap_or_default() as usize;
         let free = self.all.bytes_max.checked_sub(wanted);
         // Spillable consumers evenly split half of what other people leave, so that none fails
@@ -168,10 +169,11 @@ impl MemoryPool for MemoryShare {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use datafusion::arrow::array::RecordBatch;
     use datafusion::execution::runtime_env::RuntimeEnvBuilder;
     use datafusion::prelude::{SessionConfig, SessionContext};
+
+    use super::*;
 
     fn take(share: &Arc<MemoryShare>) -> MemoryReservation {
         let pool: Arc<dyn MemoryPool> = Arc::<MemoryShare>::clone(share);

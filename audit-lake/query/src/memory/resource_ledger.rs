@@ -6,12 +6,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 use rustix::fs::{MemfdFlags, memfd_create};
-
-use std::os::fd::AsRawFd;
-use std::path::PathBuf;
 
 /// The maximum number of runners. If more people query at once, they share a runner and are all
 /// affected if it is killed.

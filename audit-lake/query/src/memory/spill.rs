@@ -18,11 +18,11 @@ use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
 use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
-
-use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
 use writ_lake_pg_dialect::error::NEARLY_FULL;
 use writ_lake_store::disk_space::{RESERVE_BYTES, has_free};
 use writ_lake_store::ingest::blocking;
+use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
+
 use crate::memory::file_remover::FileRemover;
 
 /// The limit on the spill files of all queries together, in bytes. Ingest may need the same disk.
@@ -132,7 +132,11 @@ impl TempFileFactory for SpillManager {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
         let file = self.disk.create_tmp_file(description)?;
         let path = file.path().ok_or_else(|| io::Error::other("a spill file without a path"))?;
-        let kept = SpillFileGuard { path: path.into(), last: Some(Arc::clone(&file)), spill: self.clone() };
+        let kept = SpillFileGuard {
+            path: path.into(),
+            last: Some(Arc::clone(&file)),
+            spill: self.clone(),
+        };
         Ok(Arc::new(GuardedSpillFile { file, kept: Arc::new(kept) }))
     }
 }
@@ -170,11 +174,17 @@ impl SpillFile for GuardedSpillFile<Arc<dyn SpillFile>> {
     }
 
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
-        Ok(Box::pin(GuardedSpillFile { file: self.file.read_stream()?, kept: Arc::clone(&self.kept) }))
+        Ok(Box::pin(GuardedSpillFile {
+            file: self.file.read_stream()?,
+            kept: Arc::clone(&self.kept),
+        }))
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        Ok(Box::new(GuardedSpillFile { file: self.file.open_writer()?, kept: Arc::clone(&self.kept) }))
+        Ok(Box::new(GuardedSpillFile {
+            file: self.file.open_writer()?,
+            kept: Arc::clone(&self.kept),
+        }))
     }
 }
 
@@ -210,9 +220,9 @@ impl SpillWriter for GuardedSpillFile<Box<dyn SpillWriter>> {
 #[cfg(test)]
 mod tests {
     use futures::TryStreamExt;
+    use writ_testkit::dirty_pages::{is_bounded, piles_up};
 
     use super::*;
-    use writ_testkit::dirty_pages::{is_bounded, piles_up};
     use crate::memory::memory_pool::QueryMemoryPool;
 
     fn written(disk: &Arc<DiskManager>, bytes: &[u8]) -> Arc<dyn SpillFile> {
@@ -288,7 +298,10 @@ mod tests {
             let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
             let spill = |at: &Path| SpillManager::new(Some(at.into())).expect("a directory");
             let ours = |at: &Path| of_queries(at, &spill(at));
-            assert!(is_bounded(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))), "{files} files");
+            assert!(
+                is_bounded(DIRTY_BYTES_MAX, |at| close_last(at, all(ours(at)))),
+                "{files} files"
+            );
             assert!(
                 piles_up(DIRTY_BYTES_MAX, |at| close_last(at, all(spill(at).disk))),
                 "the control: the engine's own"

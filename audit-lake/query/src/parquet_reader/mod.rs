@@ -4,13 +4,13 @@
 //! for the rows that still match. DataFusion can do this too, but it blocks its thread for a whole
 //! row group and so cannot be cancelled.
 
+mod partition;
+mod positioned_reader;
 mod predicate;
 mod row_group;
-mod positioned_reader;
-mod partition;
+mod row_selection;
 #[cfg(test)]
 mod tests;
-mod row_selection;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -44,9 +44,9 @@ use datafusion::physical_plan::{
 };
 use datafusion::prelude::SessionConfig;
 
-use self::predicate::ScanPredicate;
 use self::partition::PartitionReader;
-use crate::scan::{ScanRequest, ScanFile};
+use self::predicate::ScanPredicate;
+use crate::scan::{ScanFile, ScanRequest};
 
 /// The time that a scan may run before it yields, which also allows cancellation.
 const TURN_MAX: Duration = Duration::from_millis(10);
@@ -109,7 +109,11 @@ pub(crate) struct ReadExec {
 }
 
 impl ReadExec {
-    pub(crate) fn new(scan: &ScanRequest<'_>, state: &dyn Session, files: &[ScanFile]) -> Result<Self> {
+    pub(crate) fn new(
+        scan: &ScanRequest<'_>,
+        state: &dyn Session,
+        files: &[ScanFile],
+    ) -> Result<Self> {
         let (table, columns) = (Arc::clone(scan.schema), scan.columns.to_vec());
         let (named, planning) =
             (DFSchema::try_from(Arc::clone(&table))?, PhysicalPlanningContext::default());
@@ -117,7 +121,8 @@ impl ReadExec {
             |expr| create_physical_expr(expr, &named, state.execution_props(), &planning);
         let filter = scan.filter.map(physical).transpose()?;
         let parts = filter.iter().flat_map(split_conjunction);
-        let conditions = parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
+        let conditions =
+            parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
         let schema = Arc::new(table.project(&columns)?);
         let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
         let statistics = crate::scan::statistics(&schema, &schema, files, one_of);
@@ -242,8 +247,10 @@ impl ExecutionPlan for ReadExec {
     fn execute(&self, core: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let cores = self.properties.partitioning.partition_count();
         let files = self.read.files.iter().skip(core).step_by(cores).cloned().collect();
-        let next = async |mut part: PartitionReader| Ok(part.next().await?.map(|rows| (rows, part)));
-        let rows = futures::stream::try_unfold(PartitionReader::new(self.clone(), files, context)?, next);
+        let next =
+            async |mut part: PartitionReader| Ok(part.next().await?.map(|rows| (rows, part)));
+        let rows =
+            futures::stream::try_unfold(PartitionReader::new(self.clone(), files, context)?, next);
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), futures::StreamExt::fuse(rows))))
     }
 }

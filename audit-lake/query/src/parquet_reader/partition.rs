@@ -16,12 +16,12 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use object_store::{GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use parquet::file::metadata::PageIndexPolicy;
+use writ_lake_store::records::empty_strings::with_addresses;
 
 use super::predicate::ScanPredicate;
-use super::row_group::{ScanRowGroup, DecodedBatch};
+use super::row_group::{DecodedBatch, ScanRowGroup};
 use super::row_selection::WantedRows;
 use super::{ReadExec, TimeSlice};
-use writ_lake_store::records::empty_strings::with_addresses;
 use crate::scan::ScanFile;
 
 type DecodedBatches = Box<dyn Iterator<Item = Result<DecodedBatch>> + Send>;

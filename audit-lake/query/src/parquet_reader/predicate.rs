@@ -22,7 +22,7 @@ use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns, s
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::TimeSlice;
-use super::row_group::{ScanRowGroup, DecodedBatch};
+use super::row_group::{DecodedBatch, ScanRowGroup};
 use super::row_selection::WantedRows;
 
 /// The fixed cost of evaluating a row, in bytes, on top of the size of its columns.

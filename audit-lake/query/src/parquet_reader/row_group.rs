@@ -114,7 +114,9 @@ impl ScanRowGroup {
             let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
             let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {
                 let batch = batch.filter(|batch| (1..=left).contains(&batch.num_rows()));
-                batch.ok_or_else(|| exec_datafusion_err!("a file's row count differs from its metadata"))
+                batch.ok_or_else(|| {
+                    exec_datafusion_err!("a file's row count differs from its metadata")
+                })
             });
             let rows = next.as_ref().map_or(left, RecordBatch::num_rows);
             at += rows;

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn what_is_left_is_what_each_condition_kept() {
-        let unpacked = |wanted: &WantedRows| wanted.spans.iter().cloned().flatten().collect::<Vec<_>>();
+        let unpacked =
+            |wanted: &WantedRows| wanted.spans.iter().cloned().flatten().collect::<Vec<_>>();
         let conditions: [fn(usize) -> bool; 4] =
             [|row| row % 500 < 300, |row| row % 3 != 1, |row| row % 50 < 2, |row| row > 777];
         let mut wanted = WantedRows::all(5_000);

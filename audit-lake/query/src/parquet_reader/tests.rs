@@ -7,13 +7,13 @@ use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
-
-use super::*;
-use writ_lake_store::records::columns;
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
-use writ_lake_store::records::row::RecordRow;
 use writ_lake_store::delta::table::{DIRECTORY, DataFile};
 use writ_lake_store::lake_view::LakeSnapshot;
+use writ_lake_store::records::columns;
+use writ_lake_store::records::row::RecordRow;
+
+use super::*;
+use crate::provider::{LakeTableProvider, RowSubset, register_stores};
 
 const FILES: i64 = 3;
 const FILE_ROWS: i64 = 500;
@@ -59,7 +59,8 @@ fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
         writer.write(&batch).expect("written");
         let bytes = writer.into_inner().expect("closed");
         std::fs::write(lake.path().join(DIRECTORY).join(&path), &bytes).expect("written");
-        let (size_bytes, long) = (bytes.len() as u64, writ_lake_store::records::value_sizes::LongValueSizes::default());
+        let (size_bytes, long) =
+            (bytes.len() as u64, writ_lake_store::records::value_sizes::LongValueSizes::default());
         DataFile {
             first: number * count,
             count,

@@ -10,11 +10,11 @@ use datafusion::execution::session_state::SessionState;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
-
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
-use crate::plan::security_barrier::SecurityBarrier;
-use crate::plan::result_limits::{FunctionSizeLimits, ROWS_AT_ONCE};
 use writ_lake_store::records::value_sizes::LongValueSizes;
+
+use crate::plan::result_limits::{FunctionSizeLimits, ROWS_AT_ONCE};
+use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::LakeTableProvider;
 
 /// The batch size for a statement that neither reads nor produces long values, and has no long

@@ -17,7 +17,6 @@ use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskCo
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use futures::{Stream, StreamExt};
-
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 
 /// The time that a join may spend on one slice before slices get smaller.
@@ -142,9 +141,10 @@ impl RecordBatchStream for SliceStream {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use datafusion::execution::SessionStateBuilder;
     use datafusion::prelude::{SessionConfig, SessionContext};
+
+    use super::*;
 
     /// Runs a cross join on a single thread, and counts how often another task gets to run.
     async fn turns(paced: bool) -> usize {

@@ -13,9 +13,9 @@ use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::{Join, LogicalPlan, Projection, build_join_schema};
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::TryStreamExt;
+use writ_lake_pg_dialect::semi_join_dedup::SemiJoinDedup;
 
 use crate::sql::QUERY_MEMORY_BYTES_MAX;
-use writ_lake_pg_dialect::semi_join_dedup::SemiJoinDedup;
 use crate::workers::DistributingPlanner;
 
 /// The per-row overhead of a join's hash table, in bytes.
@@ -43,7 +43,9 @@ pub async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasu
         let Some(join) = found else { break };
         match scales.smaller(&join).await {
             Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
-            Ok(Some(BuildSide::Right)) if !join.null_aware => plan = with_join(plan, place, swapped)?,
+            Ok(Some(BuildSide::Right)) if !join.null_aware => {
+                plan = with_join(plan, place, swapped)?
+            }
             Ok(Some(_)) | Err(_) => {}
         }
     }

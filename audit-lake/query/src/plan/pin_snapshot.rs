@@ -1,7 +1,6 @@
 //! Pins all tables of a statement to one snapshot. Otherwise each scan would see the lake at a
 //! different time, and a row could appear in two tables or in none.
 
-use crate::lake_error::from_store;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
@@ -10,10 +9,11 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::optimizer::AnalyzerRule;
+use writ_lake_store::lake_view::LakeSnapshot;
 
+use crate::lake_error::from_store;
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::LakeTableProvider;
-use writ_lake_store::lake_view::LakeSnapshot;
 
 /// An analyzer rule that pins every scan of a statement to the lake's current snapshot.
 #[derive(Debug)]
@@ -41,7 +41,10 @@ pub fn at_one_moment(
     })
 }
 
-fn shown(mut scan: TableScan, now: &mut Option<Arc<LakeSnapshot>>) -> Result<Transformed<LogicalPlan>> {
+fn shown(
+    mut scan: TableScan,
+    now: &mut Option<Arc<LakeSnapshot>>,
+) -> Result<Transformed<LogicalPlan>> {
     let provider = source_as_provider(&scan.source).ok();
     if let Some(barrier) = provider.as_ref().and_then(|it| it.downcast_ref::<SecurityBarrier>()) {
         let behind = at_one_moment(barrier.plan().clone(), now)?;

@@ -21,7 +21,6 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 use serde::{Deserialize, Serialize};
-
 use writ_lake_pg_dialect::functions;
 
 /// The default batch size, in rows.
@@ -127,7 +126,9 @@ impl FunctionSizeLimits {
     ) -> impl Iterator<Item = Arc<ScalarUDF>> {
         functions.chain([Arc::new(IdentityUdf::new().into())]).map(|call| {
             match self.0.get(call.name()) {
-                Some(&bytes_max) => Arc::new(SizeLimitedUdf { call, bytes_max, unfolded: None }.into()),
+                Some(&bytes_max) => {
+                    Arc::new(SizeLimitedUdf { call, bytes_max, unfolded: None }.into())
+                }
                 None => call,
             }
         })
@@ -242,8 +243,11 @@ impl SizeLimitedUdf {
             return Ok(());
         }
         let (name, most) = (self.call.name(), self.bytes_max);
-        let name =
-            if [IdentityUdf::NAME, functions::GROWING].contains(&name) { "a function" } else { name };
+        let name = if [IdentityUdf::NAME, functions::GROWING].contains(&name) {
+            "a function"
+        } else {
+            name
+        };
         let text = format!(
             "{name} would produce {bytes} bytes of strings or arrays per batch of rows, but the limit is {most}; use shorter values or fewer calls in one statement"
         );

@@ -30,7 +30,6 @@ use datafusion::physical_plan::filter_pushdown::{
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
-
 use writ_lake_pg_dialect::optimizer::physical::hinted;
 
 /// The columns that hold lists of names, and may be searched behind the barrier.

@@ -15,8 +15,8 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use futures::{StreamExt, TryStreamExt, stream};
-
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
+
 use crate::plan::result_limits::bytes_of;
 
 /// An optimizer rule that reserves memory for the input and output of every buffering window, and

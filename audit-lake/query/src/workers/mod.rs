@@ -16,6 +16,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
 use datafusion_distributed::{ChannelResolver, GetWorkerInfoRequest, WorkerChannel};
 use parking_lot::Mutex;
+pub(crate) use planner::DistributingPlanner;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Identity};
@@ -27,7 +28,6 @@ use writ_node::peer;
 use writ_node::peer::{ExpectedPeer, PeerIdentity, PeerRole};
 
 use crate::lake_error::LakeError;
-pub(crate) use planner::DistributingPlanner;
 
 /// The default size of the files that one core scans, in bytes.
 pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
@@ -235,7 +235,9 @@ mod tests {
 
     #[test]
     fn a_worker_is_a_host_and_a_port() {
-        let urls = |address: &str| WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls();
+        let urls = |address: &str| {
+            WorkerPoolConfig { addresses: vec![address.into()], share_bytes: 1 }.urls()
+        };
         for right in ["worker-1.example.org:7406", "10.0.0.7:443", "[::1]:7406"] {
             urls(right).expect(right);
         }

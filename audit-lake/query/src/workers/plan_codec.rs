@@ -15,13 +15,13 @@ use datafusion_distributed::DistributedExt;
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
-
-use writ_lake_pg_dialect::passthrough_exec::{PassthroughExec, ExecutionStrategy};
-use crate::plan::result_limits::FunctionSizeLimits;
 use writ_lake_pg_dialect::error::external;
 use writ_lake_pg_dialect::optimizer::physical::PropertyBarrier;
-use crate::plan::cooperative_join::SlicedProbe;
+use writ_lake_pg_dialect::passthrough_exec::{ExecutionStrategy, PassthroughExec};
 use writ_lake_pg_dialect::semi_join_dedup::SemiJoinDedup;
+
+use crate::plan::cooperative_join::SlicedProbe;
+use crate::plan::result_limits::FunctionSizeLimits;
 use crate::plan::window_memory::{ReservedInput, YieldPerBatch};
 
 /// The header that carries a plan's [`PlanSettings`] as JSON.
@@ -45,7 +45,9 @@ impl PlanSettings {
         let said = serde_json::to_vec(self).map_err(external)?;
         let mut headers = HeaderMap::new();
         headers.insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(external)?);
-        session.with_distributed_user_codec(PlanNodeCodec).with_distributed_passthrough_headers(headers)
+        session
+            .with_distributed_user_codec(PlanNodeCodec)
+            .with_distributed_passthrough_headers(headers)
     }
 
     /// Reads the settings that came with a plan.
@@ -62,7 +64,8 @@ impl PlanSettings {
     ) -> Result<SessionState> {
         let config = session.config().take().unwrap_or_default();
         let config = config.with_batch_size(self.rows_at_once.max(1));
-        let mut state = session.with_config(config).with_distributed_user_codec(PlanNodeCodec).build();
+        let mut state =
+            session.with_config(config).with_distributed_user_codec(PlanNodeCodec).build();
         for function in self.bounds.around(functions.iter().cloned()) {
             state.register_udf(function)?;
         }
@@ -104,8 +107,14 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
         name: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if [SlicedProbe::NAME, PropertyBarrier::NAME, ReservedInput::NAME, SemiJoinDedup::NAME, YieldPerBatch::NAME]
-            .contains(&node.name())
+        if [
+            SlicedProbe::NAME,
+            PropertyBarrier::NAME,
+            ReservedInput::NAME,
+            SemiJoinDedup::NAME,
+            YieldPerBatch::NAME,
+        ]
+        .contains(&node.name())
         {
             name.extend(node.name().bytes());
             let thinned = node.downcast_ref::<PassthroughExec<SemiJoinDedup>>();

@@ -32,16 +32,16 @@ use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use url::Url;
+use writ_lake_pg_dialect::materialize;
+use writ_lake_pg_dialect::materialize::MaterializeExec;
+use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 
 use super::plan_codec::PlanSettings;
 use super::{WorkerChannelResolver, WorkerPool};
-use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
-use crate::plan::read_detection::LakeReadFlag;
+use crate::parquet_reader::ReadExec;
 use crate::plan::batch_size;
 use crate::plan::batch_size::BatchSizeOverride;
-use writ_lake_pg_dialect::materialize;
-use writ_lake_pg_dialect::materialize::MaterializeExec;
-use crate::parquet_reader::ReadExec;
+use crate::plan::read_detection::LakeReadFlag;
 use crate::scan::ForWorkers;
 
 /// The maximum number of attempts on the workers.
@@ -87,7 +87,8 @@ impl QueryPlanner for DistributingPlanner {
             EmissionType::Incremental,
             Boundedness::Bounded,
         ));
-        let question = DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
+        let question =
+            DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
         Ok(Arc::new(DistributingExec { question: Arc::new(question), properties }))
     }
 }

@@ -8,8 +8,8 @@ use writ_audit::keys::SigningKey;
 
 use super::layout::{self, KEY};
 use super::{Bucket, SignedObject};
-use crate::error::StoreError;
 use crate::checkpoints::keys;
+use crate::error::StoreError;
 
 /// The marker file in a lake's directory that names the bucket of which the directory is a copy.
 const COPY_OF: &str = "copy-of";

@@ -52,7 +52,9 @@ pub(super) fn explain(error: &dyn Error) -> String {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    format!("{cause}; check that the bucket can be reached, and that AWS_ENDPOINT and AWS_REGION are correct")
+    format!(
+        "{cause}; check that the bucket can be reached, and that AWS_ENDPOINT and AWS_REGION are correct"
+    )
 }
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use writ_audit::keys::PublicKey;
 
 use super::Bucket;
 use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
-use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
-use crate::error::StoreError;
-use crate::delta::table::file_error;
-use crate::verify::{Finding, ProgressCallback};
 use crate::checkpoints;
 use crate::checkpoints::keys;
 use crate::delta::log;
+use crate::delta::table::file_error;
+use crate::error::StoreError;
+use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use crate::verify::{Finding, ProgressCallback};
 
 /// The maximum number of attempts to download the log while a running lake removes parts of it.
 const READS_MAX: usize = 3;

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::error::StoreError;
-use crate::delta::table::{file_error, sync};
-use crate::checkpoints::checkpoint_bundles;
-use crate::records::data_files;
-use crate::delta::{delta_checkpoints, log};
 use crate::atomic_file;
 pub(super) use crate::checkpoints::DIRECTORY as CHECKPOINTS;
-pub(super) use crate::layout::HEADS;
+use crate::checkpoints::checkpoint_bundles;
 pub(super) use crate::delta::snapshots::DIRECTORY as SNAPSHOTS;
 pub(super) use crate::delta::table::DIRECTORY as RECORDS;
+use crate::delta::table::{file_error, sync};
+use crate::delta::{delta_checkpoints, log};
+use crate::error::StoreError;
+pub(super) use crate::layout::HEADS;
+use crate::records::data_files;
 
 /// The Delta log directory.
 pub(super) const LOG: &str = "records/_delta_log";
@@ -125,7 +125,8 @@ mod tests {
         let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
         let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
         let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
-        let newer = SupersedingFiles::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
+        let newer =
+            SupersedingFiles::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
         let none = SupersedingFiles::of(&BTreeSet::new());
         for old in [commit(0), commit(499), snapshot(250), checkpoint(1), checkpoint(200)] {
             assert!(newer.stands_for(&old), "{old}");

@@ -18,14 +18,14 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::checkpoint::SignedCheckpoint;
 use writ_audit::keys::SigningKey;
 
-use super::layout::{self, CHECKPOINTS, LOG, SupersedingFiles, RECORDS, SNAPSHOTS};
+use super::layout::{self, CHECKPOINTS, LOG, RECORDS, SNAPSHOTS, SupersedingFiles};
 use super::{Bucket, SignedObject};
 use crate::checkpoints;
-use crate::error::StoreError;
-use crate::lake_state::LakeState;
 use crate::delta::log;
 use crate::delta::log::{CommittedFile, DeltaLog};
 use crate::delta::table::{DataFile, file_error};
+use crate::error::StoreError;
+use crate::lake_state::LakeState;
 
 /// The interval between background syncs of the files that are not uploaded immediately.
 const FOLLOWS_EVERY: Duration = Duration::from_secs(20);

@@ -5,17 +5,22 @@
 //! bucket.
 
 mod claim;
+mod diagnostics;
 pub mod fetch;
 mod layout;
 mod mirror;
 mod object;
-mod diagnostics;
 
 use std::borrow::Cow;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 
+pub use claim::claim;
+use diagnostics::{NO_BUCKET, check_endpoint, explain};
+pub use fetch::fetch;
+pub use mirror::BucketMirror;
+use object::SignedObject;
 use object_store::aws::{AmazonS3Builder, S3ConditionalPut};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -23,12 +28,6 @@ use object_store::{
     Attribute, Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
 };
 use tokio::runtime::{Builder, Runtime};
-
-pub use claim::claim;
-pub use fetch::fetch;
-pub use mirror::BucketMirror;
-use object::SignedObject;
-use diagnostics::{NO_BUCKET, check_endpoint, explain};
 
 use crate::error::StoreError;
 

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use writ_audit::checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
-use writ_audit::merkle::MerkleHash;
 use writ_audit::keys::KeyId;
+use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
 use crate::checkpoints::{self, DIRECTORY, SourceHeadJson};
-use crate::error::StoreError;
 use crate::delta::log;
 use crate::delta::table::{file_error, sync};
+use crate::error::StoreError;
 
 /// The number of recent checkpoints that stay in separate files, so that people can copy one
 /// elsewhere.
@@ -159,7 +159,9 @@ fn parts(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(file_error(&directory))?,
     };
-    let part = |name: &String| Some(CheckpointFileRange { path: directory.join(name), numbers: numbers(name)? });
+    let part = |name: &String| {
+        Some(CheckpointFileRange { path: directory.join(name), numbers: numbers(name)? })
+    };
     let mut parts: Vec<CheckpointFileRange> = names.iter().filter_map(part).collect();
     // After a crash, a file may overlap a larger bundle. The larger one sorts first.
     parts.sort_by_key(|part| (*part.numbers.start(), std::cmp::Reverse(*part.numbers.end())));
@@ -302,7 +304,9 @@ pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
     let mut old = singles[..singles.len() - SINGLES_KEPT].to_vec();
     let mut packing = BundleWriter::new(lake.join(DIRECTORY));
     let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
-    let size = |part: &CheckpointFileRange| std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len());
+    let size = |part: &CheckpointFileRange| {
+        std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len())
+    };
     if let Some(newest) = newest.filter(|newest| size(newest) < BUNDLE_BYTES_MAX) {
         for signed in read(&newest.path).map_err(file_error(&newest.path))? {
             packing.put(&signed?)?;
@@ -315,7 +319,8 @@ pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
     }
     packing.close()?;
     // A crash may have left a bundle that a larger one supersedes.
-    let is_inside = |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_inside(newest));
+    let is_inside =
+        |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_inside(newest));
     old.extend(bundles.iter().filter(is_inside).cloned());
     // Their checkpoints are now durable in the new bundles.
     for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
@@ -388,11 +393,12 @@ impl BundleWriter {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use writ_audit::chain::ChainHash;
-    use writ_audit::merkle::MerkleFrontier;
     use writ_audit::keys::SigningKey;
     use writ_audit::merkle;
+    use writ_audit::merkle::MerkleFrontier;
+
+    use super::*;
 
     /// Checkpoints of two sources, of which one has something new each time.
     fn signed(count: u64) -> Vec<SignedCheckpoint> {

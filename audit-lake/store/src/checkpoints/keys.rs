@@ -7,8 +7,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use rand::RngCore;
-use writ_audit::keys::KEY_BYTES;
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{KEY_BYTES, PublicKey, SigningKey};
 
 use crate::error::StoreError;
 
@@ -48,7 +47,8 @@ fn key_error(path: &Path, reason: String) -> StoreError {
 pub fn load(path: &Path) -> Result<SigningKey, StoreError> {
     let mode = std::fs::metadata(path).map_err(file_error(path))?.permissions().mode();
     if mode & OTHERS != 0 {
-        let reason = "other users can read this key; run chmod 600 on it, and replace it if it was exposed";
+        let reason =
+            "other users can read this key; run chmod 600 on it, and replace it if it was exposed";
         return Err(key_error(path, reason.to_owned()));
     }
     let text = std::fs::read_to_string(path).map_err(file_error(path))?;

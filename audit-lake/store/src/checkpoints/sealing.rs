@@ -8,9 +8,9 @@ use writ_model::time::Timestamp;
 
 use crate::bucket::BucketMirror;
 use crate::checkpoints;
+use crate::delta::table::LakePosition;
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
-use crate::delta::table::LakePosition;
 
 /// Signs and writes the checkpoints of one lake.
 pub struct CheckpointWriter {

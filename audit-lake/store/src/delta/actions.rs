@@ -5,10 +5,10 @@ use arrow::datatypes::{DataType, Fields, TimeUnit};
 use arrow::error::ArrowError;
 use serde_json::{Value, json};
 
-use crate::records::columns;
-use crate::records::data_files::parse_name;
 use crate::delta::log::CommittedFile;
 use crate::delta::table::{DataFile, LakePosition};
+use crate::records::columns;
+use crate::records::data_files::parse_name;
 
 /// The tag of an add action that holds the file's SHA-256.
 pub(crate) const SHA256_TAG: &str = "writ.sha256";
@@ -123,7 +123,9 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Vec<Value>, String> {
         let action: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
         // Reject duplicate keys: some readers take the first, others the last.
         if letters(line) != letters(&action.to_string()) {
-            return Err("it has a duplicate field, or is not serialized as the lake writes it".to_owned());
+            return Err(
+                "it has a duplicate field, or is not serialized as the lake writes it".to_owned()
+            );
         }
         Ok(action)
     };
@@ -191,7 +193,9 @@ pub(crate) fn changed_table(actions: &[Value]) -> Result<Option<&Value>, String>
         return Ok(None);
     }
     only(actions, &["metaData", "commitInfo"])?;
-    one(actions, "metaData").map(Some).ok_or_else(|| "it has more than one metaData action".to_owned())
+    one(actions, "metaData")
+        .map(Some)
+        .ok_or_else(|| "it has more than one metaData action".to_owned())
 }
 
 /// Returns the column version of the table metadata. Fails if the table has partitions,

@@ -10,11 +10,10 @@ use arrow::error::ArrowError;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 
-use crate::error::StoreError;
-use crate::delta::log;
 use crate::delta::log::DeltaLog;
 use crate::delta::table::{file_error, sync};
-use crate::delta::actions;
+use crate::delta::{actions, log};
+use crate::error::StoreError;
 use crate::records::data_files;
 
 /// The number of actions per written batch.

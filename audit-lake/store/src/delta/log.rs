@@ -9,13 +9,12 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use writ_audit::retirement::SignedRetirement;
 
-use crate::delta::actions;
 use crate::delta::actions::{as_written, moment};
-use crate::erasure::SignedErasure;
 use crate::delta::table::{DataFile, LakePosition};
-use crate::verify::Finding;
+use crate::delta::{actions, delta_checkpoints, snapshots};
+use crate::erasure::SignedErasure;
 use crate::records::columns;
-use crate::delta::{delta_checkpoints, snapshots};
+use crate::verify::Finding;
 
 /// The `commitInfo` field that holds the lake's position.
 pub(crate) const POSITION_FIELD: &str = "writ";
@@ -284,7 +283,8 @@ impl DeltaLog {
     /// Applies the environments that a commit records for the first time for a source.
     fn take_served(&mut self, info: &Value) -> Result<(), String> {
         let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
-        let new: SourceEnvironments = serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
+        let new: SourceEnvironments =
+            serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
         let served = self.served.get_or_insert_default();
         for (source, environments) in new {
             served.entry(source).or_default().extend(environments);
@@ -320,14 +320,16 @@ impl DeltaLog {
     /// Applies a retention commit. It must remove all records up to the end of the proof, and none
     /// after it. The verifier checks the signature.
     fn apply_retired(&mut self, signed: SignedRetirement, actions: &[Value]) -> Result<(), String> {
-        let position = LakePosition::after(&signed.content).ok_or("its retention proof is invalid")?;
+        let position =
+            LakePosition::after(&signed.content).ok_or("its retention proof is invalid")?;
         let end = position.frontier.size();
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
         let cut = gone.last().map_or(end, DataFile::end);
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
         for file in &gone {
-            let remove = removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
+            let remove =
+                removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
             let written = actions::remove(file, moment(remove, "deletionTimestamp"), true);
             as_written(remove, &written["remove"])?;
         }
@@ -348,7 +350,9 @@ impl DeltaLog {
         let (first, last) = (left.file.first, left.file.end());
         self.files.insert(first, left);
         if (first, last) != (end, cut) {
-            return Err(format!("records {end} to {cut} should remain, but its file has {first} to {last}"));
+            return Err(format!(
+                "records {end} to {cut} should remain, but its file has {first} to {last}"
+            ));
         }
         as_written(add, &written["add"])
     }
@@ -371,11 +375,17 @@ impl DeltaLog {
                     as_written(remove, &written["remove"])?;
                     next = old.file.end();
                 }
-                _ => return Err(format!("it removes `{path}`, whose records are not in its new file")),
+                _ => {
+                    return Err(format!(
+                        "it removes `{path}`, whose records are not in its new file"
+                    ));
+                }
             }
         }
         if next != listed.file.end() {
-            return Err("its file does not have exactly the records of the files that it removes".into());
+            return Err(
+                "its file does not have exactly the records of the files that it removes".into()
+            );
         }
         let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
         for at in gone {

@@ -8,15 +8,13 @@ use parking_lot::Mutex;
 use writ_audit::keys::PublicKey;
 use writ_audit::retirement::SignedRetirement;
 
+use crate::delta::log::DeltaLog;
+use crate::delta::table::{DataFile, file_error};
+use crate::delta::{log, snapshots, table};
 use crate::erasure::SignedErasure;
 use crate::error::StoreError;
-use crate::delta::log;
-use crate::delta::log::DeltaLog;
-use crate::delta::snapshots;
-use crate::delta::table;
-use crate::delta::table::{DataFile, file_error};
-use crate::verify::Finding;
 use crate::lake_view::LakeView;
+use crate::verify::Finding;
 
 /// Reads a lake that another process writes.
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use writ_model::time::Timestamp;
 
-use crate::error::StoreError;
+use crate::checkpoints::checkpoint_bundles;
 use crate::delta::log::DeltaLog;
 use crate::delta::table::file_error;
-use crate::checkpoints::checkpoint_bundles;
 use crate::delta::{delta_checkpoints, snapshots};
+use crate::error::StoreError;
 
 /// Writes `log` as a snapshot of the table in `table`. A failure is only logged, and the older
 /// files stay.

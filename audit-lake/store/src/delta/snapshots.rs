@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::records::data_files::parse_name;
-use crate::error::StoreError;
 use crate::delta::log;
 use crate::delta::log::{CommittedFile, DeltaLog};
 use crate::delta::table::{DataFile, LakePosition, file_error, sync};
+use crate::error::StoreError;
+use crate::records::data_files::parse_name;
 
 /// The directory of snapshots, next to the table's.
 pub(crate) const DIRECTORY: &str = "snapshots";

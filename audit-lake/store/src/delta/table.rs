@@ -10,21 +10,20 @@ use std::time::{Duration, Instant, SystemTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use writ_audit::chain::{ChainHash, ChainState};
+use writ_audit::checkpoint::SourceHead;
 use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::{Retirement, SignedRetirement};
-use writ_audit::checkpoint::SourceHead;
 use writ_model::time::{DurationMs, Timestamp};
 
 use crate::bucket::BucketMirror;
-use crate::records::compaction::MERGE_FILES;
+use crate::delta::log::{CommittedFile, DeltaLog, SourceEnvironments};
+use crate::delta::{actions, log, snapshots};
 use crate::erasure::SignedErasure;
 use crate::error::StoreError;
-use crate::delta::log;
-use crate::delta::log::{CommittedFile, DeltaLog, SourceEnvironments};
+use crate::records::compaction::MERGE_FILES;
 use crate::records::row::RecordRow;
-use crate::verify::Finding;
-use crate::delta::{actions, snapshots};
 use crate::records::{columns, data_files};
+use crate::verify::Finding;
 
 /// The directory of the table inside a lake.
 pub const DIRECTORY: &str = "records";
@@ -131,7 +130,12 @@ impl LakePosition {
 pub enum TableChange {
     /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
     /// environments that are new for a source.
-    Append { added: CommittedFile, position: LakePosition, sources: BTreeSet<String>, served: SourceEnvironments },
+    Append {
+        added: CommittedFile,
+        position: LakePosition,
+        sources: BTreeSet<String>,
+        served: SourceEnvironments,
+    },
     /// Replaces adjacent files with one that has the same records.
     Merge { added: CommittedFile, replaced: Vec<DataFile> },
     /// Deletes the oldest records. If the last replaced file also has newer records, they move to

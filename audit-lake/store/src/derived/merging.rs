@@ -8,9 +8,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
-use super::{DerivedManifest, DerivedPart, DerivedFile, DerivedTable, plain, write};
-use crate::error::StoreError;
+use super::{DerivedFile, DerivedManifest, DerivedPart, DerivedTable, plain, write};
 use crate::delta::table::file_error;
+use crate::error::StoreError;
 
 /// The number of single-step parts that are merged into one.
 pub const MERGE_PARTS: usize = 16;
@@ -39,14 +39,18 @@ fn due(parts: &[DerivedPart]) -> Option<Range<usize>> {
 }
 
 /// Merges parts if there are enough of them, and returns the files that this replaces.
-pub(super) fn merge(directory: &Path, derived: &mut DerivedManifest) -> Result<Vec<DerivedFile>, StoreError> {
+pub(super) fn merge(
+    directory: &Path,
+    derived: &mut DerivedManifest,
+) -> Result<Vec<DerivedFile>, StoreError> {
     let Some(due) = due(&derived.parts) else { return Ok(Vec::new()) };
     let later = derived.parts.split_off(due.end);
     let mut run = derived.parts.split_off(due.start);
     let steps = run.iter().flat_map(|part| part.steps.iter().copied()).collect();
     let newest = run.iter().map(|part| part.newest).max().unwrap_or_default();
     let one = |table: DerivedTable| {
-        let files: Vec<&DerivedFile> = run.iter().filter_map(|part| part.files.get(&table)).collect();
+        let files: Vec<&DerivedFile> =
+            run.iter().filter_map(|part| part.files.get(&table)).collect();
         Ok((table, concatenate(directory, table, &files)?))
     };
     let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
@@ -57,7 +61,11 @@ pub(super) fn merge(directory: &Path, derived: &mut DerivedManifest) -> Result<V
     Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
 
-fn concatenate(directory: &Path, table: DerivedTable, files: &[&DerivedFile]) -> Result<DerivedFile, StoreError> {
+fn concatenate(
+    directory: &Path,
+    table: DerivedTable,
+    files: &[&DerivedFile],
+) -> Result<DerivedFile, StoreError> {
     let mut schema: Option<SchemaRef> = None;
     let mut readers = Vec::new();
     for file in files {

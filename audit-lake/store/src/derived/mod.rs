@@ -22,18 +22,17 @@ use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde::{Deserialize, Serialize};
+pub use tables::{DerivedRows, Deriver, OpenRecords, plain};
 use tokio_util::sync::CancellationToken;
 use writ_audit::keys::{PublicKey, SigningKey};
 use writ_node::Clock;
 
-use crate::records::data_files::WrittenFile;
+use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
+use crate::records::data_files::WrittenFile;
 use crate::records::value_sizes::LongValueSizes;
-use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::records::{columns, data_files};
-
-pub use tables::{Deriver, OpenRecords, DerivedRows, plain};
 
 /// The directory of the derived tables, next to that of the records.
 pub const DIRECTORY: &str = "derived";
@@ -177,7 +176,8 @@ impl DerivedManifest {
 
     fn is_sound(&self) -> bool {
         let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
-        let is_whole = |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
+        let is_whole =
+            |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
         std::iter::once(self.begin).chain(ends).is_sorted_by(|one, next| one < next)
             && self.parts.iter().all(is_whole)
             && (self.parts.is_empty() || !self.open.is_empty())
@@ -205,7 +205,8 @@ impl DerivedManifest {
             return files.cloned().collect();
         }
         let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
-        let mut files: Vec<DerivedFile> = parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
+        let mut files: Vec<DerivedFile> =
+            parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
         let newer = self.aside - self.parts.first().map_or(self.aside, |part| part.aside);
         // The last file holds the currently open records.
         let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
@@ -257,12 +258,17 @@ pub fn said(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> 
     if is_other(&said) || said.get("derived").is_some_and(is_other) {
         return Ok(DerivedManifest::default());
     }
-    let said: SignedDerivedManifest = serde_json::from_value(said).map_err(|error| error.to_string())?;
+    let said: SignedDerivedManifest =
+        serde_json::from_value(said).map_err(|error| error.to_string())?;
     if !said.is_by(keys) {
         return Err("the lake's key did not sign it".to_owned());
     }
     let derived = said.derived;
-    if derived.is_sound() { Ok(derived) } else { Err("its parts are inconsistent or out of order".to_owned()) }
+    if derived.is_sound() {
+        Ok(derived)
+    } else {
+        Err("its parts are inconsistent or out of order".to_owned())
+    }
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
@@ -334,9 +340,16 @@ pub fn extend(
     let DerivedRows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
-    let put = |(table, rows): (DerivedTable, RecordBatch)| Ok((table, put(&directory, table, rows)?));
+    let put =
+        |(table, rows): (DerivedTable, RecordBatch)| Ok((table, put(&directory, table, rows)?));
     let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
-    derived.parts.push(DerivedPart { steps: vec![end], newest, before, aside: derived.aside, files });
+    derived.parts.push(DerivedPart {
+        steps: vec![end],
+        newest,
+        before,
+        aside: derived.aside,
+        files,
+    });
     let schema = open.schema();
     derived.open.push(put((DerivedTable::Open, open))?.1);
     if is_aside {
@@ -369,7 +382,11 @@ fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>,
     reader.map(|batch| again(batch?)).collect()
 }
 
-pub fn put(directory: &Path, table: DerivedTable, rows: RecordBatch) -> Result<DerivedFile, StoreError> {
+pub fn put(
+    directory: &Path,
+    table: DerivedTable,
+    rows: RecordBatch,
+) -> Result<DerivedFile, StoreError> {
     let (count, schema) = (rows.num_rows() as u64, rows.schema());
     write(directory, table, count, schema, [Ok(rows)])
 }
@@ -398,10 +415,14 @@ fn write(
 
 /// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
 /// exist.
-pub fn write_list(directory: &Path, derived: &DerivedManifest, key: &SigningKey) -> Result<(), StoreError> {
+pub fn write_list(
+    directory: &Path,
+    derived: &DerivedManifest,
+    key: &SigningKey,
+) -> Result<(), StoreError> {
     let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
-    let signed =
-        SignedDerivedManifest::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
+    let signed = SignedDerivedManifest::new(derived.clone(), key)
+        .and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
     // Make the files that it refers to durable first.
     sync(directory)?;
@@ -459,7 +480,9 @@ pub fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
     let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
     let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
-        (None, _) => derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() },
+        (None, _) => {
+            derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() }
+        }
         (Some(first), Some(next)) => {
             // Restore the open files as they were when the next part was built.
             derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
@@ -499,7 +522,8 @@ pub async fn keep_up(
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
         let patience = DeriveTimes { begun, now: clock().0 };
         let next = move || {
-            let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
+            let is_more =
+                extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
             lake.derived(read(&lake.directory, key.public()).end());
             is_more
         };

@@ -10,10 +10,10 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::DerivedTable;
-use crate::records::columns;
-use crate::error::StoreError;
 use crate::delta::log::sha256;
 use crate::delta::table::DataFile;
+use crate::error::StoreError;
+use crate::records::columns;
 use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 
 /// Computes the derived rows for a range of a lake's records, given the lake's directory, its

@@ -3,10 +3,10 @@
 //!
 //! Order: receive → check → Parquet → commit → acknowledge.
 
-pub(crate) mod record_validation;
-pub mod source_cache;
-pub(crate) mod rewrite_task;
 pub mod peer;
+pub(crate) mod record_validation;
+pub(crate) mod rewrite_task;
+pub mod source_cache;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use writ_audit::chain::{ChainError, ChainState, ChainedRecord};
-use writ_audit::record::Record;
 use writ_audit::merkle;
+use writ_audit::record::Record;
 use writ_model::ids::EnvironmentName;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
 
+use crate::checkpoints::sealing::CheckpointWriter;
+use crate::delta::log_maintenance;
+use crate::delta::table::{LakePosition, RecordsTable, TableChange};
 use crate::error::{IngestError, StoreError};
+use crate::ingest::peer::LAKE_PREFIX;
+use crate::ingest::rewrite_task::RewriteTask;
 use crate::ingest::source_cache::SourceCache;
 use crate::lake_state::LakeState;
-use crate::ingest::rewrite_task::RewriteTask;
-use crate::ingest::peer::LAKE_PREFIX;
-use crate::retention::{RetentionJob, RetentionScheduler};
 use crate::records::row::RecordRow;
-use crate::checkpoints::sealing::CheckpointWriter;
-use crate::delta::table::{TableChange, LakePosition, RecordsTable};
-use crate::delta::log_maintenance;
+use crate::retention::{RetentionJob, RetentionScheduler};
 
 /// The maximum number of batches queued for the writer, before backpressure applies.
 pub const QUEUE_BATCHES_MAX: usize = 256;
@@ -65,7 +65,11 @@ pub type AckedSeq = u64;
 pub trait IngestPort: Send + Sync {
     /// Appends records of `source`, and returns once they are committed and durable. Duplicates are
     /// acknowledged and dropped. A gap is rejected with the expected sequence number.
-    async fn append(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<AckedSeq, IngestError>;
+    async fn append(
+        &self,
+        source: &str,
+        framed: Vec<ChainedRecord>,
+    ) -> Result<AckedSeq, IngestError>;
 
     /// Returns the committed head of `source`. Sequence number 0 means that it has no records yet.
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
@@ -155,7 +159,11 @@ impl IngestHandle {
 
 #[async_trait]
 impl IngestPort for IngestHandle {
-    async fn append(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<AckedSeq, IngestError> {
+    async fn append(
+        &self,
+        source: &str,
+        framed: Vec<ChainedRecord>,
+    ) -> Result<AckedSeq, IngestError> {
         self.submit(source, None, framed).await?.committed().await
     }
 
@@ -418,7 +426,11 @@ impl IngestWriter {
     }
 
     /// Drops the records that the lake already has, and validates the rest.
-    fn read(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<ValidatedBatch, IngestError> {
+    fn read(
+        &self,
+        source: &str,
+        framed: Vec<ChainedRecord>,
+    ) -> Result<ValidatedBatch, IngestError> {
         let mut head = self.staged.heads.get(source).copied().unwrap_or_default();
         let known = head.seq;
         let before = framed.len();
@@ -539,7 +551,8 @@ impl IngestWriter {
             && let Some(log) = self.table.next_snapshot()
         {
             let (table, now) = (self.table.directory().to_owned(), (self.clock)());
-            self.upkeep = Some(tokio::task::spawn_blocking(move || log_maintenance::run(&table, &log, now)));
+            self.upkeep =
+                Some(tokio::task::spawn_blocking(move || log_maintenance::run(&table, &log, now)));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Maps client certificates to source names, and decides whether a source may ship records.
 
 use writ_audit::stream_names::is_stream_of;
-use writ_model::ids::EdgeId;
 use writ_model::config::EdgeConfig;
+use writ_model::ids::EdgeId;
 use writ_node::peer::{PeerIdentity, PeerRole};
 
 /// The prefix of control-plane source names. No edge may use it.
@@ -49,7 +49,11 @@ pub enum ShipRefusal {
 
 /// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
 /// enrolled: only the holder of the CA key can issue their certificates.
-pub fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), ShipRefusal> {
+pub fn may_ship(
+    config: &EdgeConfig,
+    peer: &PeerIdentity,
+    key: &[u8; 32],
+) -> Result<(), ShipRefusal> {
     if peer.role == PeerRole::ControlPlane {
         return Ok(());
     }
@@ -70,8 +74,8 @@ pub fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Res
 
 #[cfg(test)]
 mod tests {
-    use writ_model::ids::Epoch;
     use writ_model::config::EnrolledNode;
+    use writ_model::ids::Epoch;
 
     use super::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use writ_audit::record::{RecordBody, Record};
 use writ_audit::chain::{ChainState, ChainedRecord};
 use writ_audit::codec::DecodeError;
 use writ_audit::detachable;
+use writ_audit::record::{Record, RecordBody};
 use writ_audit::stream_names::{is_lone_stream, is_stream_of};
 
 use crate::error::IngestError;

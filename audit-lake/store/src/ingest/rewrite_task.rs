@@ -5,12 +5,12 @@ use std::path::Path;
 
 use tokio::task::JoinHandle;
 
-use crate::records::compaction::next_merge;
-use crate::records::data_files;
+use crate::delta::table::{DataFile, TableChange};
 use crate::disk_space::has_free;
 use crate::error::StoreError;
+use crate::records::compaction::next_merge;
+use crate::records::data_files;
 use crate::retention::RetentionJob;
-use crate::delta::table::{TableChange, DataFile};
 
 /// The free disk space that a merge needs, as a multiple of its input size.
 const TIMES_ROOM: u64 = 2;

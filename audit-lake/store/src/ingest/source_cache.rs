@@ -30,8 +30,12 @@ pub struct SourceCache {
 impl SourceCache {
     /// Creates a cache from the environments that the log records for each source.
     pub fn new(served: SourceEnvironments) -> Self {
-        let source = |(name, environments)| (name, CachedSource { environments, ..CachedSource::default() });
-        Self { sources: served.into_iter().map(source).collect(), unsaid: SourceEnvironments::new() }
+        let source =
+            |(name, environments)| (name, CachedSource { environments, ..CachedSource::default() });
+        Self {
+            sources: served.into_iter().map(source).collect(),
+            unsaid: SourceEnvironments::new(),
+        }
     }
 
     /// Creates a cache from environments that no commit has recorded yet.

@@ -6,8 +6,8 @@
 
 use std::ops::AddAssign;
 
-use crate::records::columns;
 use crate::delta::table::DataFile;
+use crate::records::columns;
 
 /// The number of adjacent files of one level that are merged into a file of the next level.
 pub(crate) const MERGE_FILES: usize = 16;

@@ -16,13 +16,13 @@ use parquet::column::writer::ColumnCloseResult;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use sha2::{Digest, Sha256};
 
-use crate::records::empty_strings::with_addresses;
-use crate::records::columns;
-use crate::records::write_throttle::ThrottledFile;
-use crate::error::StoreError;
 use crate::delta::log::CommittedFile;
-use crate::records::value_sizes::LongValueSizes;
 use crate::delta::table::{DataFile, file_error, sync};
+use crate::error::StoreError;
+use crate::records::columns;
+use crate::records::empty_strings::with_addresses;
+use crate::records::value_sizes::LongValueSizes;
+use crate::records::write_throttle::ThrottledFile;
 
 /// The target size of a read batch, in bytes of records.
 const PART_BYTES: u64 = 4 * 1024 * 1024;
@@ -81,7 +81,8 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     let Some(groups) = CopyableRowGroups::of(&paths)? else {
         return write(directory, records, read(directory, run));
     };
-    let long = run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::and);
+    let long =
+        run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::and);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
     listed(directory, records, |path| Ok(WrittenFile { long, record_bytes, ..groups.copy(path)? }))
 }
@@ -152,7 +153,12 @@ impl HashingWriter {
     fn finish(self, path: &Path) -> Result<WrittenFile, StoreError> {
         self.file.sync_all().map_err(file_error(path))?;
         let sha256 = hex::encode(self.sha256.finalize());
-        Ok(WrittenFile { sha256, size_bytes: self.bytes, long: LongValueSizes::default(), record_bytes: 0 })
+        Ok(WrittenFile {
+            sha256,
+            size_bytes: self.bytes,
+            long: LongValueSizes::default(),
+            record_bytes: 0,
+        })
     }
 }
 
@@ -323,9 +329,15 @@ mod tests {
             let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
             let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");
             let all = columns::batch(&rows).expect("a batch");
-            assert_eq!((file.long, file.record_bytes), (LongValueSizes::of(&all), Some(300 * record_bytes)));
+            assert_eq!(
+                (file.long, file.record_bytes),
+                (LongValueSizes::of(&all), Some(300 * record_bytes))
+            );
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
-            assert_eq!((crate::delta::log::sha256(&bytes), bytes.len() as u64), (sha256, file.size_bytes));
+            assert_eq!(
+                (crate::delta::log::sha256(&bytes), bytes.len() as u64),
+                (sha256, file.size_bytes)
+            );
             let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes));
             let reader = reader.expect("a footer");
             assert_eq!(reader.metadata().num_row_groups(), groups);

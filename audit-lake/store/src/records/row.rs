@@ -4,9 +4,13 @@
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
-use writ_audit::record::{BindValue, BindValues, RecordBody, ConnectionRefused, ControlEvent, Intent, Outcome, LakeQuery, Record, RelationUse, SessionClosed, SessionOpened, SessionProfile, SourceStarted, StatementProfile, TextValue};
-use writ_audit::facts::RecordedFacts;
 use writ_audit::bypass_detection::ServerDatabase;
+use writ_audit::facts::RecordedFacts;
+use writ_audit::record::{
+    BindValue, BindValues, ConnectionRefused, ControlEvent, Intent, LakeQuery, Outcome, Record,
+    RecordBody, RelationUse, SessionClosed, SessionOpened, SessionProfile, SourceStarted,
+    StatementProfile, TextValue,
+};
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 

@@ -80,7 +80,8 @@ mod tests {
     fn of(lengths: &[usize]) -> LongValueSizes {
         let row = |bytes: &usize| RecordRow { record: vec![7; *bytes], ..RecordRow::default() };
         LongValueSizes::of(
-            &crate::records::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>()).expect("a batch"),
+            &crate::records::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>())
+                .expect("a batch"),
         )
     }
 

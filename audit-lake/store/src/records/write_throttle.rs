@@ -58,6 +58,9 @@ mod tests {
             ThrottledFile::new(file(at)).write_all(&bytes).expect("written");
             assert!(std::fs::read(at.join("large")).expect("read") == bytes);
         }));
-        assert!(piles_up(DIRTY_BYTES_MAX, |at| file(at).write_all(&bytes).expect("written")), "the control");
+        assert!(
+            piles_up(DIRTY_BYTES_MAX, |at| file(at).write_all(&bytes).expect("written")),
+            "the control"
+        );
     }
 }

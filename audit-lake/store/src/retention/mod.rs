@@ -9,20 +9,19 @@ use std::time::Duration;
 
 use arrow::array::{Array, BinaryArray, Int64Array, RecordBatch, StringArray};
 use writ_audit::chain::{ChainHash, ChainState};
-use writ_audit::record::RetentionRule;
-use writ_audit::retirement::Retirement;
 use writ_audit::keys::SigningKey;
 use writ_audit::merkle;
+use writ_audit::record::RetentionRule;
+use writ_audit::retirement::Retirement;
 use writ_model::time::Timestamp;
 
 use crate::checkpoints::checkpoint_bundles;
-use crate::retention::retention_clock::{RetentionClock, Uptime};
-use crate::records::columns;
-use crate::records::columns::RECORD_COLUMN;
-use crate::records::data_files;
+use crate::delta::table::{DataFile, LakePosition, TableChange};
 use crate::derived;
 use crate::error::StoreError;
-use crate::delta::table::{TableChange, DataFile, LakePosition};
+use crate::records::columns::RECORD_COLUMN;
+use crate::records::{columns, data_files};
+use crate::retention::retention_clock::{RetentionClock, Uptime};
 
 /// The interval between checks for expired records.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);

@@ -3,11 +3,10 @@
 //! The system clock can be wrong for a while, and deleted records cannot be restored. This clock
 //! therefore lags the system clock, moves at a bounded rate, and persists across restarts.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use writ_model::time::Timestamp;
@@ -207,7 +206,8 @@ mod tests {
         assert!(past > Timestamp(before.0 + HOUR_US), "the control: nobody says");
         // A lake that began with a wrong clock.
         let directory = tempfile::tempdir().expect("a directory");
-        let mut calendar = RetentionClock::open(directory.path(), Duration::ZERO, days(1_000), None);
+        let mut calendar =
+            RetentionClock::open(directory.path(), Duration::ZERO, days(1_000), None);
         calendar.hear(NOW);
         calendar.advance(Duration::ZERO, NOW);
         assert_eq!(calendar.reached, behind(NOW));

@@ -9,10 +9,10 @@ use writ_audit::keys::PublicKey;
 use writ_model::time::Timestamp;
 
 use super::{Finding, VerifyError, names};
+use crate::checkpoints;
+use crate::checkpoints::checkpoint_bundles;
 use crate::delta::log::MISSING_NAMED_MAX;
 use crate::delta::table::LakePosition;
-use crate::checkpoints::checkpoint_bundles;
-use crate::checkpoints;
 
 /// The tolerated clock change between a commit and its checkpoint, in microseconds.
 const CLOCK_SET_US: i64 = 3_600_000_000;
@@ -45,7 +45,9 @@ impl TrustedCheckpoints {
         kept: &[SignedCheckpoint],
     ) -> Result<(), VerifyError> {
         let new = self.listed.saturating_add(1)..=known;
-        let is_new = |name: &str| checkpoint_bundles::numbers(name).is_some_and(|its| new.contains(its.end()));
+        let is_new = |name: &str| {
+            checkpoint_bundles::numbers(name).is_some_and(|its| new.contains(its.end()))
+        };
         self.take_files(lake, keys, is_new)?;
         for signed in kept {
             self.take_kept(signed, keys);
@@ -66,7 +68,8 @@ impl TrustedCheckpoints {
         let directory = lake.join(checkpoints::DIRECTORY);
         for name in names(&directory)? {
             if !name.ends_with(".tmp") && is_wanted(&name) {
-                self.listed = self.listed.max(checkpoint_bundles::numbers(&name).map_or(0, |its| *its.end()));
+                self.listed =
+                    self.listed.max(checkpoint_bundles::numbers(&name).map_or(0, |its| *its.end()));
                 self.take_file(&directory.join(&name), name, keys)?;
             }
         }
@@ -104,8 +107,7 @@ impl TrustedCheckpoints {
             }
         }
         if let Some(number) = expected.and_then(|mut left| left.next()) {
-            let reason =
-                format!("checkpoint {number} and all later ones were removed from it");
+            let reason = format!("checkpoint {number} and all later ones were removed from it");
             self.findings.push(Finding::CheckpointDamaged { name, reason });
         }
         Ok(())
@@ -160,9 +162,8 @@ impl TrustedCheckpoints {
             let named = self.findings.iter().any(|finding| match finding {
                 Finding::CheckpointForged { number: n, .. }
                 | Finding::CheckpointMissing { number: n } => *n == number,
-                Finding::CheckpointDamaged { name, .. } => {
-                    checkpoint_bundles::numbers(name).is_some_and(|numbers| numbers.contains(&number))
-                }
+                Finding::CheckpointDamaged { name, .. } => checkpoint_bundles::numbers(name)
+                    .is_some_and(|numbers| numbers.contains(&number)),
                 _ => false,
             });
             if !named {

@@ -12,10 +12,13 @@ use bytes::Bytes;
 use writ_audit::keys::PublicKey;
 
 use super::{Finding, records};
-use crate::records::columns;
-use crate::derived::{self, DIRECTORY, DerivedManifest, Deriver, LIST, OpenRecords, DerivedPart, DerivedRows, DerivedFile, DerivedTable};
 use crate::delta::log::{DeltaLog, sha256};
 use crate::delta::table::DataFile;
+use crate::derived::{
+    self, DIRECTORY, DerivedFile, DerivedManifest, DerivedPart, DerivedRows, DerivedTable, Deriver,
+    LIST, OpenRecords,
+};
+use crate::records::columns;
 
 /// Derives the tables again and compares them, starting with the first part that has records after
 /// `begun`. `said` is the manifest, which must be read before `log` because the lake may be
@@ -56,7 +59,8 @@ pub fn check(
         }
     }
     if said.open.len() != again.open.len() {
-        let text = format!("it has an unexpected number of files of open records: {}", said.open.len());
+        let text =
+            format!("it has an unexpected number of files of open records: {}", said.open.len());
         return altered(LIST, text);
     }
     for (stored, expected) in said.open.iter().zip(&again.open) {
@@ -128,8 +132,10 @@ impl<'a> DerivedVerifier<'a> {
             self.are_aside |= is_aside;
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
-                let read =
-                    || FileComparison { rows: found(self.lake, file, &expected.schema()), checked: 0 };
+                let read = || FileComparison {
+                    rows: found(self.lake, file, &expected.schema()),
+                    checked: 0,
+                };
                 stored.entry(table).or_insert_with(read).check(&expected);
             }
         }

@@ -79,11 +79,16 @@ impl LogHeadVerifier {
                 Some(read) if read < event => {
                     self.is_wrong(
                         source,
-                        format!("it proves event {event}, but the last event in the lake is {read}"),
+                        format!(
+                            "it proves event {event}, but the last event in the lake is {read}"
+                        ),
                     );
                 }
                 None if all => {
-                    self.is_wrong(source, format!("it proves event {event}, but the lake has no event of that log"));
+                    self.is_wrong(
+                        source,
+                        format!("it proves event {event}, but the lake has no event of that log"),
+                    );
                 }
                 _ => {}
             }

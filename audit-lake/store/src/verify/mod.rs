@@ -1,11 +1,11 @@
 //! Offline verification (L2). It reads the log, the Parquet files and the checkpoints, trusts only
 //! the checkpoint keys, and reports every alteration. It needs no service and changes nothing.
 
-mod parquet_metadata;
+mod checkpoint_chain;
 mod derived;
 mod finding;
 mod log_heads;
-mod checkpoint_chain;
+mod parquet_metadata;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +14,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use writ_audit::keys::PublicKey;
-use writ_audit::checkpoint::SignedCheckpoint;
-use writ_model::time::Timestamp;
-
 pub use derived::check as check_derived;
 pub use finding::Finding;
+use writ_audit::checkpoint::SignedCheckpoint;
+use writ_audit::keys::PublicKey;
+use writ_model::time::Timestamp;
 
 use crate::delta::{delta_checkpoints, log, snapshots, table};
 
@@ -38,7 +37,9 @@ pub enum VerifyError {
         source: std::io::Error,
     },
     /// Without keys, anyone could have signed.
-    #[error("no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust")]
+    #[error(
+        "no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust"
+    )]
     NoKeys,
 }
 
@@ -154,7 +155,6 @@ impl Default for VerifyOptions<'_> {
     }
 }
 
-
 /// Verifies the lake in `lake` with the given options.
 pub fn verify_lake(
     lake: &Path,
@@ -176,7 +176,8 @@ pub fn verify_lake(
         log.map_err(|(path, source)| VerifyError::File { path, source })
     })?;
     for version in snapshots.into_iter().filter(|version| *version > log.version) {
-        let reason = "the log has no such commit, but a lake would start from this snapshot".to_owned();
+        let reason =
+            "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
     seals.complete((lake, log.checkpoint), keys, kept)?;

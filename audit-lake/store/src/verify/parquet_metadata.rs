@@ -44,8 +44,9 @@ pub(super) fn check(
         }
         let name = field.name();
         let parts: Vec<&ArrayRef> = batches.iter().map(|batch| batch.column(position)).collect();
-        let ranges = ranges(file, metadata, schema, name)
-            .map_err(|error| format!("its statistics of column `{name}` cannot be read: {error}"))?;
+        let ranges = ranges(file, metadata, schema, name).map_err(|error| {
+            format!("its statistics of column `{name}` cannot be read: {error}")
+        })?;
         for range in ranges {
             if !range.holds(&parts).map_err(|error| error.to_string())? {
                 return Err(format!(
@@ -128,7 +129,12 @@ struct RangeStatistics {
 impl RangeStatistics {
     fn of(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
         let nulls = self.nulls.is_valid(index).then(|| self.nulls.value(index));
-        ClaimedStatistics { rows, min: self.mins.slice(index, 1), max: self.maxes.slice(index, 1), nulls }
+        ClaimedStatistics {
+            rows,
+            min: self.mins.slice(index, 1),
+            max: self.maxes.slice(index, 1),
+            nulls,
+        }
     }
 }
 
@@ -166,7 +172,9 @@ fn ranges(
             let column = converter.parquet_column_index().map(|column| group.column(column));
             if column.map(|column| page_rows(file, column, rows)).transpose()? != Some(said.clone())
             {
-                return Err(ParquetError::General("its page index does not match its pages".to_owned()));
+                return Err(ParquetError::General(
+                    "its page index does not match its pages".to_owned(),
+                ));
             }
             let mut at = first;
             for (page, rows) in said.into_iter().enumerate() {

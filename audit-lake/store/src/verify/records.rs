@@ -14,19 +14,19 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::metadata::PageIndexPolicy;
 use sha2::{Digest, Sha256};
-use writ_audit::record::{RecordBody, ControlEvent, LEFT_OUT_FIELD, Record};
 use writ_audit::chain::{ChainError, ChainHash, ChainState, ChainedRecordRef};
+use writ_audit::record::{ControlEvent, LEFT_OUT_FIELD, Record, RecordBody};
 use writ_audit::{detachable, merkle};
 
-use super::log_heads::LogHeadVerifier;
 use super::checkpoint_chain::TrustedCheckpoints;
+use super::log_heads::LogHeadVerifier;
 use super::{Finding, ProgressCallback, VerifyReport, parquet_metadata};
+use crate::delta::log::{CommittedFile, DeltaLog};
+use crate::delta::table::{DataFile, LakePosition};
+use crate::ingest::peer::CONTROL_PLANE_PREFIX;
 use crate::records::columns;
 use crate::records::data_files::bytes_of_records;
-use crate::delta::log::{CommittedFile, DeltaLog};
-use crate::ingest::peer::CONTROL_PLANE_PREFIX;
 use crate::records::row::RecordRow;
-use crate::delta::table::{DataFile, LakePosition};
 
 /// The maximum number of record findings per file. A replaced file would have thousands.
 const FINDINGS_PER_FILE_MAX: usize = 16;
@@ -61,7 +61,8 @@ pub(super) fn walk(
     let files: Vec<&CommittedFile> = log.files.values().collect();
     let (skipped, position) = begin(log, seals, &files, from);
     let (begun, said, diverged) = (position.frontier.size(), position.clone(), Vec::new());
-    let mut walk = RecordVerifier { log, seals, position, said, sealed: 0, diverged, heads, report };
+    let mut walk =
+        RecordVerifier { log, seals, position, said, sealed: 0, diverged, heads, report };
     walk.check_seals();
     let files = files.get(skipped..).unwrap_or_default();
     in_order(
@@ -83,7 +84,12 @@ pub(super) fn walk(
 
 /// Returns the number of files to skip and the position after them: the last sealed file boundary
 /// before record `from`.
-fn begin(log: &DeltaLog, seals: &TrustedCheckpoints, files: &[&CommittedFile], from: u64) -> (usize, LakePosition) {
+fn begin(
+    log: &DeltaLog,
+    seals: &TrustedCheckpoints,
+    files: &[&CommittedFile],
+    from: u64,
+) -> (usize, LakePosition) {
     let mut said = log.begin();
     let mut begin = (0, said.clone());
     for (place, listed) in files.iter().enumerate() {
@@ -177,7 +183,11 @@ fn altered(file: &DataFile, reason: String) -> Finding {
 impl RecordVerifier<'_> {
     /// Verifies one file. If its records disagree with the log, reports that and continues from the
     /// log's position, so that one alteration is reported only once.
-    fn file(&mut self, CommittedFile { file, .. }: &CommittedFile, (rows, findings): FileReadResult) {
+    fn file(
+        &mut self,
+        CommittedFile { file, .. }: &CommittedFile,
+        (rows, findings): FileReadResult,
+    ) {
         let before = self.report.findings.len();
         self.report.findings.extend(findings);
         if let Some(batches) = rows {
@@ -257,8 +267,11 @@ impl RecordVerifier<'_> {
             match Record::decode(bytes) {
                 Ok(record) => {
                     let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
-                    if detachable::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
-                        let what = "its text and values were removed without an erasure order".to_owned();
+                    if detachable::is_bare(bytes)
+                        && !orders.any(|order| order.covers(index, &record))
+                    {
+                        let what =
+                            "its text and values were removed without an erasure order".to_owned();
                         self.record(&place, &record.source, record.seq, what);
                     }
                     self.follow(&place, &record, bytes, chain);
@@ -293,7 +306,13 @@ impl RecordVerifier<'_> {
 
     /// Checks the record's chain link, then continues from the stored hash so that each break is
     /// reported once.
-    fn follow(&mut self, place: &RecordLocation<'_>, record: &Record, bytes: &[u8], chain: ChainHash) {
+    fn follow(
+        &mut self,
+        place: &RecordLocation<'_>,
+        record: &Record,
+        bytes: &[u8],
+        chain: ChainHash,
+    ) {
         let (source, seq) = (&record.source, record.seq);
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
         if let Err(error) = head.accept(ChainedRecordRef { seq, bytes, chain }) {

@@ -7,8 +7,8 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, NoTls};
 
 use crate::service::{Service, batch, ship};
-use crate::support::source::Source;
 use crate::sql::sql_port::{process_of, with_process};
+use crate::support::source::Source;
 
 /// The timeout for a cancellation. It is generous so that a busy machine fails no test.
 /// Uncancelled, these statements would run for hours.

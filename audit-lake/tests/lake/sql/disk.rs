@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use crate::service::{batch, ship};
 use crate::sql::cancellation::{code, erin, filled};
 use crate::storage::retention::until;
-use crate::service::{batch, ship};
 use crate::support::source::Source;
 
 /// The environment variable that is set when temporary files are on their own file system.

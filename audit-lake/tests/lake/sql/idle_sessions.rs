@@ -11,12 +11,12 @@ use writ_audit_lake::app::{self, LakePorts};
 use writ_lake_pg_server::SESSIONS_PER_PERSON_MAX;
 use writ_model::Timestamp;
 
+use crate::service::{Service, config};
 use crate::sql::cancellation::{IN_TIME, at_work, code, erin, idle};
+use crate::sql::sql_port::{own_process, process_of};
+use crate::storage::retention::until;
 use crate::support::files::NOW;
 use crate::support::node::Authority;
-use crate::storage::retention::until;
-use crate::service::{Service, config};
-use crate::sql::sql_port::{own_process, process_of};
 
 /// Opens an idle session. Returns its client and a task that reports how the connection ends.
 async fn silent(service: &Service) -> (Client, JoinHandle<Result<(), Error>>) {
@@ -41,7 +41,8 @@ async fn sessions_end_with_their_token_whatever_they_do() {
     let now = Arc::new(AtomicI64::new(NOW.0));
     let read = Arc::clone(&now);
     let clock = Arc::new(move || Timestamp(read.load(Ordering::Relaxed)));
-    let running = app::start(config(dir.path().to_owned()), LakePorts { clock, sql: own_process() });
+    let running =
+        app::start(config(dir.path().to_owned()), LakePorts { clock, sql: own_process() });
     let service = Service { authority, running: running.await.expect("started"), dir };
     let longer = service.authority.token("user:erin", 600);
     let mut lasting = vec![service.driver("erin", &longer).await.expect("connected")];

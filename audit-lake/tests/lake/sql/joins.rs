@@ -1,9 +1,9 @@
 //! Tests that ordinary large joins complete for any table order and any reader.
 
-use crate::sql::cancellation::IN_TIME;
-use crate::support::node::Authority;
 use crate::service::Service;
+use crate::sql::cancellation::IN_TIME;
 use crate::sql::sql_port::with_process;
+use crate::support::node::Authority;
 
 async fn answer(service: &Service, who: &str, sql: &str) -> String {
     let rows = tokio::time::timeout(IN_TIME, service.answer(who, sql)).await;
@@ -54,7 +54,8 @@ async fn in_and_exists_do_not_take_the_product_of_their_sides() {
 async fn who_reads_a_part_has_files_skipped_too_but_not_by_what_is_hidden() {
     let (authority, files) = (Authority::new(), crate::sql::workers::records().await);
     authority.enrol_lake(files.dir.path());
-    let service = Service::start_in(authority, files.dir, crate::sql::sql_port::own_process()).await;
+    let service =
+        Service::start_in(authority, files.dir, crate::sql::sql_port::own_process()).await;
     // How many rows of `statements` a join with one value has looked at; without the newest, which may be derived meanwhile.
     let probed = async |who: &str, value: &str, key: &str| {
         let sql = format!(

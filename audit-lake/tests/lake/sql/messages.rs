@@ -7,9 +7,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_postgres::NoTls;
 
-use crate::sql::query_audit::{Client, message, parse, run};
-use crate::sql::cancellation::{IN_TIME, code, erin, filled};
 use crate::service::Service;
+use crate::sql::cancellation::{IN_TIME, code, erin, filled};
+use crate::sql::query_audit::{Client, message, parse, run};
 
 /// The number of long messages that fit in one user's memory allowance.
 const LONG_AT_ONCE: usize = 4;

@@ -6,10 +6,10 @@ use tokio::net::TcpStream;
 use tokio_postgres::SimpleQueryMessage;
 use tokio_rustls::client::TlsStream;
 use writ_audit::questions::QUESTIONS;
-use writ_audit::{RecordBody, DecisionKind};
+use writ_audit::{DecisionKind, RecordBody};
 
-use crate::storage::retention::until;
 use crate::service::{Service, batch, ship};
+use crate::storage::retention::until;
 use crate::support::source::{Source, intent, opened, outcome};
 
 #[tokio::test(flavor = "multi_thread")]

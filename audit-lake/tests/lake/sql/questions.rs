@@ -220,7 +220,10 @@ pub async fn fill(lake: &Lake) {
     let mut bodies = vec![
         (TUESDAY, RecordBody::SourceStarted(started.clone())),
         (TUESDAY + 8 * HOUR, RecordBody::SourceStarted(started)),
-        (TUESDAY + 8 * HOUR, RecordBody::Gap(RecordGap::unnumbered(3, "the spool had no room".into()))),
+        (
+            TUESDAY + 8 * HOUR,
+            RecordBody::Gap(RecordGap::unnumbered(3, "the spool had no room".into())),
+        ),
         (TUESDAY, RecordBody::ConnectionRefused(refused.clone())),
         (TUESDAY, RecordBody::ConnectionRefused(refused)),
     ];

@@ -1,10 +1,10 @@
 //! Tests that users see only their own records, and owners only those of their databases.
 
-use writ_audit::{RecordBody, DecisionInputs, DecisionKind, FactsDigest};
+use writ_audit::{DecisionInputs, DecisionKind, FactsDigest, RecordBody};
 
 use crate::service::{Service, batch, ship};
-use crate::support::source::{Source, event, intent};
 use crate::sql::sql_port::{process_of, with_process};
+use crate::support::source::{Source, event, intent};
 
 /// Returns a statement that the first principal in `who` ran on behalf of the others.
 fn ran(id: &str, who: &[&str], database: &str) -> RecordBody {

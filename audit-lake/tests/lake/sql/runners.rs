@@ -9,11 +9,13 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
 
-use crate::sql::cancellation::{IN_TIME, JOIN, at_work, children, code, erin, filled, idle, leave_during};
-use crate::storage::retention::until;
 use crate::service::{Service, batch, ship};
-use crate::support::source::Source;
+use crate::sql::cancellation::{
+    IN_TIME, JOIN, at_work, children, code, erin, filled, idle, leave_during,
+};
 use crate::sql::sql_port::{process_of, with_process};
+use crate::storage::retention::until;
+use crate::support::source::Source;
 
 /// A single regular expression search that visits 4,000 states for each of 8 million characters.
 const SEARCH: &str = "SELECT regexp_count(repeat('ab', 4000000 * n), '(?:.{200}){20}c') FROM generate_series(1, 1) n";

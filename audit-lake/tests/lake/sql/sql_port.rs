@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 use writ_audit_lake::{SqlHost, SqlProgram};
 use writ_lake_pg_server::sql_process;
 
-use crate::sql::cancellation::code;
 use crate::service::{Service, batch, ship};
+use crate::sql::cancellation::code;
 use crate::support::source::Source;
 
 /// Starts a lake that serves SQL in a separate process.

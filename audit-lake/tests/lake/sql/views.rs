@@ -1,6 +1,6 @@
 //! Tests of the tables and views that auditors query.
 
-use writ_audit::{RecordBody, DecisionInputs, DecisionKind, RecordedFacts, Intent};
+use writ_audit::{DecisionInputs, DecisionKind, Intent, RecordBody, RecordedFacts};
 use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
@@ -107,7 +107,9 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
         bytes_last_hour: None,
     };
     let asked = |id: &str| match intent(id, "DELETE FROM orders", DecisionKind::Allow) {
-        RecordBody::Intent(intent) => RecordBody::Intent(Intent { inputs: Some(inputs.clone()), ..intent }),
+        RecordBody::Intent(intent) => {
+            RecordBody::Intent(Intent { inputs: Some(inputs.clone()), ..intent })
+        }
         other => other,
     };
     let before = intent("st-0", "SELECT 1", DecisionKind::Allow);

@@ -10,20 +10,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::DecisionKind;
-use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
-use writ_audit_lake::worker;
+use writ_audit_lake::{SqlHost, worker};
 use writ_lake_query::workers::WorkerPoolConfig;
 use writ_node::NodeConfig;
 use writ_proto::v1;
 
+use crate::service::{Service, channel_to, config};
 use crate::sql::cancellation::{IN_TIME, erin};
+use crate::sql::sql_port::own_process;
+use crate::storage::retention::{Clocks, open, until};
 use crate::support::files::{Files, append, clock, files_of, parquet_files};
 use crate::support::node::{Authority, Certified};
-use crate::storage::retention::{Clocks, open, until};
-use crate::service::{Service, channel_to, config};
 use crate::support::source::{Source, intent, outcome};
-use crate::sql::sql_port::own_process;
 
 /// A worker behind a relay. Dropping it cuts the relay, which simulates the loss of the machine.
 struct Worker {
@@ -124,8 +123,10 @@ impl Cluster {
         }
         authority.settle(dir.path(), all[0].clone());
         let addresses = workers.iter().map(|worker| worker.address.clone()).collect();
-        let config =
-            LakeConfig { workers: WorkerPoolConfig { addresses, share_bytes: 1 }, ..config(dir.path().to_owned()) };
+        let config = LakeConfig {
+            workers: WorkerPoolConfig { addresses, share_bytes: 1 },
+            ..config(dir.path().to_owned())
+        };
         let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
         let second = Authority::new();
         second.enrol_lake(other.path());
@@ -305,7 +306,9 @@ async fn only_who_is_enrolled_gives_work_or_gets_it() {
     };
     ask(Some(lake)).await.expect("the control");
     for stranger in [edge, same_name, unknown, node] {
-        assert!(ask(Some(stranger)).await.is_err_and(|said| said.contains("is not an enrolled lake")));
+        assert!(
+            ask(Some(stranger)).await.is_err_and(|said| said.contains("is not an enrolled lake"))
+        );
     }
     assert!(ask(None).await.is_err());
 }

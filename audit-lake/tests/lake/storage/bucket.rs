@@ -7,18 +7,19 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
-use writ_lake_store::bucket::{Bucket, fetch};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, VerifyReport, verify};
 use writ_audit_lake::{CommitIntervals, LakeError, StoreError};
+use writ_lake_store::bucket::{Bucket, fetch};
 
 use crate::storage::erasure;
+use crate::support::faulty_bucket::{Fault, Unreliable};
 use crate::support::files::{Files, QUICK, append, clock, count, filled, parquet_files};
 use crate::support::source::Source;
-use crate::support::faulty_bucket::{Fault, Unreliable};
 
 /// Intervals with which the lake writes a checkpoint only when it is closed.
-const SEALS_LAST: CommitIntervals = CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
+const SEALS_LAST: CommitIntervals =
+    CommitIntervals { checkpoint: Duration::from_secs(3_600), ..QUICK };
 
 #[derive(Default)]
 struct Place(Arc<Unreliable>);

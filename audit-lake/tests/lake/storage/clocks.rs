@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use writ_audit_lake::CommitIntervals;
 
-use crate::support::files::{Files, append, count};
 use crate::storage::retention::{Clocks, DAY_US, check, open, open_with, until};
+use crate::support::files::{Files, append, count};
 use crate::support::source::Source;
 
 /// Intervals with which the lake writes a checkpoint only when it is closed.

@@ -4,15 +4,15 @@
 use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use writ_audit::{RecordBody, DecisionKind, ChainedRecord, RetentionRule};
+use writ_audit::{ChainedRecord, DecisionKind, RecordBody, RetentionRule};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
-use writ_lake_store::erasure::ErasureFilter;
 use writ_audit_lake::storage::StorageConfig;
 use writ_audit_lake::verify::{Finding, verify};
+use writ_lake_store::erasure::ErasureFilter;
 use writ_model::Timestamp;
 
-use crate::support::files::{Files, NOW, QUICK, append, files_of, parquet_files, query, rows};
 use crate::storage::retention::{Clocks, DAY_US, check, open, until};
+use crate::support::files::{Files, NOW, QUICK, append, files_of, parquet_files, query, rows};
 use crate::support::source::{Source, intent, outcome};
 
 pub const SECRET: &str = "hunter2";
@@ -90,7 +90,11 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     assert_eq!((after.records, after.sealed), (before.records, before.sealed));
     let order = "texts and values of user:lee, for: ticket 7";
     assert_eq!(after.erased, [order]);
-    assert_eq!(erase(&files.config(QUICK), of_lee()).await, Ok(ErasureCounts::default()), "once more");
+    assert_eq!(
+        erase(&files.config(QUICK), of_lee()).await,
+        Ok(ErasureCounts::default()),
+        "once more"
+    );
 
     let lake = open(&files, &clocks, None).await;
     assert_eq!(query(&lake, "SELECT records, rule FROM erasures").await, [format!("3|{order}")]);
@@ -132,7 +136,9 @@ async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
         std::fs::write(&commit, text.replace(old, new)).expect("written");
         let report = verify(&files.lake(), &[files.public()]).expect("verified");
         let is_named = |finding: &Finding| match finding {
-            Finding::Record { reason, .. } => reason.contains("were removed without an erasure order"),
+            Finding::Record { reason, .. } => {
+                reason.contains("were removed without an erasure order")
+            }
             finding => matches!(finding, Finding::CommitDamaged { .. }),
         };
         assert!(

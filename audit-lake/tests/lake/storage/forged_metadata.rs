@@ -1,15 +1,16 @@
 //! Tests that forged statistics are detected like an edited record (L2). Readers rely on the
 //! statistics in the log and the files to skip data.
 
+use std::sync::Arc;
+
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
-use std::sync::Arc;
 use writ_audit_lake::verify::Finding;
 
+use crate::storage::tamper::{check, lake, read, relog, replace_column, write};
 use crate::support::files::{Files, filled, parquet_files, query};
 use crate::support::source::{Source, outcome};
-use crate::storage::tamper::{check, lake, read, relog, replace_column, write};
 
 /// Replaces `from` with the equally long `to` in a file's metadata, and leaves its rows unchanged.
 fn edit_statistics(path: &std::path::Path, from: &str, to: &str) -> usize {

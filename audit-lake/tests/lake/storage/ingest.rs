@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use writ_audit::{ChainHash, DecisionKind, ChainedRecord};
-use writ_lake_store::ingest::SOURCE_BYTES_MAX;
+use writ_audit::{ChainHash, ChainedRecord, DecisionKind};
+use writ_audit_lake::{CommitIntervals, IngestError, IngestPort, verify};
 use writ_lake_store::delta::table::RecordsTable;
-use writ_audit_lake::{CommitIntervals, IngestError, IngestPort};
-use writ_audit_lake::verify;
+use writ_lake_store::ingest::SOURCE_BYTES_MAX;
 
 use crate::support::files::{Files, append, count, files_of, parquet_files};
 use crate::support::source::{Source, event, intent};
@@ -104,8 +103,9 @@ async fn a_source_that_forked_is_told_and_never_acknowledged() {
 async fn waiting_batches_of_all_sources_are_one_commit() {
     let files = Files::new();
     let hour = Duration::from_secs(3_600);
-    let lake =
-        files.open_with(CommitIntervals { commit: Duration::from_millis(200), checkpoint: hour }).await;
+    let lake = files
+        .open_with(CommitIntervals { commit: Duration::from_millis(200), checkpoint: hour })
+        .await;
     let ingest = lake.ingest();
     let mut pending = Vec::new();
     for name in ["edge-1", "edge-2", "edge-3"] {
@@ -197,7 +197,8 @@ async fn a_second_process_on_the_same_files_is_refused() {
     let files = Files::new();
     let lake = files.open().await;
     let config = files.config(crate::support::files::QUICK);
-    let second = writ_audit_lake::storage::Lake::open(&config, crate::support::files::clock()).await;
+    let second =
+        writ_audit_lake::storage::Lake::open(&config, crate::support::files::clock()).await;
     let refused = second.expect_err("in use").to_string();
     assert!(refused.contains("in use by another lake process"), "{refused}");
     lake.close().await.expect("closed");

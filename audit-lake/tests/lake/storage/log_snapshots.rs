@@ -81,7 +81,10 @@ async fn an_old_lake_is_small_opens_and_is_proven() {
     let parts: Vec<usize> = sealed[0].split('|').map(|n| n.parse().expect("a number")).collect();
     assert!(parts[0] > 100 && parts[1] == 1 && parts[2] >= COMMITS * 2, "{parts:?}");
     lake.close().await.expect("closed");
-    assert_eq!(crate::support::delta_reader::read_with_delta_rs(&files.lake()).rows, COMMITS * 2 + 4);
+    assert_eq!(
+        crate::support::delta_reader::read_with_delta_rs(&files.lake()).rows,
+        COMMITS * 2 + 4
+    );
     assert!(total(&files.lake()) < 1_500, "{} files", total(&files.lake()));
 
     let snapshots = files_of(&files.lake().join("snapshots"), "json");

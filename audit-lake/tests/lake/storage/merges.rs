@@ -7,9 +7,9 @@ use std::time::Duration;
 use peak_alloc::PeakAlloc;
 use writ_audit::DecisionKind;
 use writ_audit_lake::storage::Lake;
-use writ_lake_store::delta::table::RecordsTable;
 use writ_audit_lake::verify;
 use writ_audit_lake::verify::Finding;
+use writ_lake_store::delta::table::RecordsTable;
 
 use crate::support::files::{Files, append, count, parquet_files, query};
 use crate::support::source::{Source, intent, outcome};

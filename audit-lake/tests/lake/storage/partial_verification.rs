@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use writ_audit_lake::storage::Lake;
-use writ_audit_lake::verify::{VerifyOptions, Finding, VerifyReport, verify_with};
+use writ_audit_lake::verify::{Finding, VerifyOptions, VerifyReport, verify_with};
 use writ_model::Timestamp;
 
 use crate::support::files::{Files, NOW, QUICK, append, parquet_files};

@@ -1,7 +1,7 @@
 //! Tests that proofs stay valid where queries show a redacted or normalized form of the stored
 //! records.
 
-use writ_audit::{RecordBody, MerkleHash, Outcome, merkle};
+use writ_audit::{MerkleHash, Outcome, RecordBody, merkle};
 use writ_audit_lake::verify::verify;
 
 use crate::support::files::{Files, append, query};
@@ -62,7 +62,8 @@ async fn no_record_breaks_everybodys_queries() {
     let mut edge = Source::new("edge-1");
     let RecordBody::Outcome(plain) = outcome("st-1", None) else { panic!("an outcome") };
     let huge = Outcome { rows: u64::MAX, bytes_out: u64::MAX, duration_us: u64::MAX, ..plain };
-    let framed = [i64::MAX, i64::MIN, 0].map(|at| edge.next_at(at, RecordBody::Outcome(huge.clone())));
+    let framed =
+        [i64::MAX, i64::MIN, 0].map(|at| edge.next_at(at, RecordBody::Outcome(huge.clone())));
     append(&lake, "edge-1", framed.into()).await.expect("appended");
     let hours =
         "SELECT date_trunc('hour', \"at\") AS hour, count(*) FROM records GROUP BY 1 ORDER BY 1";

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use writ_audit::{RecordBody, RetentionRule, SignedRetirement};
-use writ_lake_store::retention::RetentionConfig;
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, VerifyReport, verify};
 use writ_audit_lake::{CommitIntervals, Uptime};
+use writ_lake_store::retention::RetentionConfig;
 use writ_model::Timestamp;
 
 use crate::support::files::{Files, NOW, QUICK, append, count, parquet_files, query};

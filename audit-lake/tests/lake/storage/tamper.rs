@@ -10,10 +10,10 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use writ_audit::{RecordBody, DecisionKind, ChainedRecord, PublicKey, SigningKey};
-use writ_audit_lake::verify::{VerifyOptions, Finding, VerifyReport, verify, verify_with};
-use writ_lake_store::checkpoints;
+use writ_audit::{ChainedRecord, DecisionKind, PublicKey, RecordBody, SigningKey};
 use writ_audit_lake::storage::Lake;
+use writ_audit_lake::verify::{Finding, VerifyOptions, VerifyReport, verify, verify_with};
+use writ_lake_store::checkpoints;
 
 use crate::support::files::{Files, clock, files_of, filled, parquet_files};
 use crate::support::source::{Source, event, intent, outcome};
@@ -293,8 +293,9 @@ async fn a_removed_last_commit_is_a_roll_back_and_the_lake_does_not_open() {
     let files = lake().await;
     std::fs::remove_file(commit_files(&files).last().expect("commit")).expect("removed");
     assert_eq!(check(&files).findings, [Finding::RolledBack { number: 3, sealed: 10, found: 6 }]);
-    let refused =
-        Lake::open(&files.config(crate::support::files::QUICK), clock()).await.expect_err("rolled back");
+    let refused = Lake::open(&files.config(crate::support::files::QUICK), clock())
+        .await
+        .expect_err("rolled back");
     assert!(refused.to_string().contains("rolled back"), "{refused}");
 }
 
@@ -358,8 +359,12 @@ async fn a_kept_checkpoint_shows_a_lake_that_was_rolled_back_with_its_checkpoint
     std::fs::remove_file(&commit_files(&files)[3]).expect("removed");
     assert!(check(&files).is_intact(), "nothing in the lake itself can show this");
     let keys: [PublicKey; 1] = [files.public()];
-    let report = verify_with(&files.lake(), &keys, VerifyOptions { kept: &[kept], ..VerifyOptions::default() })
-        .expect("verified");
+    let report = verify_with(
+        &files.lake(),
+        &keys,
+        VerifyOptions { kept: &[kept], ..VerifyOptions::default() },
+    )
+    .expect("verified");
     let expected = [
         Finding::CheckpointMissing { number: 3 },
         Finding::RolledBack { number: 3, sealed: 10, found: 6 },
@@ -441,7 +446,9 @@ async fn a_head_that_does_not_go_with_the_events_is_found() {
     const OWN: &str = "control-plane:1";
     let events = (1..=3).map(|n| event(n, "policies_applied", "{}"));
     let files = filled(vec![(OWN, Source::new(OWN).all(events))]).await;
-    let RecordBody::ControlEvent(third) = event(3, "policies_applied", "{}") else { panic!("an event") };
+    let RecordBody::ControlEvent(third) = event(3, "policies_applied", "{}") else {
+        panic!("an event")
+    };
     let directory = files.lake().join("heads");
     std::fs::create_dir(&directory).expect("made");
     let found = |event: u64, hash: &[u8]| {

@@ -8,13 +8,13 @@ use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray};
 use writ_audit::PublicKey;
 use writ_audit_lake::verify;
 use writ_audit_lake::verify::{Finding, VerifyReport};
-use writ_lake_store::records::columns;
 use writ_lake_store::checkpoints::keys;
+use writ_lake_store::records::columns;
 
-use crate::support::files::{Files, NOW, append, count, parquet_files, query};
 use crate::storage::retention::{Clocks, DAY_US, check as retired, open, until};
-use crate::support::source::Source;
 use crate::storage::tamper::{lake, read, relog, replace_column, write};
+use crate::support::files::{Files, NOW, append, count, parquet_files, query};
+use crate::support::source::Source;
 
 /// A lake written by the first version of the audit lake, with merged files and every kind of
 /// record.

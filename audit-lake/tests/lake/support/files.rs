@@ -59,7 +59,11 @@ impl Files {
     }
 }
 
-pub async fn append(lake: &Lake, source: &str, framed: Vec<ChainedRecord>) -> Result<u64, IngestError> {
+pub async fn append(
+    lake: &Lake,
+    source: &str,
+    framed: Vec<ChainedRecord>,
+) -> Result<u64, IngestError> {
     lake.ingest().append(source, framed).await
 }
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use writ_audit::{
-    RecordBody, ChainHash, Checkpoint, CheckpointHash, ControlEvent, MerkleFrontier, MerkleHash, KeyId, Record,
-    Retirement, SignedCheckpoint, SignedRetirement, SourceHead,
+    ChainHash, Checkpoint, CheckpointHash, ControlEvent, KeyId, MerkleFrontier, MerkleHash, Record,
+    RecordBody, Retirement, SignedCheckpoint, SignedRetirement, SourceHead,
 };
 use writ_evidence::checkpoints::BEFORE_US;
 use writ_evidence::moment::DAY_US;
@@ -22,8 +22,8 @@ use super::directory::StagingDirectory;
 use crate::args::LakeAddress;
 use crate::commands::audit;
 use crate::failure::{Failure, Result};
-use crate::pg_client;
 use crate::output::note;
+use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// Number of records fetched per query.
@@ -257,7 +257,8 @@ impl LakeReader {
     pub(super) async fn seals(&self, period: &Period) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.signed(period.period_end).await?;
         let retired = self.retired().await?;
-        let gone = retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
+        let gone =
+            retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| strange("proof"))?.unwrap_or_default();
         let before = period.period_start.plus(-BEFORE_US);
         let after = period.period_end.plus(AFTER_US);

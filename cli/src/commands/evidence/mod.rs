@@ -26,7 +26,10 @@ const LEAVER_HOURS: u32 = 24;
 const REVIEW_DAYS: u32 = 92;
 
 /// Runs a subcommand.
-pub(crate) async fn run(settings: &ClientSettings, command: args::Evidence) -> Result<CommandOutcome> {
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: args::Evidence,
+) -> Result<CommandOutcome> {
     match command {
         args::Evidence::Export(export) => self::export(settings, &export).await,
         args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
@@ -173,7 +176,11 @@ fn checked(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
     })
 }
 
-fn verify(settings: &ClientSettings, dir: &Path, trusted: &args::Trusted) -> Result<CommandOutcome> {
+fn verify(
+    settings: &ClientSettings,
+    dir: &Path,
+    trusted: &args::Trusted,
+) -> Result<CommandOutcome> {
     let verdict = checked(dir, trusted)?;
     let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
     let is_intact = findings.is_empty();

@@ -8,16 +8,16 @@ mod receiver;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use receiver::SiemReceiver;
 use serde_json::Value;
 use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
 
-use super::audit::{self, BEFORE_ALL, LakeCursor, ReconnectBackoff, LakePosition};
+use super::audit::{self, BEFORE_ALL, LakeCursor, LakePosition, ReconnectBackoff};
 use crate::args::StreamArgs;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::note;
 use crate::planes::asked_to_end;
 use crate::settings::ClientSettings;
-use receiver::SiemReceiver;
 
 /// Maximum size of one batch of events, in bytes. A batch that the receiver rejects as too large
 /// would stall the stream forever.
@@ -38,7 +38,10 @@ fn read_place(path: &Path) -> Result<Option<LakePosition>> {
     };
     let mut numbers = text.split_whitespace();
     let index = numbers.next().unwrap_or_default().parse().map_err(wrong)?;
-    Ok(Some(LakePosition { index, by_us: numbers.next().map(str::parse).transpose().map_err(wrong)? }))
+    Ok(Some(LakePosition {
+        index,
+        by_us: numbers.next().map(str::parse).transpose().map_err(wrong)?,
+    }))
 }
 
 /// Writes the cursor file atomically.
@@ -64,12 +67,17 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let newest = audit::newest(&client).await?;
     let mut place = match read_place(&stream.cursor)? {
-        Some(LakePosition { index: kept, by_us: None }) if newest.is_some_and(|newest| kept > newest) => {
+        Some(LakePosition { index: kept, by_us: None })
+            if newest.is_some_and(|newest| kept > newest) =>
+        {
             let why = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
             return Err(file(&stream.cursor, format!("record {kept} does not exist: {why}")));
         }
         Some(kept) => kept,
-        None => LakePosition { index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL), by_us: None },
+        None => LakePosition {
+            index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL),
+            by_us: None,
+        },
     };
     keep_place(&stream.cursor, place)?;
     drop(client);

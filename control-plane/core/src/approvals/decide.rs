@@ -9,12 +9,10 @@ use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
 
-use super::ApprovalCommand;
-use super::pre_approval;
-use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
-use super::join;
+use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::waiters::{Waiter, WaitingSession};
+use super::{ApprovalCommand, join, pre_approval};
 use crate::databases::known_database;
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, Event};
@@ -52,7 +50,9 @@ pub(crate) fn decide(
     command: &ApprovalCommand,
 ) -> Result<Vec<Event>, Refusal> {
     match command {
-        ApprovalCommand::RequestApproval { id, request } => request_approval(state, actor, at, id, request),
+        ApprovalCommand::RequestApproval { id, request } => {
+            request_approval(state, actor, at, id, request)
+        }
         ApprovalCommand::RunOfChange { change, place, places_after, request } => {
             let (edge, _) = serving(state, actor, request)?;
             check_request(request)?;
@@ -68,13 +68,17 @@ pub(crate) fn decide(
             let ballot = ApprovingVote { id, reason, sessions: *sessions, follow_up };
             approve(state, actor, at, &ballot)
         }
-        ApprovalCommand::Vote { id, approve: false, reason, .. } => deny(state, actor, at, id, reason),
+        ApprovalCommand::Vote { id, approve: false, reason, .. } => {
+            deny(state, actor, at, id, reason)
+        }
         ApprovalCommand::UseGrant { id, key, binding_digest, end_is_told } => {
             let used = GrantUsage { id, key, binding_digest, end_is_told: *end_is_told };
             use_grant(state, actor, at, &used)
         }
         ApprovalCommand::FinishApproval { id, key } => finish(state, actor, id.as_ref(), key),
-        ApprovalCommand::CancelApproval { id, key, reason } => cancel(state, actor, id, key, reason),
+        ApprovalCommand::CancelApproval { id, key, reason } => {
+            cancel(state, actor, id, key, reason)
+        }
         ApprovalCommand::RevokeApproval { id, reason } => revoke(state, actor, id, reason),
         ApprovalCommand::ExpireDue => {
             needs_system(actor)?;
@@ -452,8 +456,7 @@ fn use_grant(
         return Err(in_state(approval, ApprovalStatus::Expired));
     }
     if seat.who.binding_digest != *used.binding_digest {
-        let why =
-            "the statement, its session or the basis of the decision has changed";
+        let why = "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     if approval.request.ahead.is_some()
@@ -581,7 +584,9 @@ fn own<'s>(
 fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
         ApprovalStatus::Pending => "it needs more votes first",
-        ApprovalStatus::Granted => "the edge is about to use it; revoke it with `writ approvals revoke`",
+        ApprovalStatus::Granted => {
+            "the edge is about to use it; revoke it with `writ approvals revoke`"
+        }
         // An edge that cancels a request because something changed makes a new one automatically.
         ApprovalStatus::Cancelled => {
             "`writ approvals list` shows whether a new request is pending; if not, run the statement again"

@@ -56,7 +56,12 @@ fn known<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s mut App
     state.approvals.get_mut(id)
 }
 
-pub(crate) fn joined(state: &mut ControlState, at: Timestamp, id: &ApprovalId, session: &WaitingSession) {
+pub(crate) fn joined(
+    state: &mut ControlState,
+    at: Timestamp,
+    id: &ApprovalId,
+    session: &WaitingSession,
+) {
     let Some(approval) = known(state, id) else { return };
     let mut seat = Waiter::new(session.clone(), at);
     if session.place.is_some() && approval.status == ApprovalStatus::Granted {
@@ -65,7 +70,12 @@ pub(crate) fn joined(state: &mut ControlState, at: Timestamp, id: &ApprovalId, s
     approval.seats.push(seat);
 }
 
-pub(crate) fn left(state: &mut ControlState, id: &ApprovalId, (edge, key): (&EdgeId, &str), reason: &str) {
+pub(crate) fn left(
+    state: &mut ControlState,
+    id: &ApprovalId,
+    (edge, key): (&EdgeId, &str),
+    reason: &str,
+) {
     let Some(approval) = known(state, id) else { return };
     approval.seats.leave(edge, key, reason);
     settle(approval);
@@ -112,7 +122,12 @@ pub(crate) fn expired(state: &mut ControlState, id: &ApprovalId) {
     ended(state, id, ApprovalStatus::Expired, reason);
 }
 
-pub(crate) fn ended(state: &mut ControlState, id: &ApprovalId, status: ApprovalStatus, reason: &str) {
+pub(crate) fn ended(
+    state: &mut ControlState,
+    id: &ApprovalId,
+    status: ApprovalStatus,
+    reason: &str,
+) {
     let Some(approval) = known(state, id) else { return };
     approval.seats.end_all(status, reason);
     reason.clone_into(&mut approval.ended_reason);
@@ -146,7 +161,11 @@ fn may_run(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
     })
 }
 
-fn forget_oldest(state: &mut ControlState, at: Timestamp, is_among: impl Fn(ApprovalStatus) -> bool) {
+fn forget_oldest(
+    state: &mut ControlState,
+    at: Timestamp,
+    is_among: impl Fn(ApprovalStatus) -> bool,
+) {
     let mut ended: Vec<(Timestamp, ApprovalId, usize)> = state
         .approvals
         .values()

@@ -2,11 +2,11 @@
 
 use writ_model::{ApprovalId, BindingDigest};
 
-pub mod pre_approval;
 pub mod approval;
 pub mod decide;
 pub mod evolve;
 pub mod join;
+pub mod pre_approval;
 pub mod waiters;
 
 use approval::ApprovalRequest;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::pre_approval::{PreApproval, FOOTING_MAX, STATEMENTS_MAX};
+use writ_model::pre_approval::{FOOTING_MAX, PreApproval, STATEMENTS_MAX};
 use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
@@ -88,8 +88,12 @@ pub(crate) fn take_place(
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
     let no = |why| Err(Refusal::NotCovered(place.change.to_string(), why));
-    let Some(approval) = state.approvals.get(place.change) else { return no("the approval has ended") };
-    let Some(ahead) = &approval.request.ahead else { return no("the approval is for a single statement, not for a change") };
+    let Some(approval) = state.approvals.get(place.change) else {
+        return no("the approval has ended");
+    };
+    let Some(ahead) = &approval.request.ahead else {
+        return no("the approval is for a single statement, not for a change");
+    };
     if let Some((_, seat)) = state.seat(edge, &request.idempotency_key, None) {
         if seat.who.place == Some(place.number) && seat.who.binding_digest == request.binding_digest
         {

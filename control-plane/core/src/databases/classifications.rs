@@ -10,9 +10,9 @@ use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
 use super::known_database;
 use crate::decide::short;
 use crate::event::Event;
+use crate::persistent_map::CopyOnWrite;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::persistent_map::CopyOnWrite;
 
 /// The maximum number of classified columns in one database.
 pub const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
@@ -104,7 +104,9 @@ pub(crate) fn report(
         )));
     }
     if columns.iter().any(|c| c.source != ClassificationSource::Detected) {
-        return Err(Refusal::Invalid("an edge may report only detected classifications, not overrides".to_owned()));
+        return Err(Refusal::Invalid(
+            "an edge may report only detected classifications, not overrides".to_owned(),
+        ));
     }
     for column in columns {
         short("the reason of a classification", &column.reason)?;
@@ -266,7 +268,11 @@ fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
 
 /// Returns an error if edges have scanned the database and found no such column. A typo would
 /// otherwise leave the intended column unchanged.
-fn is_there(state: &ControlState, database: &DatabaseName, column: &ColumnRef) -> Result<(), Refusal> {
+fn is_there(
+    state: &ControlState,
+    database: &DatabaseName,
+    column: &ColumnRef,
+) -> Result<(), Refusal> {
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
         return Ok(());
     };

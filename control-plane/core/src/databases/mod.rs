@@ -1,7 +1,8 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    ColumnClassification, Database, Environment, ConnectionPooling, SHARED_CONNECTIONS_MAX, UpstreamTls,
+    ColumnClassification, ConnectionPooling, Database, Environment, SHARED_CONNECTIONS_MAX,
+    UpstreamTls,
 };
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
@@ -57,7 +58,11 @@ pub enum DatabaseCommand {
     },
 }
 
-pub(crate) fn decide(state: &ControlState, by: CommandContext<'_>, command: &DatabaseCommand) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn decide(
+    state: &ControlState,
+    by: CommandContext<'_>,
+    command: &DatabaseCommand,
+) -> Result<Vec<Event>, Refusal> {
     let (actor, _) = by;
     match command {
         DatabaseCommand::SetEnvironment { environment } => {
@@ -104,7 +109,10 @@ pub(crate) fn removed(state: &mut ControlState, name: &DatabaseName) {
     state.classifications.remove(name);
 }
 
-pub(crate) fn known_environment(state: &ControlState, name: &EnvironmentName) -> Result<(), Refusal> {
+pub(crate) fn known_environment(
+    state: &ControlState,
+    name: &EnvironmentName,
+) -> Result<(), Refusal> {
     if state.environments.contains_key(name) {
         return Ok(());
     }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::{EdgeId, EnvironmentName, EventSeq};
 
 use crate::event::EventHash;
-use crate::state::ControlState;
 use crate::persistent_map::PersistentMap;
+use crate::state::ControlState;
 
 /// The maximum number of departures kept. The oldest are evicted first. Those nodes are still
 /// refused, but are not told that the refusal is permanent.
@@ -55,7 +55,12 @@ pub(crate) fn was_elsewhere(
 
 /// Records the departure of the current holder of `name`. `comes` is the key that holds the name
 /// next, if any. Call this before the event changes `state.nodes`.
-pub(crate) fn note(state: &mut ControlState, event: EventSeq, name: &EdgeId, comes: Option<EventHash>) {
+pub(crate) fn note(
+    state: &mut ControlState,
+    event: EventSeq,
+    name: &EdgeId,
+    comes: Option<EventHash>,
+) {
     if let Some(key) = comes {
         state.departures.retain(|_, gone| gone.name != *name || gone.key != key);
     }

@@ -5,11 +5,11 @@
 
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 
-use super::{JoinToken, FleetNode, departure, host_names};
+use super::{FleetNode, JoinToken, departure, host_names};
+use crate::confusable_names;
 use crate::databases::known_environment;
 use crate::decide::needs_node;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
-use crate::confusable_names;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
@@ -35,7 +35,9 @@ impl ControlState {
             return Err(Refusal::JoinToken("has expired"));
         }
         if !token.by.as_ref().is_none_or(|by| self.answers_for_what_it_gave(by)) {
-            return Err(Refusal::JoinToken("was issued by someone who is no longer an administrator"));
+            return Err(Refusal::JoinToken(
+                "was issued by someone who is no longer an administrator",
+            ));
         }
         Ok(token)
     }

@@ -4,22 +4,21 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, EventSeq, Timestamp};
 
-use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs, needs_edge, needs_node, needs_system, short};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
-use crate::restore;
 use crate::restore::HeldConfigVersion;
 use crate::state::ControlState;
+use crate::{GROUP_ADMINS, restore};
 
 pub mod departure;
 pub mod enrolment;
 pub mod host_names;
-pub mod reconcile;
 pub mod operations;
+pub mod reconcile;
 
-use enrolment::{JoinTokenParams, EnrolmentParams};
+use enrolment::{EnrolmentParams, JoinTokenParams};
 use operations::SessionToEnd;
 
 /// An outstanding join token. Only its hash is stored.
@@ -167,7 +166,14 @@ pub(crate) fn decide(
         } => {
             let (environment, key) = (environment.as_ref(), *key);
             let (kind, certificate_expires_at) = (*kind, *certificate_expires_at);
-            let new = EnrolmentParams { name, kind, environment, host_names, certificate_expires_at, key };
+            let new = EnrolmentParams {
+                name,
+                kind,
+                environment,
+                host_names,
+                certificate_expires_at,
+                key,
+            };
             enrolment::enroll(state, at, token_hash, &new)
         }
         FleetCommand::RenewNode { certificate_expires_at, key } => {
@@ -198,7 +204,9 @@ pub(crate) fn decide(
             }
             Ok(vec![Event::RecordsDiverged { name: source.clone(), reason: reason.clone() }])
         }
-        FleetCommand::KillSession { target, reason } => operations::kill(state, actor, target, reason),
+        FleetCommand::KillSession { target, reason } => {
+            operations::kill(state, actor, target, reason)
+        }
         FleetCommand::DrainEdge { name, deadline, reason } => {
             administers()?;
             operations::drain(state, at, name, *deadline, reason)
@@ -212,7 +220,12 @@ pub(crate) fn decide(
 
 /// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's
 /// configuration.
-fn pass_epoch(state: &ControlState, at: Timestamp, held: HeldConfigVersion, known: Option<&EdgeConfig>) -> Vec<Event> {
+fn pass_epoch(
+    state: &ControlState,
+    at: Timestamp,
+    held: HeldConfigVersion,
+    known: Option<&EdgeConfig>,
+) -> Vec<Event> {
     if !restore::is_news(state, at, held) {
         return Vec::new();
     }

@@ -72,9 +72,7 @@ pub(crate) fn drain(
     short("the reason", reason)?;
     if deadline > DRAIN_MAX {
         let hours = DRAIN_MAX.0 / 3_600_000;
-        return Err(Refusal::Invalid(format!(
-            "the drain deadline must be at most {hours} hours"
-        )));
+        return Err(Refusal::Invalid(format!("the drain deadline must be at most {hours} hours")));
     }
     // Draining again is not a no-op: it sets a new deadline.
     let (name, reason) = (name.clone(), reason.to_owned());
@@ -91,9 +89,7 @@ pub(crate) fn resume(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, 
 /// Checks that a required free-text field is neither blank nor too long.
 fn said(what: &str, text: &str) -> Result<(), Refusal> {
     if text.trim().is_empty() {
-        return Err(Refusal::Invalid(format!(
-            "{what} is empty; give one for the audit log"
-        )));
+        return Err(Refusal::Invalid(format!("{what} is empty; give one for the audit log")));
     }
     short(what, text)
 }

@@ -10,9 +10,9 @@ use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use crate::decide::needs;
 use crate::event::ActorName;
+use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::persistent_map::PersistentMap;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// How long a user still counts as an administrator after being disabled, or after losing the group

@@ -10,8 +10,8 @@ use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::invitation::LoginKey;
 use crate::event::ActorName;
-use crate::state::ControlState;
 use crate::persistent_map::PersistentMap;
+use crate::state::ControlState;
 
 /// How long a session is assumed to outlive the token or password that opened it. The log does not
 /// record when sessions close.

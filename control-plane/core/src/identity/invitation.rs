@@ -14,9 +14,9 @@ use super::{administrators, principals, tokens};
 use crate::GROUP_ADMINS;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
+use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::persistent_map::PersistentMap;
 
 /// The maximum lifetime of an invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
@@ -137,7 +137,9 @@ pub(crate) fn invite(
     }
     let out = state.entrances.invitations.values().filter(|known| known.expires_at > at);
     if out.count() >= INVITATIONS_MAX {
-        return Err(Refusal::Conflict(format!("the limit of {INVITATIONS_MAX} outstanding invitations is reached")));
+        return Err(Refusal::Conflict(format!(
+            "the limit of {INVITATIONS_MAX} outstanding invitations is reached"
+        )));
     }
     let alone = *actor == ActorName::System || !state.has_another_administrator(actor, at);
     Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: alone }])
@@ -249,7 +251,9 @@ pub(crate) fn issue_token(
                 None => drop(administrators::in_person(state, actor, at)?),
                 Some(who) if ActorName::Principal(who.clone()) == *actor => {}
                 Some(who) => {
-                    let needs = format!("the delegation chain of {id}: only {who}, whom it acts for, may issue its tokens");
+                    let needs = format!(
+                        "the delegation chain of {id}: only {who}, whom it acts for, may issue its tokens"
+                    );
                     return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
                 }
             }

@@ -91,7 +91,11 @@ pub enum IdentityCommand {
     },
 }
 
-pub(crate) fn decide(state: &ControlState, by: CommandContext<'_>, command: &IdentityCommand) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn decide(
+    state: &ControlState,
+    by: CommandContext<'_>,
+    command: &IdentityCommand,
+) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
@@ -130,16 +134,20 @@ pub(crate) fn decide(state: &ControlState, by: CommandContext<'_>, command: &Ide
         IdentityCommand::Invite { hash, principal, expires_at } => {
             invitation::invite(state, by, *hash, principal, *expires_at)
         }
-        IdentityCommand::ConfirmInvitation { invitation } => invitation::confirm(state, by, invitation),
+        IdentityCommand::ConfirmInvitation { invitation } => {
+            invitation::confirm(state, by, invitation)
+        }
         IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
         IdentityCommand::IssueToken { token } => invitation::issue_token(state, by, token),
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
         IdentityCommand::Review { accounts } => review::review(state, by, accounts),
-        IdentityCommand::NoteRefused { command, reason, unnamed } => Ok(vec![Event::CommandRefused {
-            command: command.clone(),
-            reason: reason.clone(),
-            unnamed: *unnamed,
-        }]),
+        IdentityCommand::NoteRefused { command, reason, unnamed } => {
+            Ok(vec![Event::CommandRefused {
+                command: command.clone(),
+                reason: reason.clone(),
+                unnamed: *unnamed,
+            }])
+        }
         IdentityCommand::EndTokens { id } => tokens::end_all(state, actor, id),
     }
 }

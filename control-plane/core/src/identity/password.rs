@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use writ_model::ids::PrincipalKind;
 use writ_model::password::{PASSWORDS_MAX, SALT_BYTES};
-use writ_model::{EnvironmentName, PrincipalId, Timestamp, ids::PrincipalKind};
+use writ_model::{EnvironmentName, PrincipalId, Timestamp};
 
 use super::credential_issuers;
 use super::principals::principal;
@@ -191,7 +192,11 @@ fn places(
     }
 }
 
-pub(crate) fn remove(state: &ControlState, id: &PrincipalId, number: u32) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn remove(
+    state: &ControlState,
+    id: &PrincipalId,
+    number: u32,
+) -> Result<Vec<Event>, Refusal> {
     principal(state, id)?;
     let list = state.passwords.get(id).map_or(&[][..], |known| known.list.as_slice());
     if list.iter().any(|password| password.number == number) {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::{TokenKey, resolve_actor};
-use writ_model::{GroupName, Principal, PrincipalId, Timestamp, ids::PrincipalKind};
+use writ_model::ids::PrincipalKind;
+use writ_model::{GroupName, Principal, PrincipalId, Timestamp};
 
 use super::{administrators, invitation, tokens};
 use crate::decide::short;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
-use crate::confusable_names;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, GROUPS_AT_START};
+use crate::{GROUP_ADMINS, GROUPS_AT_START, confusable_names};
 
 /// The maximum number of principals.
 pub const PRINCIPALS_MAX: usize = 100_000;
@@ -67,7 +67,9 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
     }
     confusable_names::is_distinct(new.id.name(), state.principals.keys().map(PrincipalId::name))?;
     if state.principals.len() >= PRINCIPALS_MAX {
-        return Err(Refusal::Conflict(format!("the limit of {PRINCIPALS_MAX} principals is reached")));
+        return Err(Refusal::Conflict(format!(
+            "the limit of {PRINCIPALS_MAX} principals is reached"
+        )));
     }
     match (&new.on_behalf_of, new.id.kind()) {
         (Some(_), PrincipalKind::User | PrincipalKind::Service) => {
@@ -154,10 +156,15 @@ fn keeps_an_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(), Ref
     if state.principals.keys().any(stays) {
         return Ok(());
     }
-    Err(Refusal::Conflict(format!("{leaving} is the last member of {GROUP_ADMINS}; add another first")))
+    Err(Refusal::Conflict(format!(
+        "{leaving} is the last member of {GROUP_ADMINS}; add another first"
+    )))
 }
 
-pub(crate) fn principal<'s>(state: &'s ControlState, id: &PrincipalId) -> Result<&'s Principal, Refusal> {
+pub(crate) fn principal<'s>(
+    state: &'s ControlState,
+    id: &PrincipalId,
+) -> Result<&'s Principal, Refusal> {
     state.principals.get(id).ok_or_else(|| unknown_principal(id))
 }
 

@@ -14,9 +14,9 @@ use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
+use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::persistent_map::PersistentMap;
 
 /// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
 /// token would hide it.
@@ -105,7 +105,10 @@ pub(crate) fn revoke(
 }
 
 /// Checks that `by` may issue another token within the limits.
-pub(super) fn check_room(state: &ControlState, (by, at): CommandContext<'_>) -> Result<(), Refusal> {
+pub(super) fn check_room(
+    state: &ControlState,
+    (by, at): CommandContext<'_>,
+) -> Result<(), Refusal> {
     let given = &state.entrances.tokens.given;
     // Fast path: too few tokens to reach either limit.
     if given.len() < TOKENS_GIVEN_MAX {

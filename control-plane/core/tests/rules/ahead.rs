@@ -2,13 +2,16 @@
 
 use writ_control_core::approvals::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE};
 use writ_control_core::{ApprovalRequest, ApprovalStatus, Command, Refusal, approvals, identity};
-use writ_model::pre_approval::{PreApproval, DigestList};
+use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{ApprovalId, BindingDigest, DurationMs};
 
 use crate::world::*;
 
 fn change() -> ApprovalRequest {
-    let ahead = PreApproval { statements: DigestList(vec![[1; 32], [2; 32]]), footing: DigestList::default() };
+    let ahead = PreApproval {
+        statements: DigestList(vec![[1; 32], [2; 32]]),
+        footing: DigestList::default(),
+    };
     ApprovalRequest { ahead: Some(Box::new(ahead)), ..request("user:dana", &[]) }
 }
 

@@ -7,7 +7,7 @@ use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Refusal, databases, identity};
 use writ_model::DurationMs;
 use writ_model::config::Environment;
-use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions, OauthIssuer};
+use writ_model::login::{CertificateLogin, CertificateNames, LoginOptions, OauthIssuer};
 
 use crate::invitations::{confirm, id, set_groups};
 use crate::world::*;
@@ -123,8 +123,14 @@ fn nobody_is_let_in_as_somebody_who_is_there_by_one_administrator() {
     world.invite("user:ada", "user:dana", 2);
     assert!(matches!(world.redeem("user:dana", 2), Err(Refusal::Unconfirmed { .. })));
     // Neither by first sending her away.
-    world.ok(ada(), Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }));
-    world.ok(ada(), Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }));
+    world.ok(
+        ada(),
+        Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }),
+    );
+    world.ok(
+        ada(),
+        Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }),
+    );
     world.invite("user:ada", "user:dana", 3);
     assert!(matches!(world.redeem("user:dana", 3), Err(Refusal::Unconfirmed { .. })));
     world.ok(person("user:admin"), confirm(3));
@@ -174,7 +180,11 @@ fn how_an_environment_opens_takes_two_administrators_once_there_are_two() {
     let mut world = World::with_two_administrators();
     let epoch = world.state.epoch;
     assert_eq!(kinds(&world.ok(ada(), trusts("own"))), ["logins_proposed"]);
-    assert_eq!((logins(&world), world.state.epoch), (&LoginOptions::default(), epoch), "edges know none");
+    assert_eq!(
+        (logins(&world), world.state.epoch),
+        (&LoginOptions::default(), epoch),
+        "edges know none"
+    );
     assert_eq!(world.ok(ada(), trusts("own")), [], "again is nothing new");
     let name = change(&world);
     for who in ["user:ada", "user:ben", "service:batch"] {
@@ -205,7 +215,9 @@ fn ways_in_are_closed_by_one_and_other_rules_do_not_wait() {
     let mut changed = Environment { logins: both, ..environment("prod") };
     changed.staleness_max = DurationMs(5);
     let set = |environment: &Environment| {
-        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment.clone() })
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
+            environment: environment.clone(),
+        })
     };
     let events = world.ok(ada(), set(&changed));
     assert_eq!(kinds(&events), ["environment_set", "logins_proposed"]);
@@ -291,11 +303,15 @@ fn nobody_becomes_somebody_whose_key_has_ended() {
         if number == 3 {
             world.ok(
                 ada(),
-                Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }),
+                Command::Identity(identity::IdentityCommand::DisablePrincipal {
+                    id: id("user:dana"),
+                }),
             );
             world.ok(
                 ada(),
-                Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }),
+                Command::Identity(identity::IdentityCommand::EnablePrincipal {
+                    id: id("user:dana"),
+                }),
             );
             world.later(2 * REMEMBERED.0);
         }

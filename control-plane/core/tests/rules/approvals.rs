@@ -107,11 +107,15 @@ fn a_time_out_is_never_an_allow() {
         Refusal::ApprovalState { status: "expired", .. }
     ));
     assert_eq!(
-        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))),
+        kinds(
+            &world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))
+        ),
         ["approval_expired"]
     );
     assert!(
-        world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue)).is_empty()
+        world
+            .ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))
+            .is_empty()
     );
     assert!(matches!(world.refused(node("edge-1"), use_grant(&id)), Refusal::ApprovalState { .. }));
 }
@@ -127,7 +131,9 @@ fn a_grant_that_is_not_used_in_time_ends() {
         Refusal::ApprovalState { status: "expired", .. }
     ));
     assert_eq!(
-        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))),
+        kinds(
+            &world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))
+        ),
         ["approval_expired"]
     );
     assert_eq!(world.state.approvals[&id].ended_reason, "the grant was not used in time");
@@ -239,8 +245,10 @@ fn what_runs_can_be_revoked_however_many_requests_ended_since() {
         world.ok(node("edge-1"), cancel(&id, &format!("st-{n}")));
     }
     assert!(!world.state.approvals.contains_key(&early), "control: others are forgotten");
-    let revoke =
-        Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: runs, reason: "stop".into() });
+    let revoke = Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
+        id: runs,
+        reason: "stop".into(),
+    });
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke)), ["approval_revoked"]);
 }
 
@@ -271,7 +279,10 @@ fn nobody_fills_the_list_for_everyone_else() {
         let mut asked = request(principal, behind);
         asked.idempotency_key = format!("st-{n}");
         let id = format!("apr-{n}").parse().expect("id");
-        Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(asked) })
+        Command::Approvals(approvals::ApprovalCommand::RequestApproval {
+            id,
+            request: Box::new(asked),
+        })
     };
     for n in 0..PENDING_OF_ONE_MAX {
         // A person's own and those of an agent of theirs are counted together.
@@ -283,7 +294,10 @@ fn nobody_fills_the_list_for_everyone_else() {
     }
     for command in [ask(900, "user:dana", &[]), ask(901, "agent:copilot", &["user:dana"])] {
         let refusal = world.refused(node("edge-1"), command).to_string();
-        assert!(refusal.contains("user:dana and their agents have 100 pending requests"), "{refusal}");
+        assert!(
+            refusal.contains("user:dana and their agents have 100 pending requests"),
+            "{refusal}"
+        );
     }
     // Control: others still ask, and a decision makes room.
     world.ok(node("edge-1"), ask(902, "user:carol", &[]));
@@ -296,7 +310,9 @@ fn an_edge_elsewhere_takes_nobodys_place() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment("dev") }),
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
+            environment: environment("dev"),
+        }),
     );
     let mut crm = database("crm");
     crm.environment = "dev".parse().expect("id");

@@ -92,10 +92,13 @@ fn a_removed_machines_name_is_free_only_where_it_was() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment("test") }),
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
+            environment: environment("test"),
+        }),
     );
     world.enroll("edge-7", NodeKind::Edge, Some("prod"), OTHER).expect("enrolled");
-    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-7".parse().expect("id") });
+    let remove =
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-7".parse().expect("id") });
     world.ok(person("user:admin"), remove);
     let hash = EventHash([2; 32]);
     let refused =
@@ -123,7 +126,10 @@ fn a_node_from_before_names_had_keys_is_bound_when_it_renews() {
     world.state.nodes.get_mut(&edge).expect("enrolled").key = None;
     assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
     let renew = |key| {
-        Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at: Timestamp(10), key })
+        Command::Fleet(fleet::FleetCommand::RenewNode {
+            certificate_expires_at: Timestamp(10),
+            key,
+        })
     };
     world.ok(node("edge-1"), renew(key_of(OTHER)));
     assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
@@ -226,7 +232,10 @@ fn the_log_knows_with_which_event_a_key_lost_its_name() {
 fn a_renewal_brings_no_other_key() {
     let mut world = World::new();
     let renew = |key| {
-        Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at: Timestamp(10), key })
+        Command::Fleet(fleet::FleetCommand::RenewNode {
+            certificate_expires_at: Timestamp(10),
+            key,
+        })
     };
     let refused = world.refused(node("edge-1"), renew(key_of(OTHER)));
     assert!(refused.to_string().contains("--replace edge-1"), "{refused}");
@@ -267,7 +276,8 @@ fn a_lake_says_nothing_of_databases_and_who_works_with_them() {
         id: "apr-1".parse().expect("id"),
         request: Box::new(request("user:dana", &[])),
     });
-    let diverged = Command::Fleet(fleet::FleetCommand::ReportDivergence { reason: "record 7".into() });
+    let diverged =
+        Command::Fleet(fleet::FleetCommand::ReportDivergence { reason: "record 7".into() });
     for command in [report, approval, diverged] {
         let refused = world.refused(node("lake-1"), command);
         assert!(matches!(refused, Refusal::Forbidden { .. }), "{refused}");

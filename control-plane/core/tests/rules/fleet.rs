@@ -269,7 +269,8 @@ fn a_node_serves_under_plain_names() {
 fn a_removed_edge_reports_nothing() {
     let mut world = World::new();
     world.ok(node("edge-1"), report(vec![]));
-    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
+    let remove =
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
     world.ok(person("user:admin"), remove.clone());
     assert!(matches!(world.refused(person("user:admin"), remove), Refusal::NotFound { .. }));
     assert!(matches!(world.refused(node("edge-1"), report(vec![])), Refusal::Forbidden { .. }));

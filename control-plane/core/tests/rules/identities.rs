@@ -66,8 +66,12 @@ fn somebody_must_stay_administrator() {
     let mut world = World::new();
     let id = || "user:admin".parse().expect("id");
     let disable = || Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id() });
-    let demote =
-        || Command::Identity(identity::IdentityCommand::SetGroups { id: id(), groups: groups(&["dba"]) });
+    let demote = || {
+        Command::Identity(identity::IdentityCommand::SetGroups {
+            id: id(),
+            groups: groups(&["dba"]),
+        })
+    };
     assert!(matches!(world.refused(person("user:admin"), disable()), Refusal::Conflict(_)));
     assert!(matches!(world.refused(person("user:admin"), demote()), Refusal::Conflict(_)));
     // An agent of the same person would fall with it.
@@ -132,7 +136,9 @@ fn there_is_one_beginning() {
 fn a_name_that_passes_for_another_is_refused() {
     let mut world = World::new();
     let add = |name: &str| {
-        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: principal(name, &[], None) })
+        Command::Identity(identity::IdentityCommand::AddPrincipal {
+            principal: principal(name, &[], None),
+        })
     };
     let refused = world.refused(person("user:admin"), add("user:b\u{435}n"));
     assert!(refused.to_string().contains("mixes letters of several scripts"), "{refused}");
@@ -150,7 +156,9 @@ fn a_name_that_passes_for_another_is_refused() {
     );
     world.refused(
         person("user:admin"),
-        Command::Databases(databases::DatabaseCommand::SetDatabase { database: database("sh\u{43e}p") }),
+        Command::Databases(databases::DatabaseCommand::SetDatabase {
+            database: database("sh\u{43e}p"),
+        }),
     );
     world.ok(person("user:admin"), add("user:анна"));
 }

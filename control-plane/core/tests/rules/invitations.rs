@@ -111,7 +111,11 @@ fn only_administrators_in_person_invite_and_only_people() {
     let expires_at = Timestamp(world.now.0 + 1);
     let invite = |who: &str, expires_at| {
         let principal = id(who);
-        Command::Identity(identity::IdentityCommand::Invite { hash: hash(1), principal, expires_at })
+        Command::Identity(identity::IdentityCommand::Invite {
+            hash: hash(1),
+            principal,
+            expires_at,
+        })
     };
     world.refused(person("user:ben"), invite("user:dana", expires_at));
     world.ok(person("user:admin"), set_groups("service:batch", &["admins"]));
@@ -198,7 +202,10 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     world.refused(person("user:carol"), vote("apr-1"));
     // Programs.
     let service = principal("service:approver", &["dba"], None);
-    world.ok(ada(), Command::Identity(identity::IdentityCommand::AddPrincipal { principal: service }));
+    world.ok(
+        ada(),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: service }),
+    );
     world.refused(person("service:approver"), vote("apr-1"));
     // Control: the other administrator stands for one of them, and ben is who he always was.
     world.ok(person("user:admin"), confirm(1));

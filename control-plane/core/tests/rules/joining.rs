@@ -32,7 +32,10 @@ fn pooled(n: u16) -> ApprovalRequest {
 
 fn asks(n: u16) -> Command {
     let id = format!("apr-{n}").parse().expect("id");
-    Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(pooled(n)) })
+    Command::Approvals(approvals::ApprovalCommand::RequestApproval {
+        id,
+        request: Box::new(pooled(n)),
+    })
 }
 
 fn uses(id: &ApprovalId, key: u16, binding: u16) -> Command {
@@ -230,7 +233,10 @@ fn what_somebody_approved_does_not_grow() {
         let mut request = pooled(n);
         request.quorum = 2;
         let id = format!("apr-{n}").parse().expect("id");
-        Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(request) })
+        Command::Approvals(approvals::ApprovalCommand::RequestApproval {
+            id,
+            request: Box::new(request),
+        })
     };
     for n in 1..=4 {
         world.ok(node("edge-1"), two(n));

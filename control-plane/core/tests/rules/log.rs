@@ -1,7 +1,7 @@
 //! Tests of deterministic replay and of the log format (C1, C2).
 
 use expect_test::expect;
-use writ_control_core::{ChainError, Event, EventEnvelope, ControlState};
+use writ_control_core::{ChainError, ControlState, Event, EventEnvelope};
 
 use crate::world::*;
 

@@ -23,14 +23,19 @@ pub(crate) fn set(id: &str, salt: u8, keys: &[u8]) -> Command {
 
 fn set_for(places: &[&str], keys: &[u8]) -> Command {
     let mut command = set("service:batch", 1, keys);
-    if let Command::Identity(identity::IdentityCommand::SetPassword { environments, .. }) = &mut command {
+    if let Command::Identity(identity::IdentityCommand::SetPassword { environments, .. }) =
+        &mut command
+    {
         *environments = places.iter().map(|place| place.parse().expect("id")).collect();
     }
     command
 }
 
 pub(crate) fn remove(id: &str, number: u32) -> Command {
-    Command::Identity(identity::IdentityCommand::RemovePassword { id: id.parse().expect("id"), number })
+    Command::Identity(identity::IdentityCommand::RemovePassword {
+        id: id.parse().expect("id"),
+        number,
+    })
 }
 
 fn numbers(world: &World) -> Vec<u32> {
@@ -107,7 +112,9 @@ fn a_password_is_for_the_environments_that_it_was_set_for() {
     assert_eq!(places(&world), [[true, false]], "there was only one");
     world.ok(
         admin(),
-        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment("dev") }),
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
+            environment: environment("dev"),
+        }),
     );
     assert_eq!(places(&world), [[true, false]], "a new one gets nothing");
     let refused = world.refused(admin(), set_for(&[], b"second")).to_string();

@@ -73,7 +73,9 @@ fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
     let known = EdgeConfig { policies: Vec::new(), ..edge_config(&world) };
     let policies = |text: &str| {
         let file = writ_model::config::PolicyFile { name: "a".into(), text: text.into() };
-        Command::Policy(writ_control_core::policy::PolicySetCommand::ApplyPolicies { files: vec![file] })
+        Command::Policy(writ_control_core::policy::PolicySetCommand::ApplyPolicies {
+            files: vec![file],
+        })
     };
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));

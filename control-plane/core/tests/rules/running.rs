@@ -39,7 +39,10 @@ fn ends(id: &ApprovalId, n: usize) -> Command {
 }
 
 fn revoke(id: &ApprovalId) -> Command {
-    Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: id.clone(), reason: "stop".into() })
+    Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
+        id: id.clone(),
+        reason: "stop".into(),
+    })
 }
 
 /// Runs enough statements to evict all earlier ended approvals from the state. If `revoked` is
@@ -73,8 +76,12 @@ fn what_runs_can_be_revoked_however_many_ran_since() {
     assert!(world.state.approvals.contains_key(&revoked), "its edge may not have heard of it yet");
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke(&runs))), ["approval_revoked"]);
     // A process that begins anew runs nothing yet.
-    let began =
-        || Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: None, key: String::new() });
+    let began = || {
+        Command::Approvals(approvals::ApprovalCommand::FinishApproval {
+            id: None,
+            key: String::new(),
+        })
+    };
     let over = world.ok(node("edge-1"), began());
     assert_eq!(kinds(&over), ["approval_finished", "approval_finished"]);
     assert!(world.ok(node("edge-1"), began()).is_empty());
@@ -94,7 +101,10 @@ fn nothing_runs_at_an_edge_that_is_gone() {
         match is_removed {
             true => {
                 let name = "edge-2".parse().expect("id");
-                world.ok(person("user:admin"), Command::Fleet(fleet::FleetCommand::RemoveNode { name }));
+                world.ok(
+                    person("user:admin"),
+                    Command::Fleet(fleet::FleetCommand::RemoveNode { name }),
+                );
             }
             // It never came for another certificate.
             false => {
@@ -120,8 +130,10 @@ fn only_its_own_edge_says_that_it_is_over() {
     for actor in [node("edge-2"), person("user:admin")] {
         assert!(matches!(world.refused(actor, ends(&id, 0)), Refusal::Forbidden { .. }));
     }
-    let all =
-        Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: None, key: String::new() });
+    let all = Command::Approvals(approvals::ApprovalCommand::FinishApproval {
+        id: None,
+        key: String::new(),
+    });
     assert!(world.ok(node("edge-2"), all.clone()).is_empty());
     assert!(matches!(world.refused(person("user:admin"), all), Refusal::Forbidden { .. }));
     assert_eq!(world.state.approvals[&id].running().count(), 1);

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use writ_control_core::{
-    ApprovalStatus, Event, EventEnvelope, EventHash, EventReadError, RecordedEvent, STATE_FORMAT, ControlState,
+    ApprovalStatus, ControlState, Event, EventEnvelope, EventHash, EventReadError, RecordedEvent,
+    STATE_FORMAT,
 };
 use writ_model::Epoch;
 

@@ -2,7 +2,8 @@
 
 use writ_control_core::identity::tokens::TOKENS_GIVEN_MAX;
 use writ_control_core::{Command, Event, IssuedToken, Refusal, identity};
-use writ_model::{DurationMs, config::PrincipalLookup};
+use writ_model::DurationMs;
+use writ_model::config::PrincipalLookup;
 
 use crate::invitations::id;
 use crate::world::*;

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 
 use writ_control_core::{
-    ActorName, ApprovalRequest, Command, Event, EventEnvelope, EventHash, NodeKind, Refusal, ControlState,
-    Submission, approvals, databases, decide, fleet, identity, seal,
+    ActorName, ApprovalRequest, Command, ControlState, Event, EventEnvelope, EventHash, NodeKind,
+    Refusal, Submission, approvals, databases, decide, fleet, identity, seal,
 };
 use writ_model::config::{
-    CredentialRef, Database, Environment, PolicyFile, ConnectionPooling, TokenKey, UpstreamTls, StaleConfigAction,
+    ConnectionPooling, CredentialRef, Database, Environment, PolicyFile, StaleConfigAction,
+    TokenKey, UpstreamTls,
 };
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Principal, Timestamp};
 
@@ -73,8 +74,10 @@ impl World {
             principal("agent:copilot", &["dba"], Some("user:dana")),
             principal("service:batch", &["developers"], None),
         ] {
-            world
-                .ok(admin(), Command::Identity(identity::IdentityCommand::AddPrincipal { principal: new }));
+            world.ok(
+                admin(),
+                Command::Identity(identity::IdentityCommand::AddPrincipal { principal: new }),
+            );
         }
         world.ok(
             admin(),
@@ -84,7 +87,9 @@ impl World {
         );
         world.ok(
             admin(),
-            Command::Databases(databases::DatabaseCommand::SetDatabase { database: database("shop") }),
+            Command::Databases(databases::DatabaseCommand::SetDatabase {
+                database: database("shop"),
+            }),
         );
         world.enroll("edge-1", NodeKind::Edge, Some("prod"), HASH).expect("enrolled");
         world

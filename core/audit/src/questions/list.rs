@@ -1,7 +1,7 @@
 //! The predefined questions, by group. A question's number is its position in the list; its name is
 //! stable.
 
-use super::{QuestionParameter, AuditQuestion};
+use super::{AuditQuestion, QuestionParameter};
 
 const TABLE: QuestionParameter = QuestionParameter::needed("table");
 const SCHEMA: QuestionParameter = QuestionParameter::text("schema");

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::detectors::national_ids;
 use crate::detectors::pattern::pattern;
-use crate::detectors::tokens;
+use crate::detectors::{national_ids, tokens};
 
 pattern!(
     EMAIL,

@@ -14,10 +14,11 @@ pub(crate) struct LazyPattern {
 
 macro_rules! pattern {
     ($name:ident, $source:expr) => {
-        pub(crate) static $name: $crate::detectors::pattern::LazyPattern = $crate::detectors::pattern::LazyPattern::new(
-            $source,
-            std::sync::LazyLock::new(|| regex::Regex::new($source).ok()),
-        );
+        pub(crate) static $name: $crate::detectors::pattern::LazyPattern =
+            $crate::detectors::pattern::LazyPattern::new(
+                $source,
+                std::sync::LazyLock::new(|| regex::Regex::new($source).ok()),
+            );
     };
 }
 pub(crate) use pattern;

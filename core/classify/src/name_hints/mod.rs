@@ -436,8 +436,10 @@ pub(crate) fn tag(name: &str) -> Option<DataCategory> {
     let joined = joined(&words);
     // The longest phrase wins: `ip_address` is not a postal address.
     let here = KNOWN.longest(&joined);
-    let (phrase, kind) =
-        here.into_iter().chain(translations::tag(&joined)).max_by_key(|(phrase, _)| phrase.len())?;
+    let (phrase, kind) = here
+        .into_iter()
+        .chain(translations::tag(&joined))
+        .max_by_key(|(phrase, _)| phrase.len())?;
     // `tax_id` holds the value itself, but `address_id` only refers to an address.
     let says_about =
         ABOUT.contains(&last.as_str()) && phrase.rsplit('_').next().is_some_and(|end| end != last);

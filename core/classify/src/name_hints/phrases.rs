@@ -13,7 +13,10 @@ pub(crate) struct PhraseMatcher {
 impl PhraseMatcher {
     /// Builds the searcher. A phrase for which `is_word` returns true matches only between
     /// underscores. Other phrases also match inside a word.
-    pub(crate) fn new(phrases: Vec<(&'static str, DataCategory)>, is_word: fn(&str) -> bool) -> Self {
+    pub(crate) fn new(
+        phrases: Vec<(&'static str, DataCategory)>,
+        is_word: fn(&str) -> bool,
+    ) -> Self {
         let pattern = |(phrase, _): &(&str, DataCategory)| match is_word(phrase) {
             true => format!("_{phrase}_"),
             false => (*phrase).to_owned(),

@@ -13,9 +13,9 @@ use std::ops::Range;
 
 use aho_corasick::{AhoCorasick, MatchKind, packed};
 
-use crate::tags::DataCategory;
 use crate::detectors::tokens;
 use crate::detectors::tokens::PLAIN;
+use crate::tags::DataCategory;
 
 /// A sensitive value found in text.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Finds phone, card, account and identity numbers in text, starting at their first digit.
 
 use super::{DetectorMatch, ScanStep, before, is_word, near, secret};
-use crate::tags::DataCategory;
 use crate::detectors::{checksums, national_ids};
+use crate::tags::DataCategory;
 
 /// The maximum length of a run of digits that can match.
 const RUN_MAX: usize = 19;
@@ -113,7 +113,8 @@ fn grouped_number(text: &[u8], at: usize, length: usize) -> DetectorMatch {
 fn ssn(text: &[u8], at: usize) -> DetectorMatch {
     let end = grouped(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
     let number = string(text, at, end)?;
-    (alone(text, at, end) && crate::detectors::formats::ssn(number)).then_some((DataCategory::NationalId, at..end))
+    (alone(text, at, end) && crate::detectors::formats::ssn(number))
+        .then_some((DataCategory::NationalId, at..end))
 }
 
 fn american_phone(text: &[u8], at: usize) -> DetectorMatch {
@@ -261,7 +262,8 @@ fn dni(text: &[u8], at: usize) -> DetectorMatch {
     let end = at + 8 + usize::from(text.get(at + 8) == Some(&b'-')) + 1;
     let number = string(text, at, end)?;
     let letter = number.ends_with(|c: char| c.is_ascii_uppercase());
-    (letter && alone(text, at, end) && checksums::dni(number)).then_some((DataCategory::NationalId, at..end))
+    (letter && alone(text, at, end) && checksums::dni(number))
+        .then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches an identity number with distinctive separators or letters.
@@ -305,7 +307,8 @@ fn nino(text: &[u8], start: usize) -> DetectorMatch {
 fn word_identity(text: &[u8], start: usize, length: usize) -> DetectorMatch {
     let number = string(text, start, start + length)?;
     let ends = !is_word(text.get(start + length).copied());
-    (ends && national_ids::in_text(number)).then_some((DataCategory::NationalId, start..start + length))
+    (ends && national_ids::in_text(number))
+        .then_some((DataCategory::NationalId, start..start + length))
 }
 
 /// Matches an IBAN, with or without spaces.

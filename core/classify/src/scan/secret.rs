@@ -1,8 +1,8 @@
 //! Finds passwords, keys and tokens in text.
 
 use super::{DetectorMatch, OTHERS, before, is_word, near};
-use crate::tags::DataCategory;
 use crate::detectors::tokens::{DASHED, PLAIN, TokenFormat, UNDERSCORED, around, jwt_end};
+use crate::tags::DataCategory;
 
 /// Lowercase word endings that introduce a password or a key.
 const NAMES: [&str; 16] = [

@@ -1,8 +1,9 @@
 //! Categories that depend on the table, encoded values, and telephone numbers in national formats.
 
 use base64::Engine as _;
-use crate::common::{BASE62, column, rows};
 use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
+
+use crate::common::{BASE62, column, rows};
 
 /// Returns the tag of the last column, or `-`.
 fn tag(columns: &[ColumnSample]) -> String {

@@ -1,6 +1,6 @@
 //! Helpers that generate column samples.
 
-use writ_classify::{ColumnSample, ColumnFinding, classify};
+use writ_classify::{ColumnFinding, ColumnSample, classify};
 use writ_model::ColumnRef;
 
 /// How many values a generated column has.

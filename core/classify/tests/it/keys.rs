@@ -1,8 +1,8 @@
 //! Tests that findings propagate across foreign keys.
 
 use writ_classify::follow_keys;
-use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 fn table(oid: u32, name: &str, columns: &[&str]) -> Relation {
@@ -78,8 +78,12 @@ fn tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn what_is_found_at_one_end_holds_at_all() {
-    let keys =
-        || vec![key((3, 1), (2, 1), RelationConstraintKind::Foreign), key((2, 1), (1, 2), RelationConstraintKind::Foreign)];
+    let keys = || {
+        vec![
+            key((3, 1), (2, 1), RelationConstraintKind::Foreign),
+            key((2, 1), (1, 2), RelationConstraintKind::Foreign),
+        ]
+    };
     assert_eq!(
         tags(keys(), &[("people.code", "pii.national_id")]),
         [
@@ -107,6 +111,12 @@ fn nothing_else_is_carried() {
     assert_eq!(tags(foreign(), &[("people.code", "unclassified")]).len(), 1);
     let doubted = [("people.code", "unclassified"), ("visits.who", "pii.email")];
     assert!(tags(foreign(), &doubted)[0].starts_with("people.code unclassified: found"));
-    assert_eq!(tags(vec![key((2, 1), (1, 2), RelationConstraintKind::Unique)], &both[..1]).len(), 1);
-    assert_eq!(tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1]).len(), 1);
+    assert_eq!(
+        tags(vec![key((2, 1), (1, 2), RelationConstraintKind::Unique)], &both[..1]).len(),
+        1
+    );
+    assert_eq!(
+        tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1]).len(),
+        1
+    );
 }

@@ -1,7 +1,8 @@
 //! Tests of the free-text scanner: its matches, their positions, and false positives.
 
-use crate::common::*;
 use writ_classify::Scanner;
+
+use crate::common::*;
 
 fn finds(text: &str) -> Vec<String> {
     Scanner::new()

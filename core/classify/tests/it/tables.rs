@@ -1,7 +1,8 @@
 //! Tests of how the other columns of a table affect a column's classification.
 
-use crate::common::*;
 use writ_classify::{ColumnSample, classify_table};
+
+use crate::common::*;
 
 fn tags(samples: &[ColumnSample]) -> Vec<String> {
     classify_table(samples)

@@ -12,7 +12,9 @@ mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::{APART_VERSION, RecordBody, ControlEvent, MerkleHash, Record, detachable};
+pub use days::DailyResult;
+pub(crate) use streams::StreamCount;
+use writ_audit::{APART_VERSION, ControlEvent, MerkleHash, Record, RecordBody, detachable};
 
 use crate::checkpoints::CheckpointRange;
 use crate::framework::Framework;
@@ -24,9 +26,6 @@ use crate::record_line::{HashedLine, RecordLine};
 use crate::redaction::{self, RedactedKind};
 use crate::tables::{FailedLoginRow, PopulationTables, RecordRead};
 use crate::text::{SharedStr, StringInterner};
-
-pub use days::DailyResult;
-pub(crate) use streams::StreamCount;
 
 /// An error in the sequence of records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -229,14 +228,16 @@ impl<'s> RecordFold<'s> {
                 self.sessions.opened(&mut self.names, (at, index), &opened, in_period);
             }
             RecordBody::SessionClosed(closed) => self.sessions.closed(at, &closed.session),
-            RecordBody::ConnectionRefused(refused) if in_period => self.refused.push(FailedLoginRow {
-                time: at,
-                lake_index: index,
-                client_address: refused.client_address.into(),
-                claimed_user: self.names.get(&refused.user),
-                database: self.names.get(&refused.database),
-                sqlstate: self.names.get(&refused.sqlstate),
-            }),
+            RecordBody::ConnectionRefused(refused) if in_period => {
+                self.refused.push(FailedLoginRow {
+                    time: at,
+                    lake_index: index,
+                    client_address: refused.client_address.into(),
+                    claimed_user: self.names.get(&refused.user),
+                    database: self.names.get(&refused.database),
+                    sqlstate: self.names.get(&refused.sqlstate),
+                })
+            }
             RecordBody::Question(question) if in_period => self.reads.push(RecordRead {
                 time: at,
                 lake_index: index,

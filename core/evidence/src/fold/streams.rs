@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::{RecordBody, Record};
+use writ_audit::{Record, RecordBody};
 
 use super::{TimedEvent, field};
 use crate::moment::Moment;
@@ -58,7 +58,9 @@ impl StreamCount {
         match &record.body {
             // Without a first sequence number, the second field is a count; 0 means unknown.
             RecordBody::Gap(gap) if gap.first == 0 => self.lost += gap.last.max(1),
-            RecordBody::Gap(gap) => self.lost += gap.last.saturating_sub(gap.first).saturating_add(1),
+            RecordBody::Gap(gap) => {
+                self.lost += gap.last.saturating_sub(gap.first).saturating_add(1)
+            }
             RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
                 self.unclean_starts += 1;
             }

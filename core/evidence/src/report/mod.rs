@@ -10,9 +10,10 @@ mod xlsx;
 
 use std::io::{self, Write};
 
+pub(crate) use formatting::visible;
+
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult, TestStatus};
-pub(crate) use formatting::visible;
 
 /// The HTML report.
 pub(crate) const HTML: &str = "report.html";

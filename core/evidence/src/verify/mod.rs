@@ -11,6 +11,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::sync::mpsc;
 use std::thread::{self, ScopedJoinHandle};
 
+use diff::FileComparer;
+use gzip::StrictGzipReader;
 use sha2::{Digest, Sha256};
 use writ_audit::PublicKey;
 
@@ -22,8 +24,6 @@ use crate::oscal;
 use crate::pack::{MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash};
 use crate::record_line::{HashedLine, RecordLine};
 use crate::report::visible;
-use diff::FileComparer;
-use gzip::StrictGzipReader;
 
 /// Maximum line length in bytes, enough for any Base64-encoded record.
 const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;

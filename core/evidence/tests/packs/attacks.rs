@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use writ_audit::merkle::leaf;
-use writ_audit::{BindValues, RecordBody, LakeQuery, Record, SigningKey, TextValue};
+use writ_audit::{BindValues, LakeQuery, Record, RecordBody, SigningKey, TextValue};
 use writ_evidence::record_line::RecordLine;
 use writ_evidence::tables::SHAPES;
 use writ_evidence::verify::{TrustRoots, verify};

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use writ_audit::merkle::{MerkleFrontier, leaf};
 use writ_audit::{
-    BindValue, BindValues, RecordBody, ChainState, Checkpoint, ColumnUse, ConnectionRefused,
-    ControlEvent, DecisionKind, StatementEffect, Intent, LoginRole, Outcome, ProtocolKind, Record,
-    RelationUse, ServerDatabase, ServerRoles, ServerSessions, SessionOpened, SessionProfile,
-    SignedCheckpoint, SigningKey, SourceHead, SourceStarted, StatementProfile, TextValue,
+    BindValue, BindValues, ChainState, Checkpoint, ColumnUse, ConnectionRefused, ControlEvent,
+    DecisionKind, Intent, LoginRole, Outcome, ProtocolKind, Record, RecordBody, RelationUse,
+    ServerDatabase, ServerRoles, ServerSessions, SessionOpened, SessionProfile, SignedCheckpoint,
+    SigningKey, SourceHead, SourceStarted, StatementEffect, StatementProfile, TextValue,
 };
 use writ_evidence::{ExportOptions, Framework, Moment, StoredRecord, Thresholds, leavers};
 use writ_model::{Epoch, StatementKind, Timestamp};
@@ -160,7 +160,7 @@ impl Lake {
         self.records.push(StoredRecord { index, leaf: leaf(&bytes), bytes: Some(bytes) });
     }
 
-#[expect(clippy::needless_pass_by_value, reason = "callers pass a `json!` literal")]
+    #[expect(clippy::needless_pass_by_value, reason = "callers pass a `json!` literal")]
     pub(crate) fn event(&mut self, kind: &str, actor: &str, payload: Value) {
         self.events += 1;
         let event = ControlEvent {

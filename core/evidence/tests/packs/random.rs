@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use writ_audit::{
-    RecordBody, RecordGap, LoginRole, Outcome, ServerDatabase, ServerRoles, ServerSessions, SessionClosed,
-    SourceStarted, TextValue,
+    LoginRole, Outcome, RecordBody, RecordGap, ServerDatabase, ServerRoles, ServerSessions,
+    SessionClosed, SourceStarted, TextValue,
 };
 use writ_evidence::leavers::Leaver;
 use writ_evidence::{Evidence, Framework, Moment, Thresholds};
@@ -144,7 +144,11 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             cancelled: false,
             command_tag: String::new(),
         }),
-        5 => RecordBody::Gap(RecordGap { first: dice.below(3), last: dice.below(4), reason: String::new() }),
+        5 => RecordBody::Gap(RecordGap {
+            first: dice.below(3),
+            last: dice.below(4),
+            reason: String::new(),
+        }),
         6 => RecordBody::SourceStarted(SourceStarted {
             version: "0.1.0".into(),
             environment: "prod".into(),

@@ -138,7 +138,8 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     assert!(!export(&lake).text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
-    let bytes = all.find(|bytes| writ_audit::detachable::bare(bytes).is_some()).expect("a statement");
+    let bytes =
+        all.find(|bytes| writ_audit::detachable::bare(bytes).is_some()).expect("a statement");
     *bytes = writ_audit::detachable::hashed(bytes).to_vec();
     let pack = export(&lake);
     assert_eq!(pack.verify().findings, []);

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
+use writ_model::config::{ConnectionPooling, CredentialRef, Database, UpstreamTls};
 use writ_model::{
     Actor, ColumnMasks, ColumnRef, Decision, Epoch, Principal, RelationUse, StatementFacts,
     StatementKind, Timestamp, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, PolicyFile, RequestContext, PolicySubject, default_pack};
+use writ_policy::{
+    ColumnSensitivity, Policies, PolicyFile, PolicySubject, RequestContext, default_pack,
+};
 
 pub(crate) fn principal(id: &str, groups: &[&str]) -> Principal {
     Principal {

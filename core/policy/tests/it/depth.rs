@@ -1,9 +1,10 @@
 //! Tests of deeply nested rules. A rule that compiles can be evaluated on any thread, and a deeper
 //! rule is rejected without a stack overflow.
 
-use crate::common::*;
 use writ_model::Verdict;
 use writ_policy::{DEPTH_MAX, Policies, PolicyFile, PolicyProblem};
+
+use crate::common::*;
 
 /// The default stack size of a thread, which is less than a deep rule needs.
 const STACK_BYTES: usize = 2 * 1024 * 1024;

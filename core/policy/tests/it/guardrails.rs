@@ -1,10 +1,13 @@
 //! Tests of guardrails beyond the default pack: limits, budgets, times, DDL scopes, schemas and
 //! functions.
 
-use crate::common::*;
-use writ_model::StatementKind as K;
-use writ_model::{Epoch, Limits, OpaqueReason, BudgetWindow, StatementFacts, Timestamp, Usage, Verdict};
+use writ_model::{
+    BudgetWindow, Epoch, Limits, OpaqueReason, StatementFacts, StatementKind as K, Timestamp,
+    Usage, Verdict,
+};
 use writ_policy::{Policies, PolicyFile, PolicySubject};
+
+use crate::common::*;
 
 fn select() -> StatementFacts {
     facts(&[K::Select], &[customers()], &[])

@@ -1,9 +1,9 @@
 //! Tests of the default policy pack, which applies in a fresh installation.
 
-use crate::common::*;
-use writ_model::StatementKind as K;
 use writ_model::facts::WriteExtent;
-use writ_model::{DurationMs, Epoch, OpaqueReason, StatementFacts, Verdict};
+use writ_model::{DurationMs, Epoch, OpaqueReason, StatementFacts, StatementKind as K, Verdict};
+
+use crate::common::*;
 
 fn verdict(
     p: &writ_policy::Policies,
@@ -295,7 +295,8 @@ fn what_was_too_much_waits_for_a_dba_when_it_comes_again() {
     let p = pack();
     let again = |who: &writ_model::Actor, f: &StatementFacts| {
         let database = database("prod");
-        let subject = writ_policy::PolicySubject { actor: who, database: &database, epoch: Epoch(7) };
+        let subject =
+            writ_policy::PolicySubject { actor: who, database: &database, epoch: Epoch(7) };
         let request = writ_policy::RequestContext { rows_undone: Some(4_001), ..request() };
         p.decide(&subject, &request, f, &sensitive())
     };

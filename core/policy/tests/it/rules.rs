@@ -1,9 +1,9 @@
 //! Tests of what site rules can express, and of how their results combine into a decision.
 
-use crate::common::*;
-use writ_model::StatementKind as K;
-use writ_model::{Actor, ColumnRef, DurationMs, Epoch, OpaqueReason, Verdict};
+use writ_model::{Actor, ColumnRef, DurationMs, Epoch, OpaqueReason, StatementKind as K, Verdict};
 use writ_policy::{Policies, PolicySubject};
+
+use crate::common::*;
 
 const ALL: &str = r#"@id("all") permit (principal, action, resource);"#;
 /// Overflows when evaluated: passes validation, fails at run time.

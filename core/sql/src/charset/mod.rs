@@ -51,10 +51,17 @@ pub enum CharsetError {
     Encoding(&'static str),
 }
 
-const UTF8: EncodingSpec =
-    EncodingSpec { name: "UTF8", characters: EncodingDecoder::Utf8, others: &["unicode", "sqlascii"] };
+const UTF8: EncodingSpec = EncodingSpec {
+    name: "UTF8",
+    characters: EncodingDecoder::Utf8,
+    others: &["unicode", "sqlascii"],
+};
 
-const fn read(name: &'static str, by: &'static Encoding, others: &'static [&'static str]) -> EncodingSpec {
+const fn read(
+    name: &'static str,
+    by: &'static Encoding,
+    others: &'static [&'static str],
+) -> EncodingSpec {
     EncodingSpec { name, characters: EncodingDecoder::Of(by), others }
 }
 
@@ -146,8 +153,9 @@ impl Charset {
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let name = plain(name);
-        let is =
-            |table: &&EncodingSpec| plain(table.name) == name || table.others.contains(&name.as_str());
+        let is = |table: &&EncodingSpec| {
+            plain(table.name) == name || table.others.contains(&name.as_str())
+        };
         TABLES.iter().find(is).map(Self)
     }
 
@@ -176,7 +184,9 @@ impl Charset {
             EncodingDecoder::Utf8 => Ok(Cow::Borrowed(bytes)),
             _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
             EncodingDecoder::Unknown => Err(CharsetError::Encoding(self.0.name)),
-            EncodingDecoder::Of(by) => self.0.read(by, bytes).map(|text| Cow::Owned(text.into_bytes())),
+            EncodingDecoder::Of(by) => {
+                self.0.read(by, bytes).map(|text| Cow::Owned(text.into_bytes()))
+            }
         }
     }
 
@@ -214,7 +224,10 @@ impl EncodingSpec {
 
     fn unreadable(&self, bytes: &[u8]) -> CharsetError {
         let sequence = bytes.iter().take(self.length(bytes)).map(|byte| format!("0x{byte:02x}"));
-        CharsetError::Character { bytes: sequence.collect::<Vec<_>>().join(" "), encoding: self.name }
+        CharsetError::Character {
+            bytes: sequence.collect::<Vec<_>>().join(" "),
+            encoding: self.name,
+        }
     }
 
     /// Returns the length in bytes of the first character, as PostgreSQL counts it.

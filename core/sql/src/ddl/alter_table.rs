@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use pb::AlterTableType as T;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::statements::dml::all_columns;
-use crate::syntax_tree::visitor::Children;
+use crate::analyzer::Analyzer;
 use crate::ddl::catalog_changes::constraint_columns;
 use crate::ddl::ddl_over_masked::DataRetention;
 use crate::resolve::scope::{RangeEntry, RangeSource};
-use crate::analyzer::Analyzer;
-
-use pb::AlterTableType as T;
+use crate::statements::dml::all_columns;
+use crate::syntax_tree::visitor::Children;
 
 /// Returns true if a subcommand reads no row values that an error could reveal.
 fn is_quiet(command: pb::AlterTableType) -> bool {
@@ -77,7 +76,9 @@ impl Analyzer<'_> {
                 added.push(column.colname.clone());
             }
             let keeping = match command.subtype() {
-                T::AtAddConstraint | T::AtAddColumn => DataRetention::of_element(command.def.as_deref()),
+                T::AtAddConstraint | T::AtAddColumn => {
+                    DataRetention::of_element(command.def.as_deref())
+                }
                 // Columns that inherit their masks from the parent lose them.
                 T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
                     DataRetention::Code
@@ -87,7 +88,10 @@ impl Analyzer<'_> {
             self.keeping(keeping, |walk| walk.rows_of_command(found.as_ref(), command));
             self.over(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
-                    walk.push(RangeEntry { source: RangeSource::Known(added.clone()), ..RangeEntry::derived("") });
+                    walk.push(RangeEntry {
+                        source: RangeSource::Known(added.clone()),
+                        ..RangeEntry::derived("")
+                    });
                 }
                 if let Some(definition) = command.def.as_deref_mut() {
                     // Existing rows get values of this type.

@@ -13,12 +13,12 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{RenamedRelation, SessionEffect};
 use writ_model::{Column, OpaqueReason, Relation, RelationKind, StatementKind as Kind};
 
-use crate::statements::dml::all_columns;
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::overlay::{RowOrigin, CreatedRelation, creation_schema};
-use crate::syntax_tree::parse;
-use crate::resolve::scope::family;
 use crate::analyzer::Analyzer;
+use crate::resolve::overlay::{CreatedRelation, RowOrigin, creation_schema};
+use crate::resolve::scope::family;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::statements::dml::all_columns;
+use crate::syntax_tree::parse;
 
 impl Analyzer<'_> {
     /// Records a new relation. `if_absent` is true for IF NOT EXISTS.
@@ -143,7 +143,8 @@ impl Analyzer<'_> {
     }
 
     pub(crate) fn temporary_inherits(&mut self) {
-        let why = "a temporary table cannot inherit from another table; use LIKE, or make it permanent";
+        let why =
+            "a temporary table cannot inherit from another table; use LIKE, or make it permanent";
         self.opaque(OpaqueReason::Session(why.to_owned()));
     }
 
@@ -329,7 +330,12 @@ impl Analyzer<'_> {
     pub(crate) fn moves(&mut self, relation: &Relation, schema: &str, name: &str) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
         let columns = BTreeMap::new();
-        self.facts.defined.moves.insert(RenamedRelation { oid: relation.oid, schema, name, columns });
+        self.facts.defined.moves.insert(RenamedRelation {
+            oid: relation.oid,
+            schema,
+            name,
+            columns,
+        });
     }
 
     /// Records that a column is renamed.
@@ -416,7 +422,10 @@ impl Analyzer<'_> {
             masks.relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
         };
         if members.iter().any(masked) {
-            self.refuse(format!("{}.{column}: a new column cannot take the name of a masked column", relation.name));
+            self.refuse(format!(
+                "{}.{column}: a new column cannot take the name of a masked column",
+                relation.name
+            ));
         }
     }
 

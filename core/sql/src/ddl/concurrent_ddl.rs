@@ -25,14 +25,14 @@ use writ_model::{
     StatementKind,
 };
 
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::resolve::overlay::{RelationChangeList, CatalogOverlay};
-use crate::resolve::scope::{RangeEntry, QueryLevel, RangeSource};
-use crate::statements::settings::{SettingEffect, meaning};
 use crate::analyzer::Analyzer;
-use crate::routines::{function_bodies, plpgsql};
 use crate::builtin_functions;
 use crate::masking::mask;
+use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
+use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
+use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::routines::{function_bodies, plpgsql};
+use crate::statements::settings::{SettingEffect, meaning};
 use crate::syntax_tree::parse;
 
 /// The properties of the code that a CREATE FUNCTION defines.
@@ -304,7 +304,12 @@ impl Analyzer<'_> {
     /// Returns true if every function of this name already has exactly this code, as when a
     /// migration is run again. Applies only to the first statement of a query string, because the
     /// function may change before a later one runs.
-    fn is_as_it_was(&self, name: &str, create: &pb::CreateFunctionStmt, code: &NewFunctionCode<'_>) -> bool {
+    fn is_as_it_was(
+        &self,
+        name: &str,
+        create: &pb::CreateFunctionStmt,
+        code: &NewFunctionCode<'_>,
+    ) -> bool {
         let catalog = self.catalog.base();
         let arguments = argument_names(create);
         let same = |function: &Function| {
@@ -501,7 +506,10 @@ fn arguments(name: &str, create: &pb::CreateFunctionStmt) -> QueryLevel {
     let named = argument_names(create);
     let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..RangeEntry::derived(a) });
     let mut entries: Vec<Rc<RangeEntry>> = rows.map(Rc::new).collect();
-    entries.push(Rc::new(RangeEntry { source: RangeSource::Known(named), ..RangeEntry::derived(name) }));
+    entries.push(Rc::new(RangeEntry {
+        source: RangeSource::Known(named),
+        ..RangeEntry::derived(name)
+    }));
     QueryLevel { entries, ..QueryLevel::default() }
 }
 

@@ -7,9 +7,9 @@
 use pg_query::{Node, NodeEnum};
 use writ_model::{OpaqueReason, Relation, RelationKind};
 
+use crate::analyzer::Analyzer;
 use crate::ddl::implicit_alter::is_total;
 use crate::masking::mask;
-use crate::analyzer::Analyzer;
 
 /// The use that the current statement makes of the data that it reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -5,9 +5,8 @@
 
 use pg_query::{NodeEnum, protobuf as pb};
 
-use crate::syntax_tree::limits;
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but

@@ -5,14 +5,13 @@
 //! therefore needs approval from someone with unmasked access to create a foreign table or to
 //! change its mapping (E3).
 
+use pb::AlterTableType as T;
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
 
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::scope::family;
 use crate::analyzer::Analyzer;
-
-use pb::AlterTableType as T;
+use crate::resolve::scope::family;
+use crate::resolve::search_path::ResolvedRelation;
 
 impl Analyzer<'_> {
     /// Records DDL after which a foreign table may show different remote rows or columns.

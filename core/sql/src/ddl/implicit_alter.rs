@@ -7,10 +7,10 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::overlay::creation_schema;
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::resolve::overlay::creation_schema;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::syntax_tree::parse;
 
 /// Operators that never fail on values of built-in types.
 const TOTAL_OPERATORS: [&str; 13] =
@@ -52,7 +52,8 @@ impl Analyzer<'_> {
             _ => None,
         });
         let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
-        let has_rows = matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
+        let has_rows =
+            matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
         if index.unique && has_rows || !parts.chain(index.where_clause.as_deref()).all(is_total) {
             self.alters(relation);
         }

@@ -1,28 +1,28 @@
 //! Analyses DDL statements.
 
 pub(crate) mod alter_table;
-pub(crate) mod do_blocks;
 pub(crate) mod catalog_changes;
-pub(crate) mod temporary_relations;
-pub(crate) mod implicit_alter;
-pub(crate) mod foreign_tables;
-pub(crate) mod ddl_over_masked;
 pub(crate) mod concurrent_ddl;
+pub(crate) mod ddl_over_masked;
+pub(crate) mod do_blocks;
+pub(crate) mod foreign_tables;
+pub(crate) mod implicit_alter;
+pub(crate) mod temporary_relations;
 pub(crate) mod type_widening;
 
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::facts::SessionEffect;
+use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::statements::dml::all_columns;
-use crate::syntax_tree::visitor::{Children, Visitor};
-use crate::ddl::ddl_over_masked::DataRetention;
-use crate::syntax_tree::parse;
-use crate::resolve::scope::RangeEntry;
 use crate::analyzer::Analyzer;
+use crate::ddl::ddl_over_masked::DataRetention;
+use crate::resolve::scope::RangeEntry;
+use crate::statements::dml::all_columns;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
     /// Analyses a statement that creates, alters or drops an object.
@@ -207,7 +207,9 @@ impl Analyzer<'_> {
                     let named = parse::strings(&constraint.pk_attrs);
                     let columns =
                         if named.is_empty() { self.primary(found.as_ref()) } else { named };
-                    self.keeping(DataRetention::Code, |walk| walk.reads_rows(found.as_ref(), &columns));
+                    self.keeping(DataRetention::Code, |walk| {
+                        walk.reads_rows(found.as_ref(), &columns)
+                    });
                 }
                 constraint.raw_expr.children(self);
                 constraint.where_clause.children(self);
@@ -283,7 +285,9 @@ impl Analyzer<'_> {
         let Some(parent) = parent else { return };
         let keys = self.catalog.keys(parent.oid);
         let asked: BTreeSet<i16> = keys
-            .filter(|k| k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid)
+            .filter(|k| {
+                k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid
+            })
             .flat_map(|key| key.columns.iter().copied())
             .collect();
         let columns = parent.columns.iter().filter(|column| asked.contains(&column.number));
@@ -477,7 +481,9 @@ impl Analyzer<'_> {
                 if let Some(other) = &trigger.constrrel {
                     self.mention_one(other);
                 }
-                self.over(table.as_ref(), DataRetention::Rows, |walk| trigger.when_clause.children(walk));
+                self.over(table.as_ref(), DataRetention::Rows, |walk| {
+                    trigger.when_clause.children(walk)
+                });
                 self.adds_trigger(trigger);
                 if let Some(table) = &table {
                     self.trigger_compares(table, &trigger.funcname);

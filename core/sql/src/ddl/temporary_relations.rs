@@ -7,11 +7,11 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
 use writ_model::facts::WriteExtent;
 
-use crate::ddl::catalog_changes::is_relation;
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::overlay::RowOrigin;
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::ddl::catalog_changes::is_relation;
+use crate::resolve::overlay::RowOrigin;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::syntax_tree::parse;
 
 impl Analyzer<'_> {
     /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
@@ -28,7 +28,8 @@ impl Analyzer<'_> {
             match self.names.resolve(self.catalog, schema, name) {
                 ResolvedRelation::Temporary => true,
                 ResolvedRelation::Unknown => {
-                    let made = self.made(schema, name).filter(|made| made.content == RowOrigin::Own);
+                    let made =
+                        self.made(schema, name).filter(|made| made.content == RowOrigin::Own);
                     let place = self.made_schema(name);
                     made.is_some() && place.as_deref() == Some("pg_temp")
                 }

@@ -2,13 +2,13 @@
 //! migrations may apply them to masked columns.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::{RelationHook, HookEvent};
+use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::{Column, Relation};
 
-use crate::masking::mask_expressions::split_type;
-use crate::syntax_tree::parse;
-use crate::resolve::scope::family;
 use crate::analyzer::Analyzer;
+use crate::masking::mask_expressions::split_type;
+use crate::resolve::scope::family;
+use crate::syntax_tree::parse;
 
 /// The integer types from narrow to wide, each with its name in the grammar and its name from
 /// `format_type`.
@@ -42,7 +42,8 @@ impl Analyzer<'_> {
     /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
     /// generated columns or indexes.
     fn is_checked_by_users(&self, relation: &Relation) -> bool {
-        let looks = |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
+        let looks =
+            |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
         let family = family(self.catalog, relation, false);
         family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
     }

@@ -5,9 +5,12 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 use writ_model::lineage::{SourceColumn, ValueLineage};
 
-use super::{COLUMNS_MAX, TracedColumn, FromItemColumns, LineageFromItem, LineagePass, LineageScope, LineageAccumulator, is_column};
-use crate::syntax_tree::parse;
+use super::{
+    COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
+    TracedColumn, is_column,
+};
 use crate::resolve::scope::SYSTEM_COLUMNS;
+use crate::syntax_tree::parse;
 
 /// The names of the built-in aggregates, sorted.
 const AGGREGATES: &[&str] = &[
@@ -57,7 +60,11 @@ const AGGREGATES: &[&str] = &[
 
 impl<'a> LineagePass<'a> {
     /// The columns of a SELECT or RETURNING list.
-    pub(super) fn targets(&mut self, list: &'a [Node], scope: &LineageScope<'a, '_>) -> Vec<TracedColumn> {
+    pub(super) fn targets(
+        &mut self,
+        list: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+    ) -> Vec<TracedColumn> {
         let mut columns = Vec::with_capacity(list.len());
         for node in list {
             let Some(NodeEnum::ResTarget(target)) = &node.node else { continue };
@@ -78,7 +85,12 @@ impl<'a> LineagePass<'a> {
         columns
     }
 
-    fn star(&mut self, column: &pb::ColumnRef, scope: &LineageScope<'a, '_>, columns: &mut Vec<TracedColumn>) {
+    fn star(
+        &mut self,
+        column: &pb::ColumnRef,
+        scope: &LineageScope<'a, '_>,
+        columns: &mut Vec<TracedColumn>,
+    ) {
         let qualifier = column.fields.iter().rev().nth(1).and_then(parse::string);
         let before = columns.len();
         for item in &scope.items {
@@ -108,14 +120,24 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn each(&mut self, nodes: &'a [Node], scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    fn each(
+        &mut self,
+        nodes: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         for node in nodes {
             self.expression(node, scope, sum);
         }
     }
 
     /// Adds the columns that an expression reads to `sum`.
-    pub(super) fn expression(&mut self, node: &'a Node, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    pub(super) fn expression(
+        &mut self,
+        node: &'a Node,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         let Some(inner) = &node.node else { return };
         match inner {
             NodeEnum::AConst(_)
@@ -164,7 +186,12 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn subquery(&mut self, link: &'a pb::SubLink, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    fn subquery(
+        &mut self,
+        link: &'a pb::SubLink,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         self.optional(link.testexpr.as_deref(), scope, sum);
         let Some(Some(NodeEnum::SelectStmt(query))) = link.subselect.as_deref().map(|q| &q.node)
         else {
@@ -183,7 +210,12 @@ impl<'a> LineagePass<'a> {
         sum.sources.extend(decided.iter().map(|(_, source)| *source));
     }
 
-    fn call(&mut self, call: &'a pb::FuncCall, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    fn call(
+        &mut self,
+        call: &'a pb::FuncCall,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
         sum.aggregate |= call.agg_star
             || call.agg_distinct
@@ -199,7 +231,12 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn column(&mut self, column: &pb::ColumnRef, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    fn column(
+        &mut self,
+        column: &pb::ColumnRef,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         let Some(name) = column.fields.last().and_then(parse::string) else {
             // `count(t.*)` looks at whole rows.
             return self.whole(
@@ -235,7 +272,12 @@ impl<'a> LineagePass<'a> {
         sum.unknown = true;
     }
 
-    fn whole(&mut self, alias: Option<&str>, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
+    fn whole(
+        &mut self,
+        alias: Option<&str>,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         let mut around = Some(scope);
         while let Some(level) = around {
             let mut columns = Vec::new();
@@ -255,7 +297,12 @@ impl<'a> LineagePass<'a> {
 
     /// Adds the column `name` of `item` to `sum`. Returns true if the item is known to have that
     /// column.
-    pub(super) fn item_column(&mut self, item: &LineageFromItem<'a>, name: &str, sum: &mut LineageAccumulator) -> bool {
+    pub(super) fn item_column(
+        &mut self,
+        item: &LineageFromItem<'a>,
+        name: &str,
+        sum: &mut LineageAccumulator,
+    ) -> bool {
         let place = item.renames.iter().position(|r| parse::string(r) == Some(name));
         match &item.columns {
             FromItemColumns::Any => {
@@ -305,8 +352,10 @@ fn all_of(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
         })),
         FromItemColumns::Derived(derived) => columns.extend(derived.iter().cloned()),
         FromItemColumns::Any => {
-            let value =
-                ValueLineage { derivation: writ_model::lineage::Derivation::Unknown, sources: vec![] };
+            let value = ValueLineage {
+                derivation: writ_model::lineage::Derivation::Unknown,
+                sources: vec![],
+            };
             columns.push(TracedColumn { name: String::new(), value });
         }
     }

@@ -3,7 +3,7 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
-use super::{TracedColumn, FromItemColumns, LineageFromItem, LineageScope};
+use super::{FromItemColumns, LineageFromItem, LineageScope, TracedColumn};
 use crate::syntax_tree::parse;
 
 pub(super) fn push<'a>(

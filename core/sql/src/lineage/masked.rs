@@ -6,7 +6,7 @@ use pg_query::protobuf as pb;
 use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
 use writ_model::{Catalog, ColumnMasks, ColumnRef};
 
-use super::{ViewExpansion, LineagePass};
+use super::{LineagePass, ViewExpansion};
 use crate::masking::mask;
 use crate::resolve::search_path::NameContext;
 

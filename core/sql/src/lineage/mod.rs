@@ -2,14 +2,14 @@
 //!
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
+use accumulator::{LineageAccumulator, sort};
+pub(crate) use masked::masked_in_computations;
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::{Derivation, Lineage, IndirectUse, SourceColumn, ValueLineage};
+use writ_model::lineage::{Derivation, IndirectUse, Lineage, SourceColumn, ValueLineage};
 use writ_model::{Catalog, Relation};
 
 use crate::resolve::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
-pub(crate) use masked::masked_in_computations;
-use accumulator::{LineageAccumulator, sort};
 
 /// The maximum depth of nested subqueries that is followed.
 const QUERY_DEPTH_MAX: usize = 64;
@@ -245,7 +245,12 @@ impl<'a> LineagePass<'a> {
         self.returning(insert.returning_clause.as_ref(), scope);
     }
 
-    fn assign(&mut self, target: Option<&Relation>, list: &'a [Node], scope: &LineageScope<'a, '_>) {
+    fn assign(
+        &mut self,
+        target: Option<&Relation>,
+        list: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+    ) {
         for item in list {
             let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
             let mut sum = LineageAccumulator::new();
@@ -338,7 +343,12 @@ impl<'a> LineagePass<'a> {
         Some(columns)
     }
 
-    fn order(&mut self, select: &'a pb::SelectStmt, scope: &LineageScope<'a, '_>, columns: &[TracedColumn]) {
+    fn order(
+        &mut self,
+        select: &'a pb::SelectStmt,
+        scope: &LineageScope<'a, '_>,
+        columns: &[TracedColumn],
+    ) {
         for item in &select.sort_clause {
             if let Some(NodeEnum::SortBy(sort)) = &item.node
                 && let Some(node) = sort.node.as_deref()
@@ -351,7 +361,13 @@ impl<'a> LineagePass<'a> {
     /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
     /// an output column. A position counts as every column, so that statements which differ only in
     /// integers have the same facts.
-    fn sorted(&mut self, place: IndirectUse, node: &'a Node, scope: &LineageScope<'a, '_>, columns: &[TracedColumn]) {
+    fn sorted(
+        &mut self,
+        place: IndirectUse,
+        node: &'a Node,
+        scope: &LineageScope<'a, '_>,
+        columns: &[TracedColumn],
+    ) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
                 columns.iter().for_each(|c| self.place_value(place, &c.value));
@@ -506,12 +522,20 @@ impl<'a> LineagePass<'a> {
             self.found.partial = true;
             scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
             if join.alias.is_some() || join.join_using_alias.is_some() {
-                push(scope, join.alias.as_ref().or(join.join_using_alias.as_ref()), FromItemColumns::Any);
+                push(
+                    scope,
+                    join.alias.as_ref().or(join.join_using_alias.as_ref()),
+                    FromItemColumns::Any,
+                );
             }
         }
     }
 
-    fn range_var(&mut self, relation: &'a pb::RangeVar, scope: &LineageScope<'a, '_>) -> LineageFromItem<'a> {
+    fn range_var(
+        &mut self,
+        relation: &'a pb::RangeVar,
+        scope: &LineageScope<'a, '_>,
+    ) -> LineageFromItem<'a> {
         let alias = relation.alias.as_ref();
         let name = alias.map_or(&relation.relname, |a| &a.aliasname);
         let cte =
@@ -551,7 +575,9 @@ impl<'a> LineagePass<'a> {
                 self.found.partial |= below.partial;
                 let named = found.columns.iter().zip(columns);
                 FromItemColumns::Derived(
-                    named.map(|(c, below)| TracedColumn { name: c.name.clone(), ..below }).collect(),
+                    named
+                        .map(|(c, below)| TracedColumn { name: c.name.clone(), ..below })
+                        .collect(),
                 )
             }
             None => FromItemColumns::Any,
@@ -559,9 +585,9 @@ impl<'a> LineagePass<'a> {
     }
 }
 
-mod expression;
-mod masked;
-mod helpers;
 mod accumulator;
+mod expression;
+mod helpers;
+mod masked;
 
 use helpers::{find_cte, is_column, number, push, renamed, work_of};

@@ -3,9 +3,9 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::syntax_tree::visitor::{Visitor, descend};
 use crate::masking::mask;
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The first parameter number that is used as a placeholder. No client has this many parameters.
 const PLACE: i32 = 1_000_000;

@@ -43,7 +43,14 @@ pub(crate) fn of(
 pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
     let deletes = facts.kinds.contains(&Kind::Delete);
     let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
-    let answers = |kind| matches!(kind, RelationConstraintKind::Primary | RelationConstraintKind::Unique | RelationConstraintKind::Exclusion);
+    let answers = |kind| {
+        matches!(
+            kind,
+            RelationConstraintKind::Primary
+                | RelationConstraintKind::Unique
+                | RelationConstraintKind::Exclusion
+        )
+    };
     changes
         && !masks.is_empty()
         && facts.writes.iter().any(|write| {
@@ -73,7 +80,9 @@ fn asks(
     });
     let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
     match key.kind {
-        RelationConstraintKind::Primary | RelationConstraintKind::Unique | RelationConstraintKind::Exclusion => {
+        RelationConstraintKind::Primary
+        | RelationConstraintKind::Unique
+        | RelationConstraintKind::Exclusion => {
             stores && given(&own) && any_masked(catalog, masks, key.relation, &own)
         }
         RelationConstraintKind::Check => {

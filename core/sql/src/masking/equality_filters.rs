@@ -8,9 +8,9 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{ColumnRef, Relation};
 
-use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource, family};
 use crate::analyzer::Analyzer;
-use crate::masking::{mask_expressions, mask};
+use crate::masking::{mask, mask_expressions};
+use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, family};
 use crate::syntax_tree::parse;
 
 /// The longest list of `IN (…)` that is matched.
@@ -106,7 +106,11 @@ impl Analyzer<'_> {
 
     /// Passes each permitted equality filter in `condition` to `take`, and removes those that it
     /// accepts.
-    fn matching(&self, condition: &mut Option<Box<Node>>, mut take: impl FnMut(EqualityFilter) -> bool) {
+    fn matching(
+        &self,
+        condition: &mut Option<Box<Node>>,
+        mut take: impl FnMut(EqualityFilter) -> bool,
+    ) {
         if !self.masks.is_some_and(writ_model::ColumnMasks::matches_any) {
             return;
         }
@@ -162,7 +166,8 @@ impl Analyzer<'_> {
         let entries = &self.levels.last()?.entries;
         let (entry, name) = match fields?[..] {
             [name] => {
-                let mut hits = entries.iter().filter(|e| e.unqualified && e.hit(name) != ColumnLookup::None);
+                let mut hits =
+                    entries.iter().filter(|e| e.unqualified && e.hit(name) != ColumnLookup::None);
                 let only = hits.next()?;
                 hits.next().is_none().then_some((only, name))?
             }

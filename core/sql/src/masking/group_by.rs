@@ -11,14 +11,14 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{Column, Relation, RelationKind};
 
-use crate::statements::tautologies::clauses;
-use crate::statements::dml::is_one;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
-use crate::masking::mask::quoted;
-use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource};
 use crate::analyzer::Analyzer;
 use crate::masking::mask;
+use crate::masking::mask::quoted;
+use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
+use crate::statements::dml::is_one;
+use crate::statements::tautologies::clauses;
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// Types without an equality operator, which PostgreSQL cannot group by.
 const UNGROUPABLE: [&str; 10] =
@@ -50,7 +50,8 @@ impl Analyzer<'_> {
             if in_sets || !self.has_key_in(entry, relation, &grouped) {
                 continue;
             }
-            let mut used = UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
+            let mut used =
+                UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.all_of(select);
             looked_through = used.nodes * entry.cost();
             if used.whole_row && relation.columns.iter().all(is_groupable) {
@@ -82,7 +83,12 @@ impl Analyzer<'_> {
 
     /// Returns true if `grouped` contains the whole unmasked primary key, and the entry includes no
     /// rows of inheritance children.
-    fn has_key_in(&self, entry: &RangeEntry, relation: &Relation, grouped: &BTreeSet<String>) -> bool {
+    fn has_key_in(
+        &self,
+        entry: &RangeEntry,
+        relation: &Relation,
+        grouped: &BTreeSet<String>,
+    ) -> bool {
         let Some(masks) = self.masks else { return false };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
         let partitioned = relation.kind == RelationKind::PartitionedTable;

@@ -9,9 +9,9 @@ use writ_model::{
     Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
+use crate::masking::equality_filters::is_fixed;
 use crate::masking::mask_expressions;
 use crate::masking::mask_expressions::value;
-use crate::masking::equality_filters::is_fixed;
 use crate::resolve::overlay::CatalogOverlay;
 use crate::resolve::scope::family;
 use crate::syntax_tree::parse;
@@ -40,7 +40,11 @@ pub(crate) fn of(
 }
 
 /// Returns true if `facts` include a read of a masked column.
-pub(crate) fn touched(catalog: CatalogOverlay<'_>, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+pub(crate) fn touched(
+    catalog: CatalogOverlay<'_>,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> bool {
     facts.reads.iter().any(|read| {
         let Some(masked) = masks.relation(&read.schema, &read.name) else { return false };
         let known = catalog.relation(&read.schema, &read.name).is_some();

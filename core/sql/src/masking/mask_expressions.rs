@@ -12,7 +12,7 @@
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind};
 
-use crate::masking::{json_masks, hmac_masks, unkeyed_masks};
+use crate::masking::{hmac_masks, json_masks, unkeyed_masks};
 
 /// A column to mask: its type as PostgreSQL prints it, and the expression for its value.
 #[derive(Debug, Clone, Copy)]

@@ -7,9 +7,9 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::lineage::SourceColumn;
 use writ_model::{ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts};
 
+use crate::analyzer::Analyzer;
 use crate::lineage::{self, ViewExpansion};
 use crate::masking::mask;
-use crate::analyzer::Analyzer;
 
 impl Analyzer<'_> {
     /// Returns true if reads of a materialized view must be refused.
@@ -20,8 +20,8 @@ impl Analyzer<'_> {
     pub(crate) fn closed_store(&self, view: &Relation, masks: &ColumnMasks) -> bool {
         let facts = self.facts_below(view);
         let definition = view.definition.as_deref();
-        let lineage =
-            definition.and_then(|d| lineage::of_definition(d, self.catalog.base(), ViewExpansion::All));
+        let lineage = definition
+            .and_then(|d| lineage::of_definition(d, self.catalog.base(), ViewExpansion::All));
         let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
             return true;
         };

@@ -13,10 +13,10 @@ use writ_model::{
     Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
 };
 
-use crate::statements::dml::all_columns;
-use crate::builtin_functions::is_system_schema;
 use crate::analyzer::Analyzer;
+use crate::builtin_functions::is_system_schema;
 use crate::masking::mask;
+use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 
 /// The built-in trigger function that skips updates which do not change the row.
@@ -54,7 +54,9 @@ impl Analyzer<'_> {
     pub(crate) fn cluster_order(&mut self, relation: &Relation, index: &str) {
         let catalog = self.catalog;
         let primary = catalog.keys(relation.oid).find(|key| {
-            key.relation == relation.oid && key.kind == RelationConstraintKind::Primary && key.name == index
+            key.relation == relation.oid
+                && key.kind == RelationConstraintKind::Primary
+                && key.name == index
         });
         let by = |number: i16| primary.is_none_or(|key| key.columns.contains(&number));
         let columns = relation.columns.iter().filter(|c| by(c.number)).map(|c| c.name.clone());

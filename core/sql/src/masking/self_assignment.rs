@@ -8,11 +8,11 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation};
 
-use crate::syntax_tree::visitor::Children;
-use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::analyzer::Analyzer;
-use crate::masking::{client_values, mask_expressions, equality_filters};
+use crate::masking::{client_values, equality_filters, mask_expressions};
+use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::Children;
 
 /// The location that marks a temporary placeholder for the column's own value. No real location is
 /// negative like this.
@@ -31,8 +31,8 @@ impl PassThroughParts<'_> {
             Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => take(node),
             Some(NodeEnum::TypeCast(cast)) => {
                 let type_name = cast.type_name.as_ref();
-                let same =
-                    type_name.is_some_and(|to| equality_filters::holds_all(&self.column.type_name, to));
+                let same = type_name
+                    .is_some_and(|to| equality_filters::holds_all(&self.column.type_name, to));
                 cast.arg
                     .as_deref_mut()
                     .filter(|_| same)

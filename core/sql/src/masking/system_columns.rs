@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
-use crate::syntax_tree::parse;
-use crate::resolve::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
 use crate::analyzer::Analyzer;
+use crate::resolve::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// The system columns that are passed through: a row's location and version. SECURITY.md describes
 /// what they reveal about masked values. `xmax` is excluded, because it reveals which row a new

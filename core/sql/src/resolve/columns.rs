@@ -15,9 +15,9 @@ use std::rc::Rc;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
-use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource, UNKNOWN_ALIAS};
-use crate::analyzer::{COMPARISONS_MAX, Analyzer};
+use crate::analyzer::{Analyzer, COMPARISONS_MAX};
 use crate::masking::mask;
+use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
 use crate::syntax_tree::parse;
 
 /// The entries in scope that match a name, innermost first.
@@ -67,7 +67,9 @@ impl Analyzer<'_> {
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
                     if self.find_entries(None, table).0.all().count() != entries.all().count() {
-                        self.refuse(format!("table name {table} is ambiguous; give one of the tables an alias"));
+                        self.refuse(format!(
+                            "table name {table} is ambiguous; give one of the tables an alias"
+                        ));
                     }
                     column.fields.drain(..qualifier.len() - 1);
                 }
@@ -90,7 +92,8 @@ impl Analyzer<'_> {
         self.comparisons = self.comparisons.saturating_add(work);
         let affordable = self.comparisons <= COMPARISONS_MAX;
         if !affordable {
-            let reason = OpaqueReason::Limit("too many column references across too many relations".into());
+            let reason =
+                OpaqueReason::Limit("too many column references across too many relations".into());
             if self.masks.is_some() {
                 // E3: the skipped work may have applied a mask.
                 self.refusal.get_or_insert_with(|| reason.clone());
@@ -137,7 +140,8 @@ impl Analyzer<'_> {
                 Some(ColumnLookup::System(_) | ColumnLookup::None) => self.read_entry(entry, None),
             }
         }
-        let lacks = |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == ColumnLookup::None);
+        let lacks =
+            |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == ColumnLookup::None);
         if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
             self.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
@@ -146,7 +150,9 @@ impl Analyzer<'_> {
     /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
     fn is_proven_column(entries: &EntryMatches, name: &str) -> bool {
         let has_column = |entry: &Rc<RangeEntry>| match entry.hit(name) {
-            ColumnLookup::Column(_) => !matches!(entry.source, RangeSource::Relation { columns: None, .. }),
+            ColumnLookup::Column(_) => {
+                !matches!(entry.source, RangeSource::Relation { columns: None, .. })
+            }
             ColumnLookup::Derived => true,
             ColumnLookup::System(_) | ColumnLookup::Maybe | ColumnLookup::None => false,
         };
@@ -156,7 +162,9 @@ impl Analyzer<'_> {
     /// Records a use of the whole row as one value.
     fn read_row(&mut self, entry: &RangeEntry) {
         if !entry.places.is_empty() {
-            self.refuse("system columns cannot be combined with a whole-row reference to a masked relation");
+            self.refuse(
+                "system columns cannot be combined with a whole-row reference to a masked relation",
+            );
         }
         self.read_entry(entry, None);
     }
@@ -175,7 +183,12 @@ impl Analyzer<'_> {
         self.read_entry(entry, Some(column));
     }
 
-    fn masked_value(&self, entry: &RangeEntry, column: &str, written: &[String]) -> Option<NodeEnum> {
+    fn masked_value(
+        &self,
+        entry: &RangeEntry,
+        column: &str,
+        written: &[String],
+    ) -> Option<NodeEnum> {
         let masks = self.masks?;
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = self.catalog.relation(schema, name)?;

@@ -11,8 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use writ_model::implicit_code::{UserCast, UserDomain, UserOperator};
 use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::{UserCast, UserDomain, UserOperator};
 use writ_model::{Catalog, Function, Relation, RelationKind, StatementFacts};
 
 use crate::NameContext;
@@ -71,7 +71,11 @@ pub fn reached<'c>(
 /// Returns the relations that `text` names directly, either through the search path or with a
 /// schema qualifier.
 #[must_use]
-pub fn named_relations<'c>(text: &str, catalog: &'c Catalog, names: &NameContext) -> Vec<&'c Relation> {
+pub fn named_relations<'c>(
+    text: &str,
+    catalog: &'c Catalog,
+    names: &NameContext,
+) -> Vec<&'c Relation> {
     use RelationKind as K;
     let has_rows = |relation: &&Relation| match relation.kind {
         K::Table | K::PartitionedTable | K::View | K::MaterializedView | K::ForeignTable => true,

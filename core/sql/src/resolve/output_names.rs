@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-use crate::statements::dml::is_one;
-use crate::syntax_tree::visitor::{Children, Visitor};
-use crate::syntax_tree::parse;
-use crate::resolve::scope::ColumnLookup;
 use crate::analyzer::Analyzer;
+use crate::resolve::scope::ColumnLookup;
+use crate::statements::dml::is_one;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor};
 
 /// Returns the names that a query's output is certain to have. It may have more, because `*` and
 /// most expressions are not resolved.
@@ -101,7 +101,9 @@ impl Analyzer<'_> {
     }
 
     fn is_here(&self, name: &str) -> bool {
-        let sure = |hit| matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived);
+        let sure = |hit| {
+            matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived)
+        };
         self.here(name).any(sure)
     }
 

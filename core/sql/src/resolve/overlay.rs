@@ -133,11 +133,17 @@ impl<'a> CatalogOverlay<'a> {
         self.base.body(function)
     }
 
-    pub(crate) fn hooks(self, relation: u32) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationHook> {
+    pub(crate) fn hooks(
+        self,
+        relation: u32,
+    ) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationHook> {
         self.base.hooks(relation)
     }
 
-    pub(crate) fn keys(self, relation: u32) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationConstraint> {
+    pub(crate) fn keys(
+        self,
+        relation: u32,
+    ) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationConstraint> {
         self.base.keys(relation)
     }
 
@@ -204,7 +210,12 @@ impl CreatedRelations {
 
     /// Returns the created relation that a name may refer to. An unqualified name is looked up in
     /// `path`, if that is known.
-    pub(crate) fn get(&self, schema: &str, name: &str, path: Option<&[&str]>) -> Option<CreatedRelation> {
+    pub(crate) fn get(
+        &self,
+        schema: &str,
+        name: &str,
+        path: Option<&[&str]>,
+    ) -> Option<CreatedRelation> {
         self.find(schema, name, path).map(|(_, made)| *made)
     }
 
@@ -256,7 +267,12 @@ fn plain(schema: &str) -> &str {
 }
 
 /// Returns the schema in which `schema.name` is created. `schema` is empty for an unqualified name.
-pub(crate) fn creation_schema(names: &NameContext, schema: &str, temporary: bool, sure: bool) -> String {
+pub(crate) fn creation_schema(
+    names: &NameContext,
+    schema: &str,
+    temporary: bool,
+    sure: bool,
+) -> String {
     if temporary || schema.starts_with("pg_temp") {
         return "pg_temp".to_owned();
     }

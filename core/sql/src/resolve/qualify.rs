@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use pg_query::protobuf as pb;
 
+use crate::analyzer::Analyzer;
 use crate::masking::mask::quoted;
 use crate::resolve::search_path::ResolvedRelation;
-use crate::analyzer::Analyzer;
 
 /// The schemas to insert, by the byte offset of the name that each qualifies.
 pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;

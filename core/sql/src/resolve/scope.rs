@@ -128,7 +128,9 @@ impl RangeEntry {
     /// Returns the number of column names in the entry.
     pub(crate) fn width(&self) -> usize {
         let columns = match &self.source {
-            RangeSource::Relation { columns, .. } => columns.as_ref().map_or(0, |columns| columns.len()),
+            RangeSource::Relation { columns, .. } => {
+                columns.as_ref().map_or(0, |columns| columns.len())
+            }
             RangeSource::Derived(columns) | RangeSource::Known(columns) => columns.len(),
         };
         columns + self.renames.len()

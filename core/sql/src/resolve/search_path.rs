@@ -126,10 +126,17 @@ impl NameContext {
     }
 
     /// Resolves `schema.name`, or the unqualified `name` if `schema` is empty.
-    pub(crate) fn resolve<'a>(&self, catalog: CatalogOverlay<'a>, schema: &str, name: &str) -> ResolvedRelation<'a> {
+    pub(crate) fn resolve<'a>(
+        &self,
+        catalog: CatalogOverlay<'a>,
+        schema: &str,
+        name: &str,
+    ) -> ResolvedRelation<'a> {
         if !schema.is_empty() {
             return match self.resolve_in(catalog, schema, name) {
-                ResolvedRelation::Unknown if schema == "pg_catalog" => ResolvedRelation::System("pg_catalog"),
+                ResolvedRelation::Unknown if schema == "pg_catalog" => {
+                    ResolvedRelation::System("pg_catalog")
+                }
                 ResolvedRelation::Unknown if schema == "information_schema" => {
                     ResolvedRelation::System("information_schema")
                 }
@@ -142,7 +149,12 @@ impl NameContext {
             .unwrap_or(ResolvedRelation::Unknown)
     }
 
-    fn resolve_in<'a>(&self, catalog: CatalogOverlay<'a>, schema: &str, name: &str) -> ResolvedRelation<'a> {
+    fn resolve_in<'a>(
+        &self,
+        catalog: CatalogOverlay<'a>,
+        schema: &str,
+        name: &str,
+    ) -> ResolvedRelation<'a> {
         if is_temporary(schema) {
             let known = self.temp_relations.iter().any(|t| t == name);
             return if known { ResolvedRelation::Temporary } else { ResolvedRelation::Unknown };

@@ -10,12 +10,12 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Relation, RelationKind};
 
-use crate::statements::dml::all_columns;
-use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::statements::query::alias_of;
-use crate::analyzer::{VIEW_DEPTH_MAX, Analyzer};
-use crate::syntax_tree::{limits, parse};
+use crate::analyzer::{Analyzer, VIEW_DEPTH_MAX};
 use crate::masking::mask;
+use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::statements::dml::all_columns;
+use crate::statements::query::alias_of;
+use crate::syntax_tree::{limits, parse};
 
 /// The base relation of a simple view, and the base column of each view column.
 pub(crate) struct ViewBase {

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use pg_query::protobuf as pb;
 use writ_model::{ColumnMasks, OpaqueReason, Relation, StatementFacts};
 
-use crate::resolve::search_path::NameContext;
-use crate::analyzer::{VIEW_DEPTH_MAX, Analyzer};
+use crate::analyzer::{Analyzer, VIEW_DEPTH_MAX};
 use crate::masking::mask;
+use crate::resolve::search_path::NameContext;
 use crate::syntax_tree::parse;
 
 /// One rewrite puts at most this many view definitions into the statement.
@@ -56,7 +56,10 @@ impl Analyzer<'_> {
     ) -> Result<Box<pb::SelectStmt>, OpaqueReason> {
         self.view_expansions += 1;
         if self.view_depth >= VIEW_DEPTH_MAX || self.view_expansions > VIEW_EXPANSIONS_MAX {
-            return Err(OpaqueReason::Limit(format!("view {} depends on too many other views", view.name)));
+            return Err(OpaqueReason::Limit(format!(
+                "view {} depends on too many other views",
+                view.name
+            )));
         }
         let levels = crate::syntax_tree::limits::check(definition)?;
         if !parse::fits_here(levels + crate::REWRITE_LEVELS) {

@@ -80,7 +80,8 @@ impl<'t> TriggerBodyScan<'_, 't> {
         self.followed.borrow_mut().insert(function, Vec::new());
         let body = self.catalog.body(function).and_then(|body| body.body.as_deref());
         let text = body.unwrap_or_default();
-        let tokens = derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
+        let tokens =
+            derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
         let stored = TriggerBodyScan { tokens: &tokens, ..*self }.stored();
         let stored: Vec<_> = stored.into_iter().map(|all| (all.columns, all.by_name)).collect();
         self.followed.borrow_mut().insert(function, stored.clone());
@@ -101,7 +102,8 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let below = |view: &&Relation| view.definition.is_some();
         let views: Vec<_> = named.iter().copied().filter(below).collect();
         for view in views {
-            let definition = derived_columns::tokens(view.definition.as_deref().unwrap_or_default());
+            let definition =
+                derived_columns::tokens(view.definition.as_deref().unwrap_or_default());
             named.extend(self.named(|relation| definition.iter().any(|word| word == relation)));
         }
         (named, at + 1)

@@ -5,18 +5,17 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, StatementKind};
 
-use crate::routines::implicit_code::makes_rows;
-use crate::syntax_tree::visitor::Children;
+use crate::analyzer::Analyzer;
 use crate::builtin_functions;
 use crate::builtin_functions::{FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted};
-use crate::masking::mask;
 use crate::masking::mask::quoted;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::masking::{equality_filters, mask};
 use crate::resolve::scope::{ColumnLookup, RangeSource};
-use crate::analyzer::Analyzer;
-use crate::statements::{persisted_reads, guardrails, settings};
-use crate::masking::equality_filters;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::routines::implicit_code::makes_rows;
+use crate::statements::{guardrails, persisted_reads, settings};
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::Children;
 
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
@@ -71,7 +70,9 @@ impl Analyzer<'_> {
             [alias] => self.entry(None, alias),
             _ => None,
         };
-        entry.is_some_and(|entry| !matches!(entry.hit(name), ColumnLookup::None | ColumnLookup::Maybe))
+        entry.is_some_and(|entry| {
+            !matches!(entry.hit(name), ColumnLookup::None | ColumnLookup::Maybe)
+        })
     }
 
     /// Returns true if a type of this name exists, so that `name(value)` is a cast. Base types are
@@ -231,7 +232,9 @@ impl Analyzer<'_> {
             FunctionDisclosure::Work => {
                 self.facts.functions.insert(format!("pg_catalog.{name}"));
             }
-            FunctionDisclosure::Unknown => self.opaque(OpaqueReason::UntrustedFunction(name.to_owned())),
+            FunctionDisclosure::Unknown => {
+                self.opaque(OpaqueReason::UntrustedFunction(name.to_owned()))
+            }
         }
     }
 

@@ -16,15 +16,15 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::implicit_code::{RelationHook, HookEvent};
+use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::lineage::{Derivation, SourceColumn};
 use writ_model::{Catalog, Relation, RelationKind};
 
-use crate::lineage::{self, ViewExpansion};
-use crate::routines::audit_triggers::{TriggerBodyScan, FunctionWriteCache, StoredColumns};
-use crate::resolve::search_path::NameContext;
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::lineage::{self, ViewExpansion};
+use crate::resolve::search_path::NameContext;
+use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
+use crate::syntax_tree::parse;
 
 /// The maximum number of bytes of a trigger body that are analysed.
 pub(crate) const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -87,7 +87,8 @@ fn looked_up(walk: &mut Analyzer<'_>, hook: &RelationHook, found: &mut BTreeSet<
 /// Adds the source columns of a materialized view.
 fn stored(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn>) {
     let Some(definition) = &view.definition else { return };
-    let Some((columns, _)) = lineage::of_definition(definition, catalog, ViewExpansion::Views) else {
+    let Some((columns, _)) = lineage::of_definition(definition, catalog, ViewExpansion::Views)
+    else {
         return;
     };
     for (column, made) in view.columns.iter().zip(columns) {

@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::FunctionBody;
 use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::FunctionBody;
 use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
 
-use crate::syntax_tree::visitor::Visitor;
-use crate::resolve::search_path::{NameContext, schemas_of};
-use crate::resolve::scope::{RangeEntry, QueryLevel, RangeSource};
 use crate::analyzer::Analyzer;
-use crate::{compiled_functions, builtin_functions};
 use crate::masking::mask;
+use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
+use crate::resolve::search_path::{NameContext, schemas_of};
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::Visitor;
+use crate::{builtin_functions, compiled_functions};
 
 /// The maximum depth of nested function calls that is analysed.
 const BODY_DEPTH_MAX: usize = 16;
@@ -402,7 +402,10 @@ fn arguments(function: &Function, body: &FunctionBody) -> QueryLevel {
     let named: Vec<String> = body.arguments.iter().filter(|a| !a.is_empty()).cloned().collect();
     let rows = named.iter().map(|a| RangeEntry { unqualified: false, ..RangeEntry::derived(a) });
     let mut entries: Vec<RangeEntry> = rows.collect();
-    entries.push(RangeEntry { source: RangeSource::Known(named), ..RangeEntry::derived(&function.name) });
+    entries.push(RangeEntry {
+        source: RangeSource::Known(named),
+        ..RangeEntry::derived(&function.name)
+    });
     let entries = entries.into_iter().map(Rc::new).collect();
     QueryLevel { entries, ..QueryLevel::default() }
 }

@@ -7,12 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::{UserDomain, RelationHook, HookEvent, RelationConstraint, UserOperator};
 use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::{
+    HookEvent, RelationConstraint, RelationHook, UserDomain, UserOperator,
+};
 use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::syntax_tree::parse;
 
 /// Functions that build values of a row type from documents.
 const POPULATING: &[&str] = &[

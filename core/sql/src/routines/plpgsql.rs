@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use pg_query::protobuf::Token;
 use serde_json::Value as Json;
 
-use crate::syntax_tree::limits;
 use crate::routines::refcursors;
+use crate::syntax_tree::limits;
 
 /// The maximum number of block-opening keywords in a body. The parser's JSON printer recurses for
 /// each nested block.
@@ -90,7 +90,8 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         Some(names) => {
             let given = |type_name: &str| {
                 let named = names.iter().filter(|name| !name.is_empty());
-                let named: BTreeSet<String> = named.map(|name| crate::masking::mask::quoted(name)).collect();
+                let named: BTreeSet<String> =
+                    named.map(|name| crate::masking::mask::quoted(name)).collect();
                 let typed: Vec<String> = named.iter().map(|n| format!("{n} {type_name}")).collect();
                 typed.join(", ")
             };

@@ -7,12 +7,11 @@ use std::rc::Rc;
 use pg_query::protobuf as pb;
 use writ_model::{Relation, StatementFacts};
 
-use crate::resolve::search_path::NameContext;
-use crate::routines::plpgsql;
-use crate::routines::plpgsql::SqlFragment;
-use crate::resolve::scope::{RangeEntry, QueryLevel, RangeSource};
 use crate::analyzer::Analyzer;
-use crate::routines::function_bodies;
+use crate::resolve::scope::{QueryLevel, RangeEntry, RangeSource};
+use crate::resolve::search_path::NameContext;
+use crate::routines::plpgsql::SqlFragment;
+use crate::routines::{function_bodies, plpgsql};
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
@@ -66,12 +65,19 @@ impl Analyzer<'_> {
         let body = plpgsql::parse(text, arguments)?;
         self.inside(names, false, |below| {
             let is_new = |name: &&String| given.iter().all(|entry| entry.alias != **name);
-            let mut entries: Vec<RangeEntry> =
-                body.variables.iter().filter(is_new).map(|name| RangeEntry::derived(name)).collect();
+            let mut entries: Vec<RangeEntry> = body
+                .variables
+                .iter()
+                .filter(is_new)
+                .map(|name| RangeEntry::derived(name))
+                .collect();
             entries.extend(given.iter().cloned());
             entries.iter_mut().for_each(|entry| entry.unqualified = false);
             let variables = body.variables.iter().cloned().collect();
-            entries.push(RangeEntry { source: RangeSource::Known(variables), ..RangeEntry::derived("") });
+            entries.push(RangeEntry {
+                source: RangeSource::Known(variables),
+                ..RangeEntry::derived("")
+            });
             let entries = entries.into_iter().map(Rc::new).collect();
             below.levels.push(QueryLevel { entries, has_variables: true, ..QueryLevel::default() });
             below.code_words(text);

@@ -5,8 +5,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 use writ_model::catalog::FIRST_USER_OID;
 
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::syntax_tree::parse;
 
 /// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
 /// few thousand for all sessions together.

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::implicit_code::HookEvent;
 use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
 
-use crate::resolve::search_path::NameContext;
 use crate::analyzer::Analyzer;
-use crate::routines::{derived_columns, audit_triggers, plpgsql};
+use crate::resolve::search_path::NameContext;
+use crate::routines::{audit_triggers, derived_columns, plpgsql};
 use crate::syntax_tree::{limits, parse};
 
 /// The most function bodies that are analysed for one statement.
@@ -72,7 +72,11 @@ fn triggers_of(catalog: &Catalog, oid: u32) -> impl Iterator<Item = TriggerCall<
 }
 
 /// Returns `None` if a body does not fit on this stack.
-fn follow<'c>(mut calls: Vec<TriggerCall<'c>>, catalog: &'c Catalog, names: &NameContext) -> Option<WrittenColumns> {
+fn follow<'c>(
+    mut calls: Vec<TriggerCall<'c>>,
+    catalog: &'c Catalog,
+    names: &NameContext,
+) -> Option<WrittenColumns> {
     let (mut writes, mut seen) = (WrittenColumns::new(), BTreeSet::new());
     while let Some(call @ (function, relation, arguments)) = calls.pop() {
         if seen.len() >= BODIES_MAX || !seen.insert((function.oid, relation.oid)) {
@@ -133,9 +137,16 @@ fn writes_by_words(
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
-    let tokens = derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
+    let tokens =
+        derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
     let followed = audit_triggers::FunctionWriteCache::default();
-    let code = audit_triggers::TriggerBodyScan { catalog, own, arguments, tokens: &tokens, followed: &followed };
+    let code = audit_triggers::TriggerBodyScan {
+        catalog,
+        own,
+        arguments,
+        tokens: &tokens,
+        followed: &followed,
+    };
     let columns = code.stored().into_iter().flat_map(|stored| stored.columns);
     let named = columns.filter_map(|at| {
         let relation = catalog.relation_by_oid(at.relation)?;

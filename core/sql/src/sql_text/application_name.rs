@@ -5,10 +5,10 @@ use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::label::{APPLICATION_NAME, LabelText};
 use writ_model::{Catalog, OpaqueReason};
 
-use crate::resolve::overlay::{RelationChangeList, CatalogOverlay};
 use crate::analyzer::Analyzer;
-use crate::{Analysis, NameContext};
+use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
 use crate::syntax_tree::parse;
+use crate::{Analysis, NameContext};
 
 impl Analysis {
     /// Returns true if the query string changes `application_name`.

@@ -137,7 +137,10 @@ fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass)> {
             if text.get(end..end + 2) != Some(b"::") {
                 let value = text.get(at + 1..end - 1)?;
                 let starred = value.contains(&b'*') || value == REDACTED_DATE;
-                return Some((end, if starred { BulkValueClass::Starred } else { BulkValueClass::Text(None) }));
+                return Some((
+                    end,
+                    if starred { BulkValueClass::Starred } else { BulkValueClass::Text(None) },
+                ));
             }
             let cast = word(text, end + 2);
             let known = CASTS.into_iter().find(|known| known.as_bytes() == cast)?;
@@ -208,7 +211,8 @@ mod tests {
         );
         // As do a few of each kind, wherever NULLs are.
         let word = |null: bool| if null { "NULL" } else { "'a''b'" };
-        let mixed = |n: u32| format!("({n}, {}, {})", word(n.is_multiple_of(3)), word(n.is_multiple_of(7)));
+        let mixed =
+            |n: u32| format!("({n}, {}, {})", word(n.is_multiple_of(3)), word(n.is_multiple_of(7)));
         let short = without_repeats(&insert((0..60_000).map(mixed))).expect("shorter");
         assert!(short.contains("(0, NULL, NULL)") && short.len() < 12_000);
     }

@@ -3,15 +3,15 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
 
-use crate::syntax_tree::visitor::Children;
-use crate::statements::write_extent::WriteAction;
+use crate::analyzer::Analyzer;
 use crate::masking::equality_filters::put_back;
+use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::query::alias_of;
-use crate::resolve::scope::{RangeEntry, RangeSource};
-use crate::analyzer::Analyzer;
-use crate::statements::{persisted_reads, on_conflict};
+use crate::statements::write_extent::WriteAction;
+use crate::statements::{on_conflict, persisted_reads};
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::Children;
 
 impl Analyzer<'_> {
     /// Resolves the target of a write to a range entry, without recording a read or a write.
@@ -29,7 +29,9 @@ impl Analyzer<'_> {
                 self.opaque(OpaqueReason::UnknownRelation(what));
                 (None, RangeEntry::derived(name))
             }
-            ResolvedRelation::Temporary | ResolvedRelation::Unknown => (None, RangeEntry::derived(name)),
+            ResolvedRelation::Temporary | ResolvedRelation::Unknown => {
+                (None, RangeEntry::derived(name))
+            }
         }
     }
 

@@ -10,8 +10,8 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{Catalog, StatementFacts};
 
 use crate::resolve::search_path::{NameContext, ResolvedRelation};
-use crate::syntax_tree::parse;
 use crate::statements::utility;
+use crate::syntax_tree::parse;
 
 /// DECLARE … WITH HOLD, as the server's grammar encodes it.
 const CURSOR_OPT_HOLD: i32 = 0x0020;

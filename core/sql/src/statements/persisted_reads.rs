@@ -5,14 +5,13 @@
 //! persisted rows have to be rolled back (E3).
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::facts::{ValueRetention, SessionEffect};
+use writ_model::facts::{SessionEffect, ValueRetention};
 
-use crate::statements::tautologies::clauses;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
-use crate::masking::client_values;
-use crate::masking::equality_filters;
-use crate::syntax_tree::parse;
 use crate::analyzer::Analyzer;
+use crate::masking::{client_values, equality_filters};
+use crate::statements::tautologies::clauses;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 impl Analyzer<'_> {
     /// Records that the statement persists rows that it reads, if `kept` is true.
@@ -88,5 +87,6 @@ pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
 
 /// Returns true if a call leaves row data where it can be read later.
 pub(crate) fn calls(name: &str, arguments: &[Node]) -> bool {
-    crate::builtin_functions::carries_away(name) && !arguments.iter().all(equality_filters::is_fixed)
+    crate::builtin_functions::carries_away(name)
+        && !arguments.iter().all(equality_filters::is_fixed)
 }

@@ -6,16 +6,18 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
-use crate::syntax_tree::visitor::{Children, Visitor};
-use crate::masking::mask::MaskedSource;
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::scope::{RangeEntry, QueryLevel, NAMES_PER_COMPARISON, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST};
-use crate::sql_text::splice::Splice;
 use crate::analyzer::Analyzer;
 use crate::masking::mask;
+use crate::masking::mask::MaskedSource;
 use crate::resolve::output_names;
-use crate::syntax_tree::parse;
+use crate::resolve::scope::{
+    NAMES_PER_COMPARISON, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST,
+};
+use crate::resolve::search_path::ResolvedRelation;
 use crate::routines::special_calls;
+use crate::sql_text::splice::Splice;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor};
 
 pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {
     alias.map_or(("", Vec::new()), |a| (a.aliasname.as_str(), parse::strings(&a.colnames)))
@@ -257,7 +259,8 @@ impl Analyzer<'_> {
         if let Some(alias) = &join.join_using_alias {
             let columns = parse::strings(&join.using_clause);
             let source = RangeSource::Known(columns);
-            let entry = RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
+            let entry =
+                RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
             self.push(entry);
         }
         if let Some(alias) = &join.alias {
@@ -403,7 +406,9 @@ impl Analyzer<'_> {
 
     fn masked_system(&mut self, schema: &str, name: &str) {
         if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
-            self.refuse(format!("{schema}.{name}: its columns are missing from the catalog snapshot"));
+            self.refuse(format!(
+                "{schema}.{name}: its columns are missing from the catalog snapshot"
+            ));
         }
     }
 

@@ -4,10 +4,10 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, StatementKind};
 
-use crate::charset::Charset;
-use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::analyzer::Analyzer;
+use crate::charset::Charset;
 use crate::masking::client_values;
+use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 
 /// The name prefix of the gateway's own settings.
@@ -182,7 +182,9 @@ impl Analyzer<'_> {
                     );
                     match client_values::filled(&text, &[&*name]) {
                         Some(guarded) => *name = guarded,
-                        None => self.refuse("cannot check the setting name that is passed to current_setting"),
+                        None => self.refuse(
+                            "cannot check the setting name that is passed to current_setting",
+                        ),
                     }
                 }
             }

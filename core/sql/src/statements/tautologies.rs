@@ -6,9 +6,9 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
-use crate::syntax_tree::parse;
 use crate::resolve::scope::SYSTEM_COLUMNS;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// The maximum number of OR arms that are compared with each other.
 const ARMS_MAX: usize = 64;

@@ -4,17 +4,17 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::facts::{CursorUse, SessionEffect};
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::statements::dml::all_columns;
-use crate::syntax_tree::visitor::{Children, Visitor};
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::scope::RangeEntry;
 use crate::analyzer::Analyzer;
 use crate::masking::mask;
+use crate::resolve::scope::RangeEntry;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
     /// Analyses one statement.
@@ -261,7 +261,9 @@ impl Analyzer<'_> {
         let (mut next, mut emptied) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
             next.extend(catalog.children(oid));
-            let foreign = |key: &&RelationConstraint| key.kind == RelationConstraintKind::Foreign && key.referenced == oid;
+            let foreign = |key: &&RelationConstraint| {
+                key.kind == RelationConstraintKind::Foreign && key.referenced == oid
+            };
             for key in catalog.keys(oid).filter(foreign) {
                 if emptied.insert(key.relation)
                     && let Some(referring) = catalog.relation_by_oid(key.relation)

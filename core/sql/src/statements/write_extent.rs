@@ -8,21 +8,21 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::WriteExtent;
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Relation, RelationKind};
 
-use crate::statements::tautologies;
-use crate::statements::tautologies::WriteTarget;
-use crate::statements::dml::assigned;
-use crate::syntax_tree::visitor::{Visitor, descend};
-use crate::resolve::search_path::ResolvedRelation;
-use crate::resolve::overlay::{RowOrigin, CatalogOverlay};
-use crate::syntax_tree::parse;
-use crate::resolve::scope::{RangeEntry, ColumnLookup, family};
 use crate::analyzer::Analyzer;
 use crate::masking::{client_values, equality_filters};
+use crate::resolve::overlay::{CatalogOverlay, RowOrigin};
+use crate::resolve::scope::{ColumnLookup, RangeEntry, family};
+use crate::resolve::search_path::ResolvedRelation;
+use crate::statements::dml::assigned;
+use crate::statements::tautologies;
+use crate::statements::tautologies::WriteTarget;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The maximum number of rows that a bounded write selects. It must not exceed what the default
 /// policy pack lets anyone change without review.
@@ -271,7 +271,8 @@ impl Analyzer<'_> {
         let is_one = |column: &Node| {
             let Some(NodeEnum::ResTarget(column)) = &column.node else { return false };
             let Some(value) = column.val.as_deref() else { return false };
-            let mut calls = SetReturningFinder { catalog: self.catalog, columns: None, may_be_many: false };
+            let mut calls =
+                SetReturningFinder { catalog: self.catalog, columns: None, may_be_many: false };
             calls.node(&mut value.clone());
             matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_be_many
         };
@@ -282,7 +283,8 @@ impl Analyzer<'_> {
     /// set-returning function may multiply them.
     fn listed(&self, select: &pb::SelectStmt) -> Option<usize> {
         let is_one = |part: &Node, columns: Option<&[String]>| {
-            let mut calls = SetReturningFinder { catalog: self.catalog, columns, may_be_many: false };
+            let mut calls =
+                SetReturningFinder { catalog: self.catalog, columns, may_be_many: false };
             calls.node(&mut part.clone());
             !calls.may_be_many
         };
@@ -348,7 +350,8 @@ impl Analyzer<'_> {
         }
         match self.made(schema, name) {
             Some(made) => {
-                let is_new = matches!(found, ResolvedRelation::Temporary | ResolvedRelation::Unknown);
+                let is_new =
+                    matches!(found, ResolvedRelation::Temporary | ResolvedRelation::Unknown);
                 is_new && made.content == RowOrigin::Own && !made.hooked
             }
             None => found == ResolvedRelation::Temporary && !self.names.temp_active.contains(name),
@@ -369,7 +372,8 @@ impl Analyzer<'_> {
         if self.catalog.has_changes() || self.definitions_changed {
             return false;
         }
-        BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }.are_few(condition)
+        BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }
+            .are_few(condition)
     }
 }
 
@@ -484,7 +488,9 @@ impl BoundedWriteCheck<'_> {
         if alone && pinned.iter().any(placed) {
             return true;
         }
-        let is_key = |key: &RelationConstraint| key.kind == RelationConstraintKind::Primary && key.relation == oid;
+        let is_key = |key: &RelationConstraint| {
+            key.kind == RelationConstraintKind::Primary && key.relation == oid
+        };
         (alone || self.relation.kind == RelationKind::PartitionedTable)
             && self
                 .catalog
@@ -528,13 +534,17 @@ impl BoundedWriteCheck<'_> {
             _ => return None,
         };
         match self.entry.hit(name) {
-            ColumnLookup::System(name) if name == "ctid" => {
-                values.iter().all(equality_filters::is_fixed).then_some(ColumnRestriction::Place(values.len()))
-            }
+            ColumnLookup::System(name) if name == "ctid" => values
+                .iter()
+                .all(equality_filters::is_fixed)
+                .then_some(ColumnRestriction::Place(values.len())),
             ColumnLookup::Column(real) => {
                 let column = self.relation.column(&real)?;
                 let exact = |value: &Node| equality_filters::is_exact(&column.type_name, value);
-                values.iter().all(exact).then_some(ColumnRestriction::Column(column.number, values.len()))
+                values
+                    .iter()
+                    .all(exact)
+                    .then_some(ColumnRestriction::Column(column.number, values.len()))
             }
             _ => None,
         }

@@ -152,15 +152,20 @@ impl LimitScanner<'_> {
     fn separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
         self.at += 1;
         let NestingGroup { set_operators, tokens, inner, earlier } = self.group;
-        self.group =
-            NestingGroup { set_operators, earlier: earlier.max(tokens + inner), ..NestingGroup::default() };
+        self.group = NestingGroup {
+            set_operators,
+            earlier: earlier.max(tokens + inner),
+            ..NestingGroup::default()
+        };
         if byte == b';' {
             if self.around.is_empty() {
                 self.group = NestingGroup::default();
             }
             self.statements += 1;
             if self.statements > STATEMENTS_MAX {
-                return limit(format!("the query string has more than {STATEMENTS_MAX} statements"));
+                return limit(format!(
+                    "the query string has more than {STATEMENTS_MAX} statements"
+                ));
             }
         }
         Ok(())

@@ -3,8 +3,8 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
-use crate::syntax_tree::visitor::ClearLocations;
 use crate::syntax_tree::limits;
+use crate::syntax_tree::visitor::ClearLocations;
 
 /// The stack size of the thread that parses deeply nested SQL, in bytes. Only pages that are
 /// touched use memory.
@@ -39,7 +39,8 @@ pub(crate) fn with_stack<T: Send>(
     {
         return Ok(done);
     }
-    on_large_stack(&work)??.ok_or_else(|| OpaqueReason::Limit("the statement is nested too deeply".into()))
+    on_large_stack(&work)??
+        .ok_or_else(|| OpaqueReason::Limit("the statement is nested too deeply".into()))
 }
 
 /// Runs `work` on a stack that is large enough for any input within the limits.
@@ -48,7 +49,11 @@ pub(crate) fn on_large_stack<T: Send>(work: impl Fn() -> T + Sync) -> Result<T, 
         std::thread::Builder::new()
             .stack_size(DEEP_STACK_BYTES)
             .spawn_scoped(scope, &work)
-            .map_err(|e| OpaqueReason::Limit(format!("could not start a thread to analyse a deeply nested statement: {e}")))?
+            .map_err(|e| {
+                OpaqueReason::Limit(format!(
+                    "could not start a thread to analyse a deeply nested statement: {e}"
+                ))
+            })?
             .join()
             .map_err(|_| OpaqueReason::Limit("could not analyse a deeply nested statement".into()))
     })
@@ -79,12 +84,13 @@ pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
     let failed = |why: String| OpaqueReason::Rewrite(why);
     let text = writ_sql_tree::print(&tree).map_err(|why| match why.as_str() {
         // Both say that the printer's stack is used up.
-        "could not parse protobuf" | "stack depth limit exceeded" => {
-            failed("the statement has too long a chain of operators, joins or unions; split it".into())
-        }
+        "could not parse protobuf" | "stack depth limit exceeded" => failed(
+            "the statement has too long a chain of operators, joins or unions; split it".into(),
+        ),
         _ => failed(format!("the statement cannot be printed: {why}")),
     })?;
-    let again = parse(&text).map_err(|e| failed(format!("the rewritten SQL does not parse: {}", e.detail())))?;
+    let again = parse(&text)
+        .map_err(|e| failed(format!("the rewritten SQL does not parse: {}", e.detail())))?;
     if same_statements(tree, again) {
         Ok(text)
     } else {

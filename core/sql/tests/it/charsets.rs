@@ -2,7 +2,6 @@
 //! mean the same in every encoding.
 
 use writ_sql::{Charset, in_ascii};
-
 use writ_testkit::PostgresServer;
 
 /// The supported single-byte encodings. `DOUBLE` lists the multibyte ones.

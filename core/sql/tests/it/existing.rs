@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_model::StatementKind as Kind;
-use writ_model::implicit_code::{ImplicitCode, FunctionBody};
+use writ_model::implicit_code::{FunctionBody, ImplicitCode};
 use writ_sql::{DefaultSearchPath, NameContext, analyze};
 
 use crate::shop::{analysis, catalog};

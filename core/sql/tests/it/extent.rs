@@ -1,7 +1,9 @@
 //! Tests of which writes can be proven to affect few rows.
 
-use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationConstraint, RelationConstraintKind, UserOperator};
 use writ_model::facts::WriteExtent;
+use writ_model::implicit_code::{
+    FunctionBody, ImplicitCode, RelationConstraint, RelationConstraintKind, UserOperator,
+};
 use writ_model::{Catalog, StatementFacts};
 use writ_sql::{NameContext, analyze};
 
@@ -190,7 +192,8 @@ fn rows_that_foreign_keys_change_along_count_too() {
     };
     let below = |along| RelationConstraint { referenced: 20_004, ..to_orders(20_010, 1, along) };
     let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
-        let behind = ImplicitCode { keys: [behind().keys, keys].concat(), ..ImplicitCode::default() };
+        let behind =
+            ImplicitCode { keys: [behind().keys, keys].concat(), ..ImplicitCode::default() };
         facts_in(&shop::catalog().with_behind(behind), text)
     };
     let delete = "DELETE FROM orders WHERE id = 1";

@@ -1,7 +1,7 @@
 //! Tests of the facts that guardrails use: cursors, uncounted writes, escapes from read-only mode,
 //! and the schemas of new objects.
 
-use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
+use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
 use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
@@ -100,7 +100,10 @@ fn what_is_read_and_kept_is_said() {
             ValueRetention::Kept,
         ),
         ("UPDATE orders SET note = note || 'x' WHERE id = 1", ValueRetention::No),
-        ("UPDATE orders SET note = 'x' FROM customers c WHERE c.id = orders.id", ValueRetention::No),
+        (
+            "UPDATE orders SET note = 'x' FROM customers c WHERE c.id = orders.id",
+            ValueRetention::No,
+        ),
         (
             "INSERT INTO orders (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET note = excluded.note",
             ValueRetention::No,
@@ -114,13 +117,22 @@ fn what_is_read_and_kept_is_said() {
         ),
         ("INSERT INTO orders (id) TABLE plain", ValueRetention::Kept),
         ("UPDATE orders SET note = id::text WHERE id = 1", ValueRetention::Kept),
-        ("UPDATE orders SET note = c.note FROM customers c WHERE c.id = orders.id", ValueRetention::Kept),
-        ("UPDATE orders SET (note, id) = (SELECT name, id FROM customers LIMIT 1)", ValueRetention::Kept),
+        (
+            "UPDATE orders SET note = c.note FROM customers c WHERE c.id = orders.id",
+            ValueRetention::Kept,
+        ),
+        (
+            "UPDATE orders SET (note, id) = (SELECT name, id FROM customers LIMIT 1)",
+            ValueRetention::Kept,
+        ),
         (
             "MERGE INTO orders o USING customers c ON c.id = o.id WHEN MATCHED THEN UPDATE SET note = c.name",
             ValueRetention::Kept,
         ),
-        ("WITH d AS (INSERT INTO plain SELECT id FROM orders RETURNING id) SELECT 1", ValueRetention::Kept),
+        (
+            "WITH d AS (INSERT INTO plain SELECT id FROM orders RETURNING id) SELECT 1",
+            ValueRetention::Kept,
+        ),
         ("CREATE TABLE t AS SELECT * FROM orders", ValueRetention::Kept),
         ("SELECT * INTO TEMP t FROM orders", ValueRetention::Kept),
         ("DECLARE c CURSOR FOR SELECT * FROM orders", ValueRetention::Kept),

@@ -3,9 +3,9 @@
 use writ_model::ColumnMasks;
 use writ_model::mask::ColumnMask;
 use writ_sql::{MASKS_AS_DATA, NameContext, Rewrite, analyze};
+use writ_testkit::PostgresServer;
 
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
-use writ_testkit::PostgresServer;
 
 #[test]
 fn what_any_kind_shows_changes_nothing_when_it_comes_back() {
@@ -247,7 +247,10 @@ fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
         "INSERT INTO people (id, name) VALUES (1, 'x') ON CONFLICT (id) DO UPDATE SET tier = people.name",
     ] {
         let out = run(&server, text);
-        assert!(out.contains("reads masked columns of the table that it modifies"), "{text}: {out}");
+        assert!(
+            out.contains("reads masked columns of the table that it modifies"),
+            "{text}: {out}"
+        );
     }
 }
 

@@ -4,7 +4,6 @@
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks};
 use writ_sql::{MASK_KEY_SETTINGS, NameContext, Rewrite, analyze};
-
 use writ_testkit::PostgresServer;
 
 /// Each column, its type, and values that a careless mask expression would fail on or reveal.

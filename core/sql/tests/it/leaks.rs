@@ -1,8 +1,9 @@
 //! Attempts to read a masked value. None may be forwarded unchanged.
 
-use crate::shop::{catalog, outcome};
 use writ_model::StatementKind;
 use writ_sql::{NameContext, analyze};
+
+use crate::shop::{catalog, outcome};
 
 /// Statements that read a masked column of `public.customers`.
 pub(crate) const LEAKS: &[&str] = &[
@@ -322,7 +323,10 @@ fn names_mean_what_the_session_makes_them_mean() {
 
 #[test]
 fn dropping_what_is_temporary_is_no_destruction() {
-    let names = NameContext { temp_relations: vec!["t".to_owned(), "u".to_owned()], ..NameContext::default() };
+    let names = NameContext {
+        temp_relations: vec!["t".to_owned(), "u".to_owned()],
+        ..NameContext::default()
+    };
     for (text, kind) in [
         ("DROP TABLE t", StatementKind::Discard),
         ("DROP TABLE IF EXISTS t, pg_temp.u", StatementKind::Discard),

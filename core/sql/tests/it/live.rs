@@ -5,10 +5,10 @@
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, Rewrite, SystemColumn, analyze, sensitive_system_columns};
+use writ_testkit::PostgresServer;
 
 use crate::generate::Generator;
 use crate::leaks::LEAKS;
-use writ_testkit::PostgresServer;
 use crate::shop::masks;
 use crate::variants::spellings;
 

@@ -2,8 +2,8 @@
 
 use writ_model::ColumnMasks;
 use writ_sql::{NameContext, Rewrite, analyze};
-
 use writ_testkit::PostgresServer;
+
 use crate::shop::analysis;
 
 const PLAIN: &[&str] = &[

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use writ_model::StatementFacts;
-use writ_sql::{NameContext, Rewrite, SHAPED_TEXT_BYTES_MAX, StatementShape, ShapeTemplate};
+use writ_sql::{NameContext, Rewrite, SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 
 use crate::shop::{analysis, catalog, masks};
 
@@ -135,11 +135,11 @@ fn integers_with_a_meaning_of_their_own_are_no_operands() {
 
 #[test]
 fn a_rewrite_is_shared_between_literals() {
-    let rewrite = |text: &str| match analysis(text).rewrite(&catalog(), &NameContext::default(), &masks())
-    {
-        Ok(Rewrite::Text(sql)) => sql,
-        other => panic!("{text}: {other:?}"),
-    };
+    let rewrite =
+        |text: &str| match analysis(text).rewrite(&catalog(), &NameContext::default(), &masks()) {
+            Ok(Rewrite::Text(sql)) => sql,
+            other => panic!("{text}: {other:?}"),
+        };
     let first = "SELECT ssn FROM customers WHERE id = 1 AND ssn <> 'a' LIMIT 3";
     let template =
         ShapeTemplate::new(first, Some(&rewrite(first)), false, |text| Some(Some(rewrite(text))));

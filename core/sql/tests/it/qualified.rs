@@ -27,8 +27,10 @@ fn path(path: &[&str], missing: &[&str]) -> NameContext {
 
 #[test]
 fn temporary_relations_are_asked_for_as_such() {
-    let names =
-        NameContext { temp_relations: vec!["mine".into(), "customers".into()], ..NameContext::default() };
+    let names = NameContext {
+        temp_relations: vec!["mine".into(), "customers".into()],
+        ..NameContext::default()
+    };
     for (text, expected) in [
         ("SELECT * FROM mine", r#"SELECT * FROM "pg_temp".mine"#),
         ("SELECT ssn FROM customers", r#"SELECT ssn FROM "pg_temp".customers"#),

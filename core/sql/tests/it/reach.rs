@@ -1,8 +1,11 @@
 //! Tests of the objects that a statement's names can refer to. The set must include everything that
 //! an approval depends on, and nothing unrelated.
 
-use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator};
 use writ_model::catalog::Volatility;
+use writ_model::implicit_code::{
+    FunctionBody, HookEvent, ImplicitCode, RelationConstraint, RelationConstraintKind,
+    RelationHook, UserOperator,
+};
 use writ_model::{Catalog, Column, Function, Relation, RelationKind};
 use writ_sql::{NameContext, analyze, named_relations, reached};
 

@@ -184,7 +184,8 @@ fn what_is_masked_stays_masked_after_a_change_of_its_table() {
 
 #[test]
 fn a_dropped_temporary_table_uncovers_what_is_masked() {
-    let names = NameContext { temp_relations: vec!["customers".to_owned()], ..NameContext::default() };
+    let names =
+        NameContext { temp_relations: vec!["customers".to_owned()], ..NameContext::default() };
     assert_eq!(outcome("SELECT ssn FROM customers", &names), "unchanged", "the control");
     let outcome = outcome("DROP TABLE customers; SELECT ssn FROM customers", &names);
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
@@ -268,10 +269,13 @@ fn many_changes_are_bounded() {
 
 #[test]
 fn a_temporary_name_may_go_with_another() {
-    let mut names =
-        NameContext { temp_relations: vec!["b".into(), "customers".into()], ..NameContext::default() };
-    let known =
-        |text: &str, names: &NameContext| analyze(text, &catalog(), names).facts().opaque.is_empty();
+    let mut names = NameContext {
+        temp_relations: vec!["b".into(), "customers".into()],
+        ..NameContext::default()
+    };
+    let known = |text: &str, names: &NameContext| {
+        analyze(text, &catalog(), names).facts().opaque.is_empty()
+    };
     for first in ["DROP TABLE b", "ALTER TABLE b DROP COLUMN id", "DROP SEQUENCE s"] {
         // A sequence of the name that belonged to the table is gone with it.
         assert!(!known(&format!("{first}; SELECT ssn FROM customers"), &names), "{first}");

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason};
 use writ_sql::{NameContext, Rewrite, analyze, hide_work, unclassified};
-
 use writ_testkit::PostgresServer;
+
 use crate::shop::{catalog, masks};
 
 /// Lists the built-in functions that a query can call. Functions with internal argument or result
@@ -120,7 +120,11 @@ fn an_attribute_that_is_a_function_is_judged_as_one() {
 }
 
 fn sent(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
-    match analyze(text, catalog, &NameContext::default()).rewrite(catalog, &NameContext::default(), masks) {
+    match analyze(text, catalog, &NameContext::default()).rewrite(
+        catalog,
+        &NameContext::default(),
+        masks,
+    ) {
         Ok(Rewrite::Text(text)) => text,
         Ok(Rewrite::Unchanged) => "unchanged".to_owned(),
         Err(reason) => format!("refused {}", reason.detail()),

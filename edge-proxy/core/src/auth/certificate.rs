@@ -111,7 +111,10 @@ mod tests {
             assert_eq!(who(&["https://x", "writ://principal/service:batch"]), Ok(batch));
             let two = ["writ://principal/service:batch", "writ://principal/user:dana"];
             assert_eq!(who(&two), Err(CertificateNameError::Several));
-            assert_eq!(who(&["writ://principal/batch"]), Err(CertificateNameError::NoId("batch".into())));
+            assert_eq!(
+                who(&["writ://principal/batch"]),
+                Err(CertificateNameError::NoId("batch".into()))
+            );
             assert_eq!(who(&["writ://principal/"]), Err(CertificateNameError::NoId(String::new())));
         }
     }

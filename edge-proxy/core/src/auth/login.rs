@@ -4,12 +4,11 @@
 //! which principals exist or have a password.
 
 use bytes::{BufMut, BytesMut};
-use writ_model::PrincipalKind;
-use writ_model::sqlstate;
+use writ_model::{PrincipalKind, sqlstate};
 
-use crate::wire::frame::{take_array, take_cstr};
 use crate::auth::oauthbearer::OAUTHBEARER;
 use crate::auth::scram::{ChannelBindingData, SCRAM, SCRAM_PLUS};
+use crate::wire::frame::{take_array, take_cstr};
 use crate::wire::write::{DiagnosticMessage, framed};
 
 /// AuthenticationCleartextPassword.
@@ -172,14 +171,24 @@ mod tests {
             ("other:dana", &bound, AuthenticationRequest::Token, AuthenticationRequest::Token),
             ("servicebatch", &bound, AuthenticationRequest::Token, AuthenticationRequest::Token),
             ("user:dana", &bound, AuthenticationRequest::Token, sasl(&[OAUTHBEARER])),
-            ("agent:copilot", &ChannelBindingData::Unbound, AuthenticationRequest::Token, sasl(&[OAUTHBEARER])),
+            (
+                "agent:copilot",
+                &ChannelBindingData::Unbound,
+                AuthenticationRequest::Token,
+                sasl(&[OAUTHBEARER]),
+            ),
             (
                 "service:batch",
                 &bound,
                 sasl(&[SCRAM_PLUS, SCRAM]),
                 sasl(&[SCRAM_PLUS, SCRAM, OAUTHBEARER]),
             ),
-            ("service:batch", &ChannelBindingData::Unbound, sasl(&[SCRAM]), sasl(&[SCRAM, OAUTHBEARER])),
+            (
+                "service:batch",
+                &ChannelBindingData::Unbound,
+                sasl(&[SCRAM]),
+                sasl(&[SCRAM, OAUTHBEARER]),
+            ),
             (
                 "service:no such one",
                 &bound,

@@ -4,9 +4,8 @@
 //! replies with the issuer's address, the client acknowledges it, and the exchange fails.
 
 use serde_json::json;
-use writ_model::Secret;
 use writ_model::login::OauthIssuer;
-use writ_model::sqlstate;
+use writ_model::{Secret, sqlstate};
 
 use crate::wire::write::DiagnosticMessage;
 
@@ -25,7 +24,8 @@ const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 /// Parses the client's first message and returns its token. `None` means that the client has no
 /// token and asks for the issuer.
 pub fn first(message: &[u8]) -> Result<Option<Secret<String>>, DiagnosticMessage> {
-    let text = std::str::from_utf8(message).map_err(|_| malformed("The message is not valid UTF-8."))?;
+    let text =
+        std::str::from_utf8(message).map_err(|_| malformed("The message is not valid UTF-8."))?;
     let mut parts = text.split(SEPARATOR);
     header(parts.next().unwrap_or_default())?;
     // The message ends with two separators, so the last two parts are empty.

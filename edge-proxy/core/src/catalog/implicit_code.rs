@@ -5,7 +5,10 @@
 //! records those in `pg_depend`, which omits only built-in functions.
 
 use serde::Deserialize;
-use writ_model::implicit_code::{ImplicitCode, UserCast, ColumnDependency, UserDomain, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator, DefinitionVersions};
+use writ_model::implicit_code::{
+    ColumnDependency, DefinitionVersions, FunctionBody, HookEvent, ImplicitCode,
+    RelationConstraint, RelationConstraintKind, RelationHook, UserCast, UserDomain, UserOperator,
+};
 
 use super::CatalogError;
 
@@ -210,7 +213,16 @@ fn key(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
         "d" => RelationConstraintKind::DefaultPartition,
         _ => return Err(CatalogError::Letter { what: "constraint", letter: kind }),
     };
-    Ok(RelationConstraint { relation, name, kind, columns, referenced, referenced_columns, acts, along })
+    Ok(RelationConstraint {
+        relation,
+        name,
+        kind,
+        columns,
+        referenced,
+        referenced_columns,
+        acts,
+        along,
+    })
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use std::sync::LazyLock;
 
 use serde::Deserialize;
 use writ_model::Relation;
-use writ_model::implicit_code::{ImplicitCode, DefinitionVersions};
 use writ_model::catalog::Catalog;
+use writ_model::implicit_code::{DefinitionVersions, ImplicitCode};
 
 use super::{CATALOG_QUERY, CatalogError, json_error};
 
@@ -213,8 +213,10 @@ mod tests {
     #[test]
     fn what_was_left_out_is_closed() {
         let mut catalog = parse_catalog(&json("(", "700:1")).expect("readable");
-        let names =
-            writ_sql::NameContext { search_path: vec!["public".into()], ..writ_sql::NameContext::default() };
+        let names = writ_sql::NameContext {
+            search_path: vec!["public".into()],
+            ..writ_sql::NameContext::default()
+        };
         let is_opaque = |catalog: &Catalog| {
             !writ_sql::analyze("SELECT * FROM mails", catalog, &names).facts().opaque.is_empty()
         };

@@ -13,7 +13,10 @@ use writ_model::catalog::{Catalog, Column, Function, Relation, RelationKind, Vol
 mod implicit_code;
 mod locked_definitions;
 
-pub use locked_definitions::{DefinitionOids, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG_QUERY, catalog_query_without, parse_definitions};
+pub use locked_definitions::{
+    DefinitionOids, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG_QUERY, catalog_query_without,
+    parse_definitions,
+};
 
 /// Returns one row with one text column: the JSON input of [`parse_catalog`].
 ///
@@ -25,8 +28,7 @@ pub use locked_definitions::{DefinitionOids, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG
 ///
 /// Printing a definition blocks on other sessions' locks. [`catalog_query_without`] omits the
 /// definitions that would block.
-pub const CATALOG_QUERY: &str =
-    concat!(include_str!("relations.sql"), include_str!("behind.sql"));
+pub const CATALOG_QUERY: &str = concat!(include_str!("relations.sql"), include_str!("behind.sql"));
 
 /// Applies the settings that [`CATALOG_QUERY`] needs, inside a client's transaction. Saves the
 /// client's values for [`PRINT_AS_BEFORE`].
@@ -229,9 +231,7 @@ pub enum CatalogError {
     )]
     Json(String),
     /// An unknown code, such as a `relkind` or `provolatile` added by a newer PostgreSQL.
-    #[error(
-        "unknown {what} `{letter}` in the database's catalog; upgrade the edge"
-    )]
+    #[error("unknown {what} `{letter}` in the database's catalog; upgrade the edge")]
     Letter {
         /// The attribute that the code describes.
         what: &'static str,
@@ -247,9 +247,7 @@ pub enum CatalogError {
         found: usize,
     },
     /// A column is NULL or is not hex-encoded UTF-8.
-    #[error(
-        "column {column} of the name resolution query is NULL or malformed; upgrade the edge"
-    )]
+    #[error("column {column} of the name resolution query is NULL or malformed; upgrade the edge")]
     Text {
         /// The column number, starting at 1.
         column: usize,

@@ -189,7 +189,9 @@ mod tests {
 
     #[test]
     fn only_the_call_alone_is_a_request() {
-        assert!(HardeningCall::read("SELECT * FROM writ.hardening_check('shop_restricted')").is_some());
+        assert!(
+            HardeningCall::read("SELECT * FROM writ.hardening_check('shop_restricted')").is_some()
+        );
         for text in [
             "SELECT * FROM writ.hardening_check('a'), customers WHERE ('a')",
             "SELECT * FROM writ.hardening_check('a''; DROP TABLE orders; --')",

@@ -49,7 +49,8 @@ pub(super) fn hstore(text: &str, start: usize) -> Option<DocumentNode> {
         }
         cursor.space();
     }
-    (!pairs.is_empty()).then_some(DocumentNode { range: start..end, value: DocumentValue::Object(pairs) })
+    (!pairs.is_empty())
+        .then_some(DocumentNode { range: start..end, value: DocumentValue::Object(pairs) })
 }
 
 struct DocumentParser<'a> {
@@ -97,8 +98,11 @@ impl DocumentParser<'_> {
             return None;
         }
         let start = self.at;
-        let value =
-            if self.takes(b"NULL") { DocumentValue::Null } else { self.text().map(|_| DocumentValue::Text)? };
+        let value = if self.takes(b"NULL") {
+            DocumentValue::Null
+        } else {
+            self.text().map(|_| DocumentValue::Text)?
+        };
         Some((name, DocumentNode { range: start..self.at, value }))
     }
 

@@ -7,19 +7,19 @@
 //! detector recognizes. Ids, short words and plain prose are kept. Like result screening
 //! ([`crate::screen`]), this is best effort and not a guarantee.
 
-mod similar_values;
+mod documents;
 mod encoded;
 mod pairs;
 mod rows;
-mod documents;
+mod similar_values;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use documents::DocumentNode;
 use writ_model::ColumnMasks;
 
 use crate::screen::ValueDetector;
-use documents::DocumentNode;
 
 /// The replacement for a redacted value.
 pub const MARKER: &str = "***";
@@ -243,8 +243,9 @@ impl MessageRedactor<'_> {
     /// Redacts one node of a document. With `all`, every value in the node is redacted.
     fn node(self, text: &str, node: &DocumentNode, all: bool, places: &mut RangeReplacements) {
         let raw = text.get(node.range.clone()).unwrap_or_default();
-        let replaced =
-            |places: &mut RangeReplacements| places.push((node.range.clone(), format!("\"{MARKER}\"")));
+        let replaced = |places: &mut RangeReplacements| {
+            places.push((node.range.clone(), format!("\"{MARKER}\"")))
+        };
         match &node.value {
             documents::DocumentValue::Null => {}
             _ if all && node.is_scalar() => replaced(places),

@@ -12,12 +12,12 @@ use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
 use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
-use writ_sql::{NameContext, CatalogDependencies, named_relations, reached};
+use writ_sql::{CatalogDependencies, NameContext, named_relations, reached};
 
 use super::{PolicyGate, estimable};
+use crate::gate::{CatalogView, StatementDecision};
 use crate::pre_approval;
-use crate::pre_approval::{ApprovedChange, DependencyDigests, DependencyAspect};
-use crate::gate::{StatementDecision, CatalogView};
+use crate::pre_approval::{ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const LOCKED_AT_ONCE_MAX: usize = 100;
@@ -44,7 +44,11 @@ impl PolicyGate {
     }
 
     /// See [`crate::Gate::footing`].
-    pub(super) fn footing_of(&self, rulings: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
+    pub(super) fn footing_of(
+        &self,
+        rulings: &[&StatementDecision],
+        seen: CatalogView,
+    ) -> DependencyDigests {
         let mut facts = StatementFacts::default();
         for of_one in rulings.iter().map(|ruling| &ruling.facts) {
             facts.reads.extend(of_one.reads.iter().cloned());
@@ -209,7 +213,12 @@ impl BasisInputs<'_> {
         self.describe(&reached, &mut |sort, thing, name, part| parts.add(sort, thing, name, part));
         let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
         let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
-        parts.add(DependencyAspect::Lookup, &"path", "", &(role, path.collect::<Vec<_>>(), missing));
+        parts.add(
+            DependencyAspect::Lookup,
+            &"path",
+            "",
+            &(role, path.collect::<Vec<_>>(), missing),
+        );
         // A temporary relation shadows all others with its name.
         let is_named = |name: &&String| texts.iter().any(|text| text.contains(name.as_str()));
         for name in temp_relations.iter().filter(is_named) {
@@ -233,7 +242,9 @@ impl BasisInputs<'_> {
             if !defaults.is_empty() {
                 tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
             }
-            self.catalog.hooks(*oid).for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
+            self.catalog
+                .hooks(*oid)
+                .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
             let own = self.catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
             for key in own {
                 // Exclude the row count, which comes from statistics.
@@ -243,11 +254,18 @@ impl BasisInputs<'_> {
         }
         for (oid, function) in functions {
             let version = behind.versions.functions.get(oid);
-            tell(DependencyAspect::Code, &oid, &function.name, &(function, self.catalog.body(*oid), version));
+            tell(
+                DependencyAspect::Code,
+                &oid,
+                &function.name,
+                &(function, self.catalog.body(*oid), version),
+            );
         }
         operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));
         casts.iter().for_each(|cast| tell(DependencyAspect::Code, cast, "", cast));
-        domains.iter().for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
+        domains
+            .iter()
+            .for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
     }
 
     fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut BasisDigestBuilder) {
@@ -290,7 +308,12 @@ fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVis
         row_estimate: _,
     } = relation;
     tell(DependencyAspect::Identity, thing, name, &(oid, schema, name, kind, owner));
-    tell(DependencyAspect::Shape, thing, name, &(oid, columns, parents, has_triggers, row_security));
+    tell(
+        DependencyAspect::Shape,
+        thing,
+        name,
+        &(oid, columns, parents, has_triggers, row_security),
+    );
     if definition.is_some() {
         tell(DependencyAspect::Code, thing, name, &(oid, definition));
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use writ_model::{Budget, Limits, PrincipalId, Timestamp};
 
-use crate::gate::{LeakBudgetBalance, RemainingBudgets, BudgetBalance};
-use crate::usage_ledger::{UsageAccount, BITS_PER_HOUR_MAX};
+use crate::gate::{BudgetBalance, LeakBudgetBalance, RemainingBudgets};
+use crate::usage_ledger::{BITS_PER_HOUR_MAX, UsageAccount};
 
 type ChainAccounts = [(PrincipalId, Arc<UsageAccount>)];
 
@@ -14,13 +14,18 @@ fn account<'a>(accounts: &'a ChainAccounts, principal: &PrincipalId) -> Option<&
 }
 
 /// Returns the smallest row balance and the smallest byte balance among these budgets.
-pub(super) fn left(accounts: &ChainAccounts, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
+pub(super) fn left(
+    accounts: &ChainAccounts,
+    budgets: &[Budget],
+    now: Timestamp,
+) -> RemainingBudgets {
     let mut left = RemainingBudgets::default();
     for budget in budgets {
         let known = account(accounts, &budget.principal);
         let used = known.map(|account| account.of_budget(budget, now)).unwrap_or_default();
         let rest = |max: Option<u64>, used: u64, before: Option<BudgetBalance>| {
-            let own = max.map(|max| BudgetBalance { left: max.saturating_sub(used), span: budget.span });
+            let own =
+                max.map(|max| BudgetBalance { left: max.saturating_sub(used), span: budget.span });
             own.into_iter().chain(before).min_by_key(|rest| rest.left)
         };
         left.rows = rest(budget.rows_max, used.rows, left.rows);
@@ -47,11 +52,19 @@ pub(super) fn charge(
 }
 
 /// Returns the smallest balance in the chain of bits that rolled-back changes may leak.
-pub(super) fn bits_left(accounts: &ChainAccounts, limits: &Limits, now: Timestamp) -> Option<LeakBudgetBalance> {
+pub(super) fn bits_left(
+    accounts: &ChainAccounts,
+    limits: &Limits,
+    now: Timestamp,
+) -> Option<LeakBudgetBalance> {
     let of_account = |(id, account): &(PrincipalId, Arc<UsageAccount>)| {
         let said = limits.bits.iter().find(|limit| limit.principal == *id);
         let max = said.map_or(BITS_PER_HOUR_MAX, |limit| limit.bits_max);
-        LeakBudgetBalance { principal: id.clone(), max, left: max.saturating_sub(account.bits(now)) }
+        LeakBudgetBalance {
+            principal: id.clone(),
+            max,
+            left: max.saturating_sub(account.bits(now)),
+        }
     };
     accounts.iter().map(of_account).min_by_key(|bits| bits.left)
 }

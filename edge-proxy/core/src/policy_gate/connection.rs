@@ -11,10 +11,9 @@ use writ_model::label::LabelText;
 use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
 use writ_sql::DefaultSearchPath;
 
-use crate::gate::{Gate, SessionNames};
-
 use super::state::{DatabaseState, ScopeKey};
 use super::{OwnSessionPredicate, PolicyGate};
+use crate::gate::{Gate, SessionNames};
 
 /// Checks that the principal may connect. Returns the actor and the session's limits, or the
 /// denial.

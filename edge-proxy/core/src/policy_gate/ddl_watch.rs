@@ -4,14 +4,16 @@ use writ_model::DurationMs;
 use writ_model::catalog::FIRST_USER_OID;
 
 use super::PolicyGate;
+use crate::gate::{CatalogFreshness, DdlWatch};
 use crate::wire::frame;
 use crate::wire::frame::DescribedColumn;
-use crate::gate::{CatalogFreshness, DdlWatch};
 
 impl DdlWatch for PolicyGate {
     fn definitions(&self, own: bool) -> CatalogFreshness {
         match self.current.definitions(own) {
-            CatalogFreshness::Known if !self.current.is_newest(&self.state) => CatalogFreshness::Replaced,
+            CatalogFreshness::Known if !self.current.is_newest(&self.state) => {
+                CatalogFreshness::Replaced
+            }
             known => known,
         }
     }

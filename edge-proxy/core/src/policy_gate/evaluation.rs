@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
-use writ_decision::{PolicyContext, DecisionOutcome, DecisionRequest, SessionRules, unknown};
-use writ_model::sqlstate;
-use writ_model::{ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict};
+use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, SessionRules, unknown};
+use writ_model::{
+    ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
+};
 use writ_policy::RequestContext;
 use writ_sql::{QualifiedSql, ShapeTemplate};
 
-use super::{PolicyGate, recorded_inputs, statement_profile, staleness};
+use super::{PolicyGate, recorded_inputs, staleness, statement_profile};
 use crate::gate::StatementDecision;
 use crate::stop_session::StopRequest;
 use crate::{hardening, secrets};
@@ -30,7 +31,8 @@ impl PolicyGate {
         let context = self.context_of(text, expected, now);
         let question = self.question(&context, masks);
         let Ok(text) = std::str::from_utf8(text) else {
-            let mut facts = unknown(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
+            let mut facts =
+                unknown(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
             facts.statements = 1;
             return self.ruled(text, facts, None, &question, expected);
         };
@@ -81,7 +83,11 @@ impl PolicyGate {
     /// Returns a template that applies `ruling` to other statements of the same shape. A statement
     /// with different literals is decided from scratch to confirm it, so a cached decision equals a
     /// fresh one (E5).
-    pub(super) fn template(&self, ruling: &StatementDecision, now: Timestamp) -> Option<ShapeTemplate> {
+    pub(super) fn template(
+        &self,
+        ruling: &StatementDecision,
+        now: Timestamp,
+    ) -> Option<ShapeTemplate> {
         let text = std::str::from_utf8(&ruling.text).ok()?;
         let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
@@ -150,7 +156,11 @@ impl PolicyGate {
     }
 
     /// Returns policy's decision on these facts, and its source.
-    fn answer(&self, question: &DecisionRequest<'_>, facts: &StatementFacts) -> (Decision, DecisionSource) {
+    fn answer(
+        &self,
+        question: &DecisionRequest<'_>,
+        facts: &StatementFacts,
+    ) -> (Decision, DecisionSource) {
         if let Some(refusal) = self.stale_decision(facts) {
             return (refusal, DecisionSource::default());
         }
@@ -207,8 +217,13 @@ impl PolicyGate {
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
             writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
-        let mut ruling =
-            statement_profile::ruling(text, decided, &by_triggers, question.masks, question.sensitive);
+        let mut ruling = statement_profile::ruling(
+            text,
+            decided,
+            &by_triggers,
+            question.masks,
+            question.sensitive,
+        );
         if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
             ruling.screen = self.screen(&ruling.facts, question.asker.context.now).map(Arc::new);
         }
@@ -248,7 +263,11 @@ struct DecisionSource {
 
 /// Returns whether `decided` would give the ruling `known`, which has the same facts, apart from the text. Every field is named,
 /// so that a new one cannot be left out of the comparison.
-fn is_built_from(known: &StatementDecision, decided: &DecisionOutcome, masks: &ColumnMasks) -> bool {
+fn is_built_from(
+    known: &StatementDecision,
+    decided: &DecisionOutcome,
+    masks: &ColumnMasks,
+) -> bool {
     let DecisionOutcome {
         facts,
         decision,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use writ_model::StatementFacts;
 use writ_model::facts::{DdlFacts, RowsUse};
 
-use crate::gate::StatementDecision;
 use crate::approver_view::PREPARED_BEFORE;
+use crate::gate::StatementDecision;
 
 /// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
 /// overlooked.
@@ -65,7 +65,10 @@ pub(super) fn tell_as(ruling: &mut StatementDecision, prepared: &[Option<Arc<Sta
 
 /// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
 /// Parse message appears in no other record.
-pub(super) fn record_as(ruling: &mut StatementDecision, prepared: &[Option<Arc<StatementDecision>>]) {
+pub(super) fn record_as(
+    ruling: &mut StatementDecision,
+    prepared: &[Option<Arc<StatementDecision>>],
+) {
     let Some(mut text) = ruling.profile.clear_text().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {
         text.push_str(PREPARED_BEFORE);

@@ -7,7 +7,7 @@ use writ_model::{Catalog, Relation, Timestamp};
 
 use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
 use super::state::DatabaseState;
-use crate::catalog::{ParsedCatalog, LEFT_OUT, parse_catalog_after};
+use crate::catalog::{LEFT_OUT, ParsedCatalog, parse_catalog_after};
 use crate::gate::LocalCatalogResult;
 
 /// The catalog as seen by the session's own transaction.
@@ -26,7 +26,10 @@ pub(super) struct SessionLocalCatalog {
 impl SessionLocalCatalog {
     /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
     /// catalog have not been classified.
-    pub(super) fn read(read: LocalCatalogResult<'_>, state: &DatabaseState) -> Result<Self, String> {
+    pub(super) fn read(
+        read: LocalCatalogResult<'_>,
+        state: &DatabaseState,
+    ) -> Result<Self, String> {
         let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
         let shared = &state.catalog;
         let ParsedCatalog { catalog, own, is_fixed, .. } =

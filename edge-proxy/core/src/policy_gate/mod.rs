@@ -1,28 +1,35 @@
 //! The gate that decides by policy. It caches the decisions of `writ-decision` together with their
 //! audit records.
 
-mod connection;
 mod basis;
 mod budgets;
-mod state_source;
+mod cache_budget;
+mod connection;
+mod ddl_watch;
 mod evaluation;
 mod execute_prepared;
+mod local_catalog;
 mod recorded_inputs;
 mod redaction_rules;
-mod local_catalog;
-mod statement_profile;
 mod refresh;
-mod cache_budget;
+mod retained_access;
+mod rolled_back;
 mod screening;
 mod staleness;
 pub mod state;
-mod retained_access;
-mod rolled_back;
-mod ddl_watch;
+mod state_source;
+mod statement_profile;
 
 use std::sync::Arc;
 
+use connection::{database_gone, may_connect};
+use local_catalog::SessionLocalCatalog;
+use rolled_back::RolledBackStatements;
+use staleness::StaleInputs;
+use state::{DatabaseState, DecisionScope, ScopeKey};
+pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
 use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
+pub use writ_decision::{override_bindings, restricted, sensitivity};
 use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
@@ -32,21 +39,14 @@ use writ_model::{
 };
 use writ_sql::{DefaultSearchPath, NameContext, StatementShape};
 
-use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::gate::{
-    LeakBudgetBalance, Gate, RemainingBudgets, LocalCatalogResult, StatementDecision, CatalogView, SessionNames, DecisionVersion, RetainedColumn,
+    CatalogView, DecisionVersion, Gate, LeakBudgetBalance, LocalCatalogResult, RemainingBudgets,
+    RetainedColumn, SessionNames, StatementDecision,
 };
-use crate::usage_ledger::{UsageAccount, UsageLedger};
 use crate::message_redaction::RedactionRules;
+use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
-use connection::{database_gone, may_connect};
-use local_catalog::SessionLocalCatalog;
-use staleness::StaleInputs;
-use state::{DatabaseState, DecisionScope, ScopeKey};
-use rolled_back::RolledBackStatements;
-
-pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
-pub use writ_decision::{override_bindings, restricted, sensitivity};
+use crate::usage_ledger::{UsageAccount, UsageLedger};
 
 /// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
 const DECISION_AGE: i64 = 10_000_000;
@@ -273,13 +273,19 @@ impl Gate for PolicyGate {
         self.has_masks_in(facts)
     }
 
-    fn asking(&mut self, ruling: &Arc<StatementDecision>, decision: Decision) -> Arc<StatementDecision> {
+    fn asking(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        decision: Decision,
+    ) -> Arc<StatementDecision> {
         let facts = StatementFacts {
             kinds: [StatementKind::Call].into(),
             statements: 1,
             ..StatementFacts::default()
         };
-        Arc::new(self.plain_ruling(&ruling.text, DecisionOutcome::new(facts, decision, ruling.sqlstate)))
+        Arc::new(
+            self.plain_ruling(&ruling.text, DecisionOutcome::new(facts, decision, ruling.sqlstate)),
+        )
     }
 
     fn once_defined(&self, ruling: &StatementDecision) -> Decision {
@@ -319,7 +325,12 @@ impl Gate for PolicyGate {
         writ_sql::function_call_text(self.catalog(), oid, arguments)
     }
 
-    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
+    fn refuse(
+        &mut self,
+        sqlstate: SqlState,
+        what: &str,
+        next_step: &str,
+    ) -> Arc<StatementDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
@@ -385,7 +396,12 @@ impl Gate for PolicyGate {
             && estimable(&ruling.facts)
     }
 
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
+    fn rule_expecting(
+        &mut self,
+        text: &[u8],
+        rows: Option<u64>,
+        now: Timestamp,
+    ) -> Arc<StatementDecision> {
         let ruling = Arc::new(self.decide(text, Some(rows), now));
         if !self.is_labelled(&ruling.facts) && self.undone.rows_of(text).is_none() {
             self.scope.remember_text(&ruling);

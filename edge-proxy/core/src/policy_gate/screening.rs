@@ -8,7 +8,7 @@ use writ_policy::ColumnSensitivity;
 
 use super::PolicyGate;
 use super::sensitivity::is_screened;
-use crate::screen::{ValueDetector, ScreeningRules};
+use crate::screen::{ScreeningRules, ValueDetector};
 
 impl PolicyGate {
     /// Returns the screening for the results of a statement with these facts, if any is needed.

@@ -84,7 +84,8 @@ impl PolicyGate {
             && self.hides_data()
             && !facts.kinds.iter().all(ends)
         {
-            let reason = "another session changed the schema after this transaction took its snapshot";
+            let reason =
+                "another session changed the schema after this transaction took its snapshot";
             let next = "roll back and retry, or use READ COMMITTED for transactions that run DDL";
             return Some(self.stale_refusal(TRANSACTION, reason, next));
         }
@@ -103,7 +104,9 @@ mod tests {
 
     #[test]
     fn who_is_refused_waits_for_no_reading() {
-        let now = |catalog| StaleInputs { catalog, ..StaleInputs::default() }.with(CatalogFreshness::Changed);
+        let now = |catalog| {
+            StaleInputs { catalog, ..StaleInputs::default() }.with(CatalogFreshness::Changed)
+        };
         assert!(now(false).is_unread() && !now(true).is_unread());
     }
 }

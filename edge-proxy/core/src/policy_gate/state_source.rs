@@ -7,10 +7,10 @@ use std::sync::Arc;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::state::DatabaseState;
-use crate::pre_approval::ApprovedChange;
 use crate::gate::CatalogFreshness;
-use crate::usage_ledger::UsageLedger;
+use crate::pre_approval::ApprovedChange;
 use crate::screen::ValueDetector;
+use crate::usage_ledger::UsageLedger;
 
 /// A source of the latest state of one database.
 pub trait DatabaseStateSource: Send + Sync {

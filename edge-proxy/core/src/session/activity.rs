@@ -67,7 +67,9 @@ impl<G: Gate> Session<G> {
             None => {}
         }
         let running = self.replies.pending.iter().find_map(|pending| match pending {
-            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => Some(run),
+            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
+                Some(run)
+            }
             _ => None,
         });
         if let Some(run) = running {

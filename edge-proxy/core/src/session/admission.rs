@@ -6,23 +6,22 @@
 
 use std::sync::Arc;
 
-use writ_audit::{StatementEffect as RecordEffect, ProtocolKind};
+use writ_audit::{ProtocolKind, StatementEffect as RecordEffect};
 use writ_model::approval::GrantBinding;
 use writ_model::facts::SessionEffect;
-use writ_model::sqlstate;
-use writ_model::{ApprovalId, BasisDigest, Decision, Verdict};
+use writ_model::{ApprovalId, BasisDigest, Decision, Verdict, sqlstate};
 
+use super::approval::approval_recheck::RecheckState;
+use super::approval::hold::{CHANGED, HeldStatement, HoldKind, HoldStage, approval_ended};
 use super::approval::pre_approval;
 use super::approval::pre_approval::ChangeSubmission;
-use super::approval::hold::{HoldKind, CHANGED, HeldStatement, HoldStage, approval_ended};
 use super::recording::IntentParts;
 use super::running::RunningStatement;
-use super::approval::approval_recheck::RecheckState;
-use super::{StepContext, Session};
-use crate::wire::frame::BindParameters;
-use crate::gate::{Gate, Permit, StatementDecision};
-use crate::outbox::{ApprovalSubmission, Effect, ApprovalPurpose};
+use super::{Session, StepContext};
 use crate::approver_view::ApproverView;
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::outbox::{ApprovalPurpose, ApprovalSubmission, Effect};
+use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
 
 /// The maximum number of times that approval is requested again for a held statement because its
@@ -118,7 +117,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// Takes the pending admission if it is for this statement, and abandons it otherwise.
-    fn admission_of(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) -> Option<PendingAdmission> {
+    fn admission_of(
+        &mut self,
+        ruling: &StatementDecision,
+        cx: &mut StepContext<'_>,
+    ) -> Option<PendingAdmission> {
         if self.admission.as_ref().is_some_and(|admission| !admission.is_of(ruling)) {
             self.abandon_admission("another statement replaced it", cx);
         }
@@ -237,7 +240,8 @@ impl<G: Gate> Session<G> {
             && !ruling.facts.session.contains(&SessionEffect::TransactionEnd)
         {
             // Do not request approval for a statement that the server would reject.
-            let message = DiagnosticMessage::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
+            let message =
+                DiagnosticMessage::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
             return self.withhold(number, ruling, protocol, bind, None, message, cx);
         }
         if self.follows_changes() && !self.replies.drained(cx) {
@@ -294,7 +298,8 @@ impl<G: Gate> Session<G> {
         cx.out.effects.push(Effect::RequestApproval(Box::new(ask)));
         let ruling = Arc::clone(ruling);
         let (stage, seal) = (HoldStage::Asked, RecheckState::Open);
-        let held = HeldStatement { id: None, number, ruling, asked, stage, asked_again, asked_on, seal };
+        let held =
+            HeldStatement { id: None, number, ruling, asked, stage, asked_again, asked_on, seal };
         self.admission = Some(PendingAdmission::Held(Box::new(held)));
         AdmissionOutcome::Wait
     }
@@ -332,12 +337,26 @@ impl<G: Gate> Session<G> {
         // Record the request as held, not as denied.
         let ruling = self.gate.asking(ruling, decision);
         let (asked, stage, seal) = (HoldKind::Change, HoldStage::Asked, RecheckState::Open);
-        let held = HeldStatement { id: None, number, ruling, asked, stage, asked_again: 0, asked_on, seal };
+        let held = HeldStatement {
+            id: None,
+            number,
+            ruling,
+            asked,
+            stage,
+            asked_again: 0,
+            asked_on,
+            seal,
+        };
         self.admission = Some(PendingAdmission::Held(Box::new(held)));
         AdmissionOutcome::Wait
     }
 
-    fn binding(&self, ruling: &StatementDecision, bind: Option<BindParameters<'_>>, basis: BasisDigest) -> GrantBinding {
+    fn binding(
+        &self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+        basis: BasisDigest,
+    ) -> GrantBinding {
         let names = self.gate.names();
         GrantBinding {
             principal: self.recorder.profile.principal.clone(),
@@ -395,7 +414,12 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    fn go_when_durable(&mut self, seq: u64, run: RunningStatement, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+    fn go_when_durable(
+        &mut self,
+        seq: u64,
+        run: RunningStatement,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
         if seq > self.recorder.durable {
             self.admission = Some(PendingAdmission::Recorded { seq, run });
             return AdmissionOutcome::Wait;
@@ -416,8 +440,11 @@ impl<G: Gate> Session<G> {
         if let Some(change) = pre_approval::asked_for(&ruling.text) {
             return self.ask_for_change(number, (ruling, protocol), &change, cx);
         }
-        let mut message =
-            DiagnosticMessage::error(ruling.sqlstate, denial.reason.clone(), denial.next_step.clone());
+        let mut message = DiagnosticMessage::error(
+            ruling.sqlstate,
+            denial.reason.clone(),
+            denial.next_step.clone(),
+        );
         if denial.next_step == AS_THE_SERVER {
             message.routine = LOOKS_STATEMENTS_UP;
         } else {

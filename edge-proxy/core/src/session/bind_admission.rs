@@ -12,9 +12,9 @@ use writ_model::Verdict;
 
 use super::admission::AdmissionOutcome;
 use super::running::RunningStatement;
-use super::{StepContext, Session};
-use crate::wire::frame::BindParameters;
+use super::{Session, StepContext};
 use crate::gate::{Gate, Permit, StatementDecision};
+use crate::wire::frame::BindParameters;
 
 /// The statements recorded at Bind in the current series, by portal name.
 pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, RunningStatement)>;

@@ -37,7 +37,10 @@ mod tests {
         for at in [0, 1, (1_i64 << 42) - 5, 1_800_000_000_000_000] {
             let (then, now) = (Timestamp(at), Timestamp(at + 3_000_000));
             assert!(CompactTimestamp::at(then).until(now).0.abs_diff(3_000) <= 2, "{at}");
-            assert!((0..=2_048).contains(&(then.0 - CompactTimestamp::at(then).moment(now).0)), "{at}");
+            assert!(
+                (0..=2_048).contains(&(then.0 - CompactTimestamp::at(then).moment(now).0)),
+                "{at}"
+            );
         }
     }
 }

@@ -1,20 +1,39 @@
 //! A PostgreSQL session as a state machine: bytes in, bytes and effects out. Frames are forwarded
 //! unchanged, and are parsed only if they must be decided, accounted for or replaced.
 
-mod pooling;
-mod masking;
-mod protocol;
-mod approval;
-mod limits;
 mod activity;
 mod admission;
-mod freshness;
+mod approval;
 mod bind_admission;
+mod compact_timestamp;
+mod freshness;
+mod limits;
+mod masking;
+mod pipeline;
+mod pooling;
+mod protocol;
 mod recording;
 mod running;
-mod pipeline;
-mod compact_timestamp;
 
+pub use activity::{ActivitySnapshot, SessionState};
+use admission::PendingAdmission;
+use approval::pre_approval::ChangeTracker;
+pub use approval::settings::is_meaningful;
+use bind_admission::RecordedBinds;
+use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
+use freshness::{CatalogReloadState, FreshnessTracker};
+use limits::throttle::StatementThrottle;
+use limits::usage::SessionUsage;
+use masking::rollback_oracle::UncommittedGuesses;
+use masking::screening::ScreeningState;
+use pooling::lease::ConnectionLease;
+pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
+pub use protocol::client::client_message_bytes_max;
+use protocol::partial_frames::PartialFrames;
+use protocol::pending::PendingReply;
+use protocol::prepared_names::PreparedNames;
+use protocol::replies::{CopyInState, ReplyTracker};
+use recording::StatementRecorder;
 use writ_audit::SessionProfile;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{SessionId, Timestamp};
@@ -22,26 +41,6 @@ use writ_model::{SessionId, Timestamp};
 use crate::gate::Gate;
 use crate::outbox::{ApprovalUpdate, Effect, EndReason, Journal, Outbox};
 use crate::wire::write::DiagnosticMessage;
-pub use activity::{ActivitySnapshot, SessionState};
-pub use protocol::client::client_message_bytes_max;
-pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
-pub use approval::settings::is_meaningful;
-
-use admission::PendingAdmission;
-use approval::pre_approval::ChangeTracker;
-use protocol::partial_frames::PartialFrames;
-use freshness::{FreshnessTracker, CatalogReloadState};
-use masking::rollback_oracle::UncommittedGuesses;
-use pooling::lease::ConnectionLease;
-use protocol::prepared_names::PreparedNames;
-use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
-use protocol::pending::PendingReply;
-use bind_admission::RecordedBinds;
-use recording::StatementRecorder;
-use protocol::replies::{CopyInState, ReplyTracker};
-use masking::screening::ScreeningState;
-use limits::throttle::StatementThrottle;
-use limits::usage::SessionUsage;
 
 /// The largest Query or Parse message, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -196,7 +195,9 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn awaits_durable(&self) -> Option<u64> {
         match self.admission {
-            Some(PendingAdmission::Recorded { seq, .. }) if seq > self.recorder.durable => Some(seq),
+            Some(PendingAdmission::Recorded { seq, .. }) if seq > self.recorder.durable => {
+                Some(seq)
+            }
             Some(_) | None => None,
         }
     }
@@ -263,7 +264,8 @@ impl<G: Gate> Session<G> {
     /// nothing, or one of the edge's probes.
     fn runs_for_client(&self) -> bool {
         let front = self.replies.pending.front();
-        front.is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))
+        front
+            .is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))
     }
 
     /// The server's connection ended.
@@ -287,12 +289,23 @@ impl<G: Gate> Session<G> {
     }
 
     /// Ends the session with an error that says why.
-    pub fn end_with(&mut self, code: SqlState, message: &str, reason: EndReason, cx: &mut StepContext<'_>) {
+    pub fn end_with(
+        &mut self,
+        code: SqlState,
+        message: &str,
+        reason: EndReason,
+        cx: &mut StepContext<'_>,
+    ) {
         self.end_saying(&DiagnosticMessage::fatal(code, message, "connect again"), reason, cx);
     }
 
     /// Ends the session with this error.
-    pub fn end_saying(&mut self, message: &DiagnosticMessage, reason: EndReason, cx: &mut StepContext<'_>) {
+    pub fn end_saying(
+        &mut self,
+        message: &DiagnosticMessage,
+        reason: EndReason,
+        cx: &mut StepContext<'_>,
+    ) {
         if self.ended.is_none() {
             message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
             self.lease.call_off(message.code);

@@ -13,9 +13,9 @@ use super::protocol::client::MessageOutcome;
 use super::protocol::extended_query::ExecuteMessage;
 use super::protocol::simple_query::QueryMessage;
 use super::running::RunningStatement;
-use super::{StepContext, Session};
-use crate::wire::frame;
+use super::{Session, StepContext};
 use crate::gate::{Gate, Permit, StatementDecision};
+use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.
 pub(crate) enum LimitCheck {
@@ -56,7 +56,12 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     ) -> Option<Result<Self::Ruled, Arc<StatementDecision>>>;
 
     /// Checks that the message's limits can be enforced.
-    fn bounds(&self, session: &mut Session<G>, ruled: &mut Self::Ruled, cx: &mut StepContext<'_>) -> LimitCheck;
+    fn bounds(
+        &self,
+        session: &mut Session<G>,
+        ruled: &mut Self::Ruled,
+        cx: &mut StepContext<'_>,
+    ) -> LimitCheck;
 
     /// Obtains approval if it is required, and writes the intent (C4, E6).
     fn admitted(
@@ -80,10 +85,17 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
 
 impl<G: Gate> Session<G> {
     /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
-    pub(crate) fn client_request(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+    pub(crate) fn client_request(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         let body = frame::body(whole);
         let taken = match tag {
-            b'Q' => frame::query_text(body).map(|text| self.take_through(QueryMessage(text), whole, cx)),
+            b'Q' => {
+                frame::query_text(body).map(|text| self.take_through(QueryMessage(text), whole, cx))
+            }
             b'P' => frame::parse(body).map(|parse| self.take_through(parse, whole, cx)),
             b'B' => frame::bind(body).map(|bind| self.take_through(bind, whole, cx)),
             b'E' => ExecuteMessage::read(body).map(|execute| self.take_through(execute, whole, cx)),
@@ -93,7 +105,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Runs a request through the pipeline.
-    fn take_through<R: StatementMessage<G>>(&mut self, request: R, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+    fn take_through<R: StatementMessage<G>>(
+        &mut self,
+        request: R,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         if !request.new_name().is_ascii() {
             let refused = self.unsure_name();
             return self.refuse_series(&refused, ProtocolKind::Parse, cx);
@@ -165,7 +182,12 @@ impl<G: Gate> Session<G> {
 
     /// Sends a failing message in place of the refused one, so that the server raises the error
     /// (E4).
-    pub(crate) fn send_refused(&mut self, tag: u8, run: RunningStatement, cx: &mut StepContext<'_>) {
+    pub(crate) fn send_refused(
+        &mut self,
+        tag: u8,
+        run: RunningStatement,
+        cx: &mut StepContext<'_>,
+    ) {
         self.note_sent(cx.now);
         match tag {
             b'Q' => self.send_refused_query(run, cx),

@@ -1,17 +1,16 @@
 //! Numbers a session's statements and writes their intent records.
 
 use writ_audit::{
-    BindValueRef, BindValuesRef, StatementEffect as RecordEffect, EncodedSession, IntentRef, ProtocolKind,
-    SessionProfile,
+    BindValueRef, BindValuesRef, EncodedSession, IntentRef, ProtocolKind, SessionProfile,
+    StatementEffect as RecordEffect,
 };
 use writ_model::{ApprovalId, SessionId};
 
-use super::{StepContext, RECORDED_BIND_BYTES_MAX};
-use crate::wire::binary;
-use crate::wire::frame;
-use crate::wire::frame::BindParameters;
+use super::{RECORDED_BIND_BYTES_MAX, StepContext};
 use crate::gate::StatementDecision;
 use crate::outbox::JournalFull;
+use crate::wire::frame::BindParameters;
+use crate::wire::{binary, frame};
 
 /// The fields of an intent that do not come from the `StatementDecision`.
 pub(crate) struct IntentParts<'a> {

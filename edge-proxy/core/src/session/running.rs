@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use smol_str::SmolStr;
 use writ_audit::OutcomeRef;
-use writ_model::Timestamp;
-use writ_model::sqlstate;
+use writ_model::{Timestamp, sqlstate};
 
-use super::{StepContext, Session};
-use crate::wire::frame;
+use super::{Session, StepContext};
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::{Effect, EndReason};
+use crate::wire::frame;
 use crate::wire::write::DiagnosticMessage;
 
 /// One statement whose intent is written and whose outcome is not.
@@ -48,7 +47,12 @@ impl RunningStatement {
 
 impl<G: Gate> Session<G> {
     /// Writes the outcome of `run`.
-    pub(crate) fn finish(&mut self, run: &RunningStatement, cancelled: bool, cx: &mut StepContext<'_>) {
+    pub(crate) fn finish(
+        &mut self,
+        run: &RunningStatement,
+        cancelled: bool,
+        cx: &mut StepContext<'_>,
+    ) {
         let bytes = self.usage.take_bytes();
         let sqlstate = match &run.refusal {
             Some(refusal) => Some(refusal.code.0),

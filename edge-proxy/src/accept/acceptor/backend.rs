@@ -10,11 +10,11 @@ use writ_model::config::BEHIND_POOLER;
 use writ_model::sqlstate::{self, SqlState};
 
 use super::ClientRefusal;
-use crate::session::task::{UpstreamLink, PooledLink};
-use crate::mask_key::MaskKey;
-use crate::upstream::pool::{AcquireError, ServerGreeting, QUEUE_WAIT_MAX};
-use crate::session::buffered_peer::BufferedPeer;
 use crate::database::registry::DatabaseHandle;
+use crate::mask_key::MaskKey;
+use crate::session::buffered_peer::BufferedPeer;
+use crate::session::task::{PooledLink, UpstreamLink};
+use crate::upstream::pool::{AcquireError, QUEUE_WAIT_MAX, ServerGreeting};
 use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
 
 /// The startup parameter that sets the session's role.
@@ -134,7 +134,10 @@ pub(super) async fn link(
 }
 
 /// Returns the error for a session that could not get a pooled connection.
-pub(crate) fn no_connection(served: &DatabaseHandle, error: AcquireError<ClientRefusal>) -> ClientRefusal {
+pub(crate) fn no_connection(
+    served: &DatabaseHandle,
+    error: AcquireError<ClientRefusal>,
+) -> ClientRefusal {
     let database = &served.database().name;
     match error {
         AcquireError::Connect(refused) => refused,
@@ -161,7 +164,8 @@ pub(crate) async fn connect(
     };
     let is_restricted = parameters.iter().any(|(name, _)| name == RESTRICTED);
     let target = served.session_target(is_restricted);
-    let target = target.ok_or_else(|| not_restricted(served, "no restricted role is configured"))?;
+    let target =
+        target.ok_or_else(|| not_restricted(served, "no restricted role is configured"))?;
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
@@ -169,11 +173,13 @@ pub(crate) async fn connect(
                 not_acting(name, &server.to_string())
             }
             // The server rejected the value of one of the client's startup parameters.
-            ConnectError::Server(server) if server.sqlstate.starts_with("22") => ClientRefusal::new(
-                SqlState("22023"),
-                server.message,
-                "correct or remove the startup parameter",
-            ),
+            ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
+                ClientRefusal::new(
+                    SqlState("22023"),
+                    server.message,
+                    "correct or remove the startup parameter",
+                )
+            }
             error if is_restricted && error.is_everywhere() => {
                 not_restricted(served, &error.to_string())
             }

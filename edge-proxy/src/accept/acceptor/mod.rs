@@ -13,28 +13,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use writ_audit::SessionProfile;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
-use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
 use writ_edge_core::auth::scram;
+use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
 use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
 use writ_edge_core::wire::write::{DiagnosticMessage, framed};
 use writ_edge_core::{Session, SessionNames};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DatabaseName, PrincipalId, Secret, SessionId, Timestamp};
 
-use crate::session::task::{SessionTask, SessionSummary, UpstreamLink, SessionTaskParts, SessionServices};
+use crate::accept::authentication::{Authenticator, VerifiedIdentity, asks_for_certificates};
+use crate::accept::handshake::{ClientStream, HandshakeOutcome, open, part, turn_away};
+use crate::accept::startup_parameters::ClientParameters;
+use crate::accept::tls;
+use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 use crate::drain::DrainController;
 use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
-use crate::accept::authentication::{Authenticator, VerifiedIdentity, asks_for_certificates};
-use crate::session::mailbox::{EventReceiver, EventSender, mailbox};
 use crate::mask_key::MaskKey;
-use crate::accept::startup_parameters::ClientParameters;
-use crate::upstream::pool::ServerGreeting;
-use crate::session::registry::{SessionRegistration, SessionHandle, SessionRegistry};
-use crate::accept::handshake::{ClientStream, HandshakeOutcome, open, part, turn_away};
-use crate::database::registry::{DatabaseRegistry, DatabaseHandle};
-use crate::takeover::cancel_router::{CancelRouter, CancelRequestOutcome};
+use crate::session::mailbox::{EventReceiver, EventSender, mailbox};
+use crate::session::registry::{SessionHandle, SessionRegistration, SessionRegistry};
+use crate::session::task::{
+    SessionServices, SessionSummary, SessionTask, SessionTaskParts, UpstreamLink,
+};
+use crate::takeover::cancel_router::{CancelRequestOutcome, CancelRouter};
 use crate::telemetry::{LoginTrace, LoginTraceStep};
-use crate::accept::tls;
+use crate::upstream::pool::ServerGreeting;
 
 mod backend;
 
@@ -144,7 +146,8 @@ impl ClientAcceptor {
             TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
         let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let Ok(opens) = Arc::clone(&self.openings).try_acquire_owned() else {
-            return self.not_a_client(address, "too many connections have not sent a startup message");
+            return self
+                .not_a_client(address, "too many connections have not sent a startup message");
         };
         let (acceptor, bound_to) = self.handshake();
         let opening = Box::pin(async move { open(tcp, &acceptor).await });
@@ -178,7 +181,8 @@ impl ClientAcceptor {
     async fn cancel(&self, request: &CancelRequest, address: SocketAddr) {
         let now = (self.shared.clock)();
         let heard = self.limits.hears_cancel(address.ip(), now);
-        let outcome = if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
+        let outcome =
+            if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
         match outcome {
             CancelRequestOutcome::Reached => {}
             CancelRequestOutcome::InVain => self.limits.note_vain_cancel(address.ip(), now),
@@ -269,14 +273,19 @@ impl ClientAcceptor {
         }
         let session = core.id().clone();
         let buffers = BufferShare::new(self.limits.buffers());
-        let parts = SessionTaskParts { session: core, client: stream, link, served, events, buffers };
+        let parts =
+            SessionTaskParts { session: core, client: stream, link, served, events, buffers };
         let connection = SessionTask::new(parts, self.shared.clone());
         Some(EstablishedSession { connection, session, at, place, room: (room, seat) })
     }
 
     /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
     /// revocation or drain that it may have missed.
-    fn enter(&self, admitted: &AdmittedClient, key_bytes: usize) -> Result<RegisteredSession, ClientRefusal> {
+    fn enter(
+        &self,
+        admitted: &AdmittedClient,
+        key_bytes: usize,
+    ) -> Result<RegisteredSession, ClientRefusal> {
         let (events, incoming) = mailbox();
         let mut key = vec![0; key_bytes];
         (self.random)(&mut key);
@@ -367,9 +376,11 @@ impl ClientAcceptor {
             application_name: application.clone(),
         };
         let now = (self.shared.clock)();
-        let current: Arc<dyn DatabaseStateSource> = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
-        let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now)
-            .map_err(|denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
+        let current: Arc<dyn DatabaseStateSource> =
+            Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
+        let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
+            |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
+        )?;
         let session = (self.session_id)();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = served.pool().is_none().then_some(&session);

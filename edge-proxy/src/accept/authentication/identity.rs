@@ -40,7 +40,9 @@ impl VerifiedIdentity {
     fn actor(&self) -> &Actor {
         match &self.by {
             PresentedCredential::Token(token) => token.actor(),
-            PresentedCredential::Password(actor) | PresentedCredential::Certificate(actor, ..) => actor,
+            PresentedCredential::Password(actor) | PresentedCredential::Certificate(actor, ..) => {
+                actor
+            }
         }
     }
 
@@ -115,15 +117,15 @@ mod tests {
 
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::DurationMs;
-    use writ_model::config::{Environment, TokenKey, StaleConfigAction};
-    use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions};
+    use writ_model::config::{Environment, StaleConfigAction, TokenKey};
+    use writ_model::login::{CertificateLogin, CertificateNames, LoginOptions};
     use writ_node::token::{Audience, TokenClaims, TokenVerifier, issue};
 
     use super::*;
     use crate::accept::client_certificates::tests::{Issuer, ca, issued, params};
     use crate::session::mailbox::EventReceiver;
     use crate::session::registry::testing::{config, reach, take_in};
-    use crate::session::registry::{SessionRegistration, SessionEvent, SessionRegistry};
+    use crate::session::registry::{SessionEvent, SessionRegistration, SessionRegistry};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
@@ -131,7 +133,10 @@ mod tests {
         "service:robot".parse().expect("an id")
     }
 
-    fn opened(sessions: &Arc<SessionRegistry>, by: PresentedCredential) -> (SessionRegistration, EventReceiver) {
+    fn opened(
+        sessions: &Arc<SessionRegistry>,
+        by: PresentedCredential,
+    ) -> (SessionRegistration, EventReceiver) {
         let (mut reach, incoming) = reach("service:robot", "s", &[0; 4]);
         reach.proven = Arc::new(VerifiedIdentity::new(by, LoginMethod::Token));
         (take_in(sessions, reach), incoming)

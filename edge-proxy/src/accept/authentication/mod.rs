@@ -8,25 +8,25 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_core::auth::login_throttle::{LoginThrottle, LoginFailureKind, LoginVerdict};
-use writ_edge_core::auth::login;
 use writ_edge_core::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
-use writ_edge_core::auth::oauthbearer;
-use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, ScramVerifier};
+use writ_edge_core::auth::login_throttle::{LoginFailureKind, LoginThrottle, LoginVerdict};
+use writ_edge_core::auth::scram::{
+    ChannelBindingData, ExpectClientFirst, NONCE_BYTES, ScramVerifier,
+};
+use writ_edge_core::auth::{login, oauthbearer};
 use writ_edge_core::wire::startup::StartupMessage;
 use writ_edge_core::wire::write::DiagnosticMessage;
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
-use writ_model::sqlstate;
-use writ_model::{Actor, PrincipalId, Secret};
+use writ_model::{Actor, PrincipalId, Secret, sqlstate};
 use writ_node::Clock;
 use writ_node::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
 
-use crate::accept::client_certificates;
 use crate::accept::acceptor::{ClientRefusal, STARTUP_TIMEOUT, no_configuration};
-use crate::telemetry::metrics::EdgeMetrics;
+use crate::accept::client_certificates;
 use crate::accept::handshake::ClientStream;
+use crate::telemetry::metrics::EdgeMetrics;
 
 mod identity;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use writ_edge_core::auth::login_throttle::FAILURES_OF_NAME_MAX;
 use writ_edge_core::auth::scram::{SCRAM, SCRAM_PLUS};
-use writ_model::config::{Environment, TokenKey, StaleConfigAction};
+use writ_model::config::{Environment, StaleConfigAction, TokenKey};
 use writ_model::password::{PasswordKeys, PasswordVerifiers};
 use writ_model::{DurationMs, Timestamp};
 use writ_node::token::{TokenClaims, issue};
@@ -62,7 +62,8 @@ impl Edge {
         let config = EdgeConfig {
             environment: Some(environment),
             passwords: [("service:robot".parse().expect("an id"), passwords())].into(),
-            principals: crate::session::registry::testing::config("service:robot", false).principals,
+            principals: crate::session::registry::testing::config("service:robot", false)
+                .principals,
             token_keys: vec![TokenKey { id: "t1".into(), ed25519_public: signer().1 }],
             mock_salts: Some(Secret::new([7; KEY_BYTES])),
             ..EdgeConfig::default()
@@ -163,8 +164,11 @@ impl Client {
     }
 }
 
-fn shown(outcome: Result<VerifiedIdentity, ClientRefusal>) -> Result<(String, &'static str), (String, String)> {
-    let name = |proven: VerifiedIdentity| (proven.principal().to_string(), proven.method().as_str());
+fn shown(
+    outcome: Result<VerifiedIdentity, ClientRefusal>,
+) -> Result<(String, &'static str), (String, String)> {
+    let name =
+        |proven: VerifiedIdentity| (proven.principal().to_string(), proven.method().as_str());
     outcome.map(name).map_err(|refused| (refused.code.0.to_owned(), refused.reason))
 }
 

@@ -17,9 +17,8 @@ use rustls::{
 };
 use writ_edge_core::auth::certificate::{CertificateSubjectNames, URI_PREFIX};
 use writ_model::config::EdgeConfig;
-use writ_model::login::{CertificateNames, CertificateLogin};
-use writ_model::sqlstate;
-use writ_model::{PrincipalId, Timestamp};
+use writ_model::login::{CertificateLogin, CertificateNames};
+use writ_model::{PrincipalId, Timestamp, sqlstate};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::accept::acceptor::ClientRefusal;
@@ -189,7 +188,10 @@ fn why(error: Error) -> ClientRefusal {
             refused("is not from a CA that this environment trusts", LEAVE_OUT)
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            refused("is not valid for client authentication", "issue it with the extended key usage clientAuth")
+            refused(
+                "is not valid for client authentication",
+                "issue it with the extended key usage clientAuth",
+            )
         }
         CertificateError::BadSignature => {
             refused("is not signed by the CA that it names", LEAVE_OUT)
@@ -208,5 +210,8 @@ fn names(certificate: &CertificateDer<'_>) -> Option<CertificateSubjectNames> {
         GeneralName::URI(uri) => Some((*uri).to_owned()),
         _ => None,
     });
-    Some(CertificateSubjectNames { uris: uris.collect(), common_names: common_names.collect::<Option<_>>()? })
+    Some(CertificateSubjectNames {
+        uris: uris.collect(),
+        common_names: common_names.collect::<Option<_>>()?,
+    })
 }

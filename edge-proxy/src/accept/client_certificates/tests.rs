@@ -1,8 +1,9 @@
 //! Tests of each kind of invalid client certificate, with a valid one as the control.
 
+use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, SanType, string::Ia5String,
+    KeyPair, SanType,
 };
 use writ_model::login::CertificateNames;
 
@@ -39,8 +40,7 @@ fn outcome(
     user: &str,
     seconds: i64,
 ) -> Result<String, String> {
-    let rule =
-        CertificateLogin { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
+    let rule = CertificateLogin { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
     let now = Timestamp(seconds * 1_000_000);
     proven(chain, &rule, &EdgeConfig::default(), user, now).map(|id| id.to_string()).map_err(
         |refused| {

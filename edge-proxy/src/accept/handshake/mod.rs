@@ -9,7 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use writ_edge_core::wire::startup::{CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupNegotiation, StartupMessage, TLS_ACCEPTED, is_alpn_ours, is_direct_tls};
+use writ_edge_core::wire::startup::{
+    CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation,
+    TLS_ACCEPTED, is_alpn_ours, is_direct_tls,
+};
 use writ_edge_core::wire::write::DiagnosticMessage;
 
 use crate::stream::MaybeTls;
@@ -50,7 +53,9 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
         if !is_alpn_ours(stream.alpn()) {
             // Closed either way; the client may have gone before it could be told.
             let _ = stream.shutdown().await;
-            return Ok(HandshakeOutcome::Nothing("direct TLS connection without the PostgreSQL ALPN protocol".into()));
+            return Ok(HandshakeOutcome::Nothing(
+                "direct TLS connection without the PostgreSQL ALPN protocol".into(),
+            ));
         }
     }
     let mut preamble = StartupNegotiation::new(direct_tls);
@@ -80,7 +85,10 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
 }
 
 /// Reads one packet, and not one byte beyond it.
-async fn receive(stream: &mut ClientStream, preamble: &mut StartupNegotiation) -> io::Result<StartupAction> {
+async fn receive(
+    stream: &mut ClientStream,
+    preamble: &mut StartupNegotiation,
+) -> io::Result<StartupAction> {
     let mut received = Vec::new();
     loop {
         let count = match preamble.next(&received) {

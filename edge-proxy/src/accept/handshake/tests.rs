@@ -69,7 +69,10 @@ impl Edge {
     }
 
     async fn yields_nothing(self) -> bool {
-        !matches!(self.opened().await, Ok(HandshakeOutcome::Session(..) | HandshakeOutcome::Cancel(..)))
+        !matches!(
+            self.opened().await,
+            Ok(HandshakeOutcome::Session(..) | HandshakeOutcome::Cancel(..))
+        )
     }
 }
 

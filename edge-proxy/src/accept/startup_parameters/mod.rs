@@ -4,8 +4,7 @@
 use writ_edge_core::is_meaningful;
 use writ_edge_core::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
-use writ_model::sqlstate;
-use writ_model::{PrincipalId, SessionId};
+use writ_model::{PrincipalId, SessionId, sqlstate};
 
 use crate::accept::acceptor::ClientRefusal;
 

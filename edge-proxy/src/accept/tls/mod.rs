@@ -36,7 +36,8 @@ impl ServerTls {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| e.to_string())?;
         let leaf = chain.first().ok_or("the edge has no certificate")?;
-        let link = end_point(leaf).map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
+        let link =
+            end_point(leaf).map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
             .map_err(|e| e.to_string())?;
         let plain = acceptor(chain.clone(), key.clone_key(), false)?;

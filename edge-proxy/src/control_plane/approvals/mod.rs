@@ -8,11 +8,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
-use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, ApprovalPurpose};
+use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
-use writ_node::{Clock, NodeIdentity};
 use writ_node::peer::PeerRole;
+use writ_node::{Clock, NodeIdentity};
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -163,7 +163,8 @@ impl ApprovalClient {
         news: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
         let (wish, wishes) = watch::channel(WatchInstruction::Follow);
-        let asking = Box::new(ApprovalHandle { number: ask.number, key: ask.statement_id.clone(), wish });
+        let asking =
+            Box::new(ApprovalHandle { number: ask.number, key: ask.statement_id.clone(), wish });
         let approvals = self.clone();
         let rows_estimate = self.estimates.share(ask.binding.joint_digest(), rows_estimate);
         self.background.spawn(async move {
@@ -459,9 +460,10 @@ fn said(approval: &v1::Approval) -> ApprovalProgress {
         v1::ApprovalStatus::Expired => ApprovalProgress::Ended("it expired".into()),
         v1::ApprovalStatus::Cancelled => because("it was cancelled"),
         v1::ApprovalStatus::Revoked => because("it was revoked"),
-        v1::ApprovalStatus::Unspecified => {
-            ApprovalProgress::Ended("the control plane sent an approval status that this edge version does not support".into())
-        }
+        v1::ApprovalStatus::Unspecified => ApprovalProgress::Ended(
+            "the control plane sent an approval status that this edge version does not support"
+                .into(),
+        ),
     }
 }
 

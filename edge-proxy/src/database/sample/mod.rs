@@ -11,7 +11,7 @@ use writ_edge_core::policy_gate::sensitivity::{
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
-use super::table_growth::{SampleSchedule, RowCounts, TableRowStats};
+use super::table_growth::{RowCounts, SampleSchedule, TableRowStats};
 use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, ask, quoted};
 use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 
@@ -103,7 +103,9 @@ impl TableFindings {
     fn after(mut self, before: &Self) -> Self {
         // An earlier empty sample says nothing about rows that cannot be read now. The exception is
         // a locked table, to which only the lock holder can write.
-        if self.seen.is_put_off() && (before.seen != SampleOutcome::Empty || self.seen == SampleOutcome::Locked) {
+        if self.seen.is_put_off()
+            && (before.seen != SampleOutcome::Empty || self.seen == SampleOutcome::Locked)
+        {
             self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
                 if let Some(known) = before.finding(column) {
                     *finding = under_name_of(finding, known);
@@ -271,17 +273,21 @@ impl DatabaseFindings {
     pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog) {
         self.inherit(catalog);
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
-            SampleOutcome::Busy | SampleOutcome::Locked | SampleOutcome::Refused | SampleOutcome::Hidden => {
-                examined.look.is_worth_another()
+            SampleOutcome::Busy
+            | SampleOutcome::Locked
+            | SampleOutcome::Refused
+            | SampleOutcome::Hidden => examined.look.is_worth_another(),
+            SampleOutcome::Rows | SampleOutcome::Empty => {
+                examined.look.is_outgrown(counts.of(catalog, **oid))
             }
-            SampleOutcome::Rows | SampleOutcome::Empty => examined.look.is_outgrown(counts.of(catalog, **oid)),
         });
         self.outgrown.extend(outgrown.map(|(oid, _)| *oid).take(OUTGROWN_MAX));
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
     pub(super) fn note_empty(&mut self) {
-        let empty = self.examined.iter().filter(|(_, examined)| examined.seen == SampleOutcome::Empty);
+        let empty =
+            self.examined.iter().filter(|(_, examined)| examined.seen == SampleOutcome::Empty);
         let mut empty: Vec<_> = empty.map(|(oid, examined)| (examined.look.at(), *oid)).collect();
         empty.sort_unstable();
         self.outgrown.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));

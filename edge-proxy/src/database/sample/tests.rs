@@ -102,9 +102,11 @@ fn a_look_at_a_locked_table_takes_nothing_back() {
     let after = look(SampleOutcome::Busy, Some(UNCLASSIFIED)).after(&known);
     assert_eq!((after.seen, after.findings), (SampleOutcome::Rows, known.findings));
     // Where it was locked from the start, the first sample counts.
-    let after = look(SampleOutcome::Rows, None).after(&look(SampleOutcome::Busy, Some(UNCLASSIFIED)));
+    let after =
+        look(SampleOutcome::Rows, None).after(&look(SampleOutcome::Busy, Some(UNCLASSIFIED)));
     assert!(after.findings[0].tag.is_none());
-    let after = look(SampleOutcome::Rows, None).after(&look(SampleOutcome::Rows, Some(UNCLASSIFIED)));
+    let after =
+        look(SampleOutcome::Rows, None).after(&look(SampleOutcome::Rows, Some(UNCLASSIFIED)));
     assert!(after.findings[0].tag.is_some(), "control");
 }
 
@@ -127,9 +129,13 @@ async fn a_table_that_is_locked_is_closed() {
         })
         .collect()
     });
-    for (seen, closed) in
-        [(SampleOutcome::Locked, 3), (SampleOutcome::Busy, 2), (SampleOutcome::Refused, 2), (SampleOutcome::Hidden, 2), (SampleOutcome::Rows, 0)]
-    {
+    for (seen, closed) in [
+        (SampleOutcome::Locked, 3),
+        (SampleOutcome::Busy, 2),
+        (SampleOutcome::Refused, 2),
+        (SampleOutcome::Hidden, 2),
+        (SampleOutcome::Rows, 0),
+    ] {
         let found = examine(&payroll, seen, &[], TableRowStats::default(), &harmless).await;
         let found = found.expect("classified").findings;
         assert_eq!(found.iter().filter(|f| is_unclassified(f)).count(), closed, "{seen:?}");
@@ -151,7 +157,10 @@ fn no_rows_prove_nothing_under_row_security_or_on_a_standby() {
     let plain = table(20_000, "people", &[("contact", 'S')]);
     assert_eq!(without_rows(&plain, false), SampleOutcome::Empty, "control");
     assert_eq!(without_rows(&plain, true), SampleOutcome::Hidden);
-    assert_eq!(without_rows(&Relation { row_security: true, ..plain }, false), SampleOutcome::Hidden);
+    assert_eq!(
+        without_rows(&Relation { row_security: true, ..plain }, false),
+        SampleOutcome::Hidden
+    );
 }
 
 #[test]

@@ -4,10 +4,10 @@ use parking_lot::Mutex;
 use writ_audit::{RecordBody, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 
-use super::super::census::{ServerCensus, CensusPorts, end};
+use super::super::census::{CensusPorts, ServerCensus, end};
 use super::*;
 use crate::upstream::testing::Postgres;
-use crate::upstream::{CredentialSources, ConnectionCounters, ConnectTarget};
+use crate::upstream::{ConnectTarget, ConnectionCounters, CredentialSources};
 
 const SECOND_US: i64 = 1_000_000;
 
@@ -33,7 +33,8 @@ fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
 
 fn counts(written: &Mutex<Written>) -> Vec<ServerSessions> {
     let bodies = written.lock().bodies.clone();
-    let is_count = |body| if let RecordBody::ServerSessions(count) = body { Some(count) } else { None };
+    let is_count =
+        |body| if let RecordBody::ServerSessions(count) = body { Some(count) } else { None };
     bodies.into_iter().filter_map(is_count).collect()
 }
 

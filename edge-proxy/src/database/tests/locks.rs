@@ -1,9 +1,9 @@
 //! Tests of reading a database while other sessions hold locks on its objects.
 
-use writ_edge_core::catalog::{ParsedCatalog, DefinitionOids};
+use writ_edge_core::catalog::{DefinitionOids, ParsedCatalog};
 
-use crate::database::catalog_reader::read_catalog;
 use super::*;
+use crate::database::catalog_reader::read_catalog;
 
 const MADE: &str = "
     CREATE TABLE people (name text, ssn text);
@@ -42,7 +42,8 @@ async fn what_is_locked_is_left_out_and_all_else_is_of_now() {
     let server = Postgres::start();
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
-    let before = read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+    let before =
+        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
     assert!(before.unread.is_empty());
 
     other
@@ -75,7 +76,8 @@ async fn a_definition_with_names_that_changed_is_not_kept() {
     let server = Postgres::start();
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
-    let before = read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+    let before =
+        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
     let swap = "ALTER TABLE people RENAME ssn TO passing; ALTER TABLE people RENAME name TO ssn;
         ALTER TABLE people RENAME passing TO name";
     other.query(swap).await.expect("renamed");
@@ -94,7 +96,8 @@ async fn a_lock_that_nobody_can_find_leaves_all_definitions_out() {
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     let over_system = "CREATE VIEW large AS SELECT oid FROM pg_catalog.pg_largeobject_metadata";
     other.query(&format!("{MADE}; {over_system}")).await.expect("made");
-    let before = read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
+    let before =
+        read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
     let change = "CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 2'";
     other.query(change).await.expect("replaced");
     let lock = "BEGIN; LOCK TABLE pg_catalog.pg_largeobject_metadata IN ACCESS EXCLUSIVE MODE";

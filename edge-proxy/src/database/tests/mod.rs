@@ -15,8 +15,8 @@ use writ_edge_core::catalog::{
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 
-use super::table_growth::RowCounts;
 use super::sample::{DatabaseFindings, look_into};
+use super::table_growth::RowCounts;
 use super::*;
 use crate::upstream::testing::{Postgres, one};
 use crate::upstream::{ANYWHERE, QueryParameters};
@@ -587,8 +587,10 @@ async fn the_planner_says_how_many_rows() {
     assert_eq!(rows("UPDATE people SET id = id WHERE id = $1", Some(one_id)).await, Some(1.0));
     let up_to = b"\0\0\0\x01\0\0\0\x03500";
     assert_eq!(rows("DELETE FROM people WHERE id <= $1", Some(up_to)).await, Some(500.0));
-    let binary =
-        QueryParameters { types: &[20], bind_tail: b"\0\x01\0\x01\0\x01\0\0\0\x08\0\0\0\0\0\0\0\x01" };
+    let binary = QueryParameters {
+        types: &[20],
+        bind_tail: b"\0\x01\0\x01\0\x01\0\0\0\x08\0\0\0\0\0\0\0\x01",
+    };
     let sql = "DELETE FROM people WHERE id = $1";
     let request = EstimateRequest { search_path: &path, role: None, sql, parameters: binary };
     assert_eq!(estimate(&database, request).await, Some(1.0));

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{StepContext, Effect, EndReason};
+use writ_edge_core::{Effect, EndReason, StepContext};
 use writ_model::{Timestamp, sqlstate};
 
-use super::{SessionTask, UpstreamLink, PooledLink};
+use super::{PooledLink, SessionTask, UpstreamLink};
 use crate::database::expected_rows;
 use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
-use crate::upstream::pool::CancelInFlight;
 use crate::session::registry::{ActivityReport, SessionEvent};
+use crate::upstream::pool::CancelInFlight;
 
 impl SessionTask {
     /// Asks the server to cancel the running statement, if there is one.
@@ -46,8 +46,7 @@ impl SessionTask {
             SessionEvent::DatabaseFresh => self.session.on_database_fresh(),
             SessionEvent::DatabaseUnread => self.session.on_database_unread(),
             SessionEvent::Revoked => {
-                let text =
-                    "access was revoked for this session's principal or its credentials";
+                let text = "access was revoked for this session's principal or its credentials";
                 self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
             }
             SessionEvent::Killed(killed) => {
@@ -125,7 +124,8 @@ impl SessionTask {
                 let now = (self.shared.clock)();
                 let principal = &self.session.profile().principal;
                 if !self.shared.sessions.stop(principal, stop, now) {
-                    let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+                    let mut cx =
+                        StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                     self.session.on_nobody_stopped(stop.process_id, &mut cx);
                 }
             }

@@ -10,25 +10,25 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::{StepContext, EndReason, Outbox, Session};
+use writ_edge_core::{EndReason, Outbox, Session, StepContext};
 use writ_model::sqlstate;
 use writ_node::Clock;
 
-use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
 use crate::accept::acceptor::ClientRefusal;
-use crate::spool::journal::SpoolJournal;
-use crate::limits::BufferShare;
-use crate::session::mailbox::{EventReceiver, EventSender};
-use crate::telemetry::metrics::EdgeMetrics;
-use crate::upstream::pool::{AcquireError, PoolKey, LeasedConnection};
-use crate::database::ddl_tracker::DdlGuard;
-use crate::session::registry::{TerminationNotice, SessionEvent, SessionRegistry};
-use crate::session::buffered_peer::{FailedPeer, BufferedPeer, poll_io};
-use crate::session::buffer_pool::lend;
-use crate::spool::Spool;
 use crate::accept::handshake::ClientStream;
+use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
+use crate::database::ddl_tracker::DdlGuard;
 use crate::database::registry::DatabaseHandle;
+use crate::limits::BufferShare;
+use crate::session::buffer_pool::lend;
+use crate::session::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
+use crate::session::mailbox::{EventReceiver, EventSender};
+use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice};
+use crate::spool::Spool;
+use crate::spool::journal::SpoolJournal;
 use crate::telemetry::SessionWaits;
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
 
 mod effects;
@@ -40,7 +40,8 @@ const FAREWELL: Duration = Duration::from_secs(5);
 const FAREWELL_REVOKED: Duration = Duration::from_millis(100);
 
 /// The error message for a session that ends because of a drain or shutdown.
-const DRAINED: &str = "terminating connection because this edge is being drained or is shutting down";
+const DRAINED: &str =
+    "terminating connection because this edge is being drained or is shutting down";
 
 /// The inputs for building a `SessionTask`.
 pub struct SessionTaskParts {
@@ -123,7 +124,9 @@ impl UpstreamLink {
 
     fn poll_acquired(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
         match self {
-            Self::Shared(PooledLink { acquiring: Some(acquiring), .. }) => acquiring.as_mut().poll(cx),
+            Self::Shared(PooledLink { acquiring: Some(acquiring), .. }) => {
+                acquiring.as_mut().poll(cx)
+            }
             _ => Poll::Pending,
         }
     }
@@ -160,7 +163,8 @@ pub(crate) struct SessionSummary {
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
     pub(crate) fn new(parts: SessionTaskParts, shared: SessionServices) -> Box<Self> {
-        let SessionTaskParts { session, client, link, served, events: (events, incoming), buffers } = parts;
+        let SessionTaskParts { session, client, link, served, events: (events, incoming), buffers } =
+            parts;
         let mut journal = shared.journal.of_session(session.profile());
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.at_server(&served.database().dbname, &cancel_key.server);

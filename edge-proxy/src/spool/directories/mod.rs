@@ -21,9 +21,8 @@ use writ_audit::{
 };
 use writ_node::private_directory;
 
-use crate::spool::shipper;
 use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};
-use crate::spool::{SpoolRecoveryReport, Spool, SpoolConfig, SpoolError, all_shipped};
+use crate::spool::{Spool, SpoolConfig, SpoolError, SpoolRecoveryReport, all_shipped, shipper};
 
 /// The lock file of the process that accepts connections. Only one process per data directory does.
 const SERVING_FILE: &str = "serving.lock";
@@ -119,7 +118,11 @@ impl SpoolDirectories {
 }
 
 /// Ships the spools that exited processes left behind, until `shutdown` is cancelled.
-pub async fn ship_left_behind(spools: SpoolDirectories, route: LakeRoute, shutdown: CancellationToken) {
+pub async fn ship_left_behind(
+    spools: SpoolDirectories,
+    route: LakeRoute,
+    shutdown: CancellationToken,
+) {
     let mut failed = BTreeSet::new();
     let mut shipping = JoinSet::new();
     loop {
@@ -165,7 +168,9 @@ async fn ship_all(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
     }
     let closed = tokio::task::spawn_blocking(move || spool.close()).await;
     match closed {
-        Ok(Ok(())) => tracing::info!("finished shipping the records left behind by a previous process"),
+        Ok(Ok(())) => {
+            tracing::info!("finished shipping the records left behind by a previous process")
+        }
         Ok(Err(error)) => tracing::error!(%error, "a spool that was shipped could not be closed"),
         Err(_) => {}
     }

@@ -24,11 +24,10 @@ use tonic::transport::Channel;
 use writ_audit::{ChainHash, ChainState, ChainedRecord};
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
-use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_node::NodeIdentity;
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
-use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::spool::{ReadLimits, Spool, SpoolError};
 
@@ -88,7 +87,8 @@ pub fn lake_route(
     lake_url: String,
 ) -> LakeRoute {
     let seen = config.clone();
-    let enrolled: EnrollmentCheck = Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
+    let enrolled: EnrollmentCheck =
+        Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
     let connect = move || {
         let lake = ExpectedPeer::enrolled(PeerRole::Lake, Arc::clone(&enrolled));
         identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
@@ -135,7 +135,7 @@ pub enum ChainDivergence {
     /// The lake lost records that it had acknowledged (L2).
     #[error(
         "the lake was rolled back: it has this edge's records up to {lake}, but it acknowledged {acked}; \
-         restore the lake's newer state, or follow \"A lake from a copy\" in docs/guides/operations.md"
+         restore the lake's newer state, or follow \"Restore a lake from a copy\" in docs/guides/operations.md"
     )]
     LakeBehind {
         /// The lake's last sequence number.
@@ -308,7 +308,10 @@ fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, S
     };
     if spool.last_seq() == 0 && lake.seq > 0 {
         spool.resume_from(source, lake.seq, lake.chain)?;
-        tracing::info!(seq = lake.seq, "the spool is empty; resuming after the lake's last sequence number");
+        tracing::info!(
+            seq = lake.seq,
+            "the spool is empty; resuming after the lake's last sequence number"
+        );
         return Ok(lake.seq);
     }
     let (acked, last) = (spool.acknowledged().seq, spool.last_seq());

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
 
-use super::error::ConnectError;
 use super::connection_counts::ConnectionCounters;
+use super::error::ConnectError;
 use super::vault::VaultClient;
 
 /// The required prefix of environment variables that hold database passwords. Other variables must
@@ -72,7 +72,11 @@ pub struct ConnectTarget<'a> {
 #[cfg(test)]
 pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<CredentialSources>> =
     std::sync::LazyLock::new(|| {
-        Arc::new(CredentialSources { dir: "/".into(), vault: None, opened: ConnectionCounters::default() })
+        Arc::new(CredentialSources {
+            dir: "/".into(),
+            vault: None,
+            opened: ConnectionCounters::default(),
+        })
     });
 
 #[cfg(test)]
@@ -123,7 +127,8 @@ async fn password(target: ConnectTarget<'_>, again: bool) -> Result<Secret<Strin
     let ConnectTarget { database, credentials } = target;
     let (place, found) = match &database.credential {
         CredentialRef::File(name) => {
-            let text = |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
+            let text =
+                |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
             let read = credentials.read(name).await.and_then(text);
             (format!("file {name}"), read.map(|text| Secret::new(text.trim().to_owned())))
         }

@@ -6,7 +6,8 @@ use writ_model::credential::ClientCertificate;
 use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, one};
 use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
-    ConnectError, ConnectLimits, CredentialSources, ConnectionCounters, ConnectTarget, UpstreamConnection, connect,
+    ConnectError, ConnectLimits, ConnectTarget, ConnectionCounters, CredentialSources,
+    UpstreamConnection, connect,
 };
 
 const WHO: &str = "SELECT current_user";
@@ -38,8 +39,11 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     let fake = FakeVault::start().await;
     app(&server, "one").await;
     fake.holds("one", 0);
-    let credentials =
-        CredentialSources { dir: "/".into(), vault: Some(fake.vault()), opened: ConnectionCounters::default() };
+    let credentials = CredentialSources {
+        dir: "/".into(),
+        vault: Some(fake.vault()),
+        opened: ConnectionCounters::default(),
+    };
     let reference = "secret/data/shop#password".parse().expect("a reference");
     let database = Database {
         username: "app".into(),
@@ -141,7 +145,8 @@ async fn credentials_are_read_below_their_directory_alone() {
     link("..data/shop", "shop");
     link("../identity.pb", "leaving");
     link("..", "up");
-    let credentials = CredentialSources { dir: dir.clone(), vault: None, opened: ConnectionCounters::default() };
+    let credentials =
+        CredentialSources { dir: dir.clone(), vault: None, opened: ConnectionCounters::default() };
     let absolute = dir.join("shop").display().to_string();
     for name in ["shop", &absolute] {
         assert_eq!(credentials.read(name).await.expect("below"), b"hers", "{name}");
@@ -160,8 +165,11 @@ async fn credentials_are_read_below_their_directory_alone() {
 async fn what_else_the_edge_has_is_sent_to_no_server() {
     let server = Postgres::start();
     let dir = tempfile::tempdir().expect("a directory");
-    let credentials =
-        CredentialSources { dir: dir.path().to_owned(), vault: None, opened: ConnectionCounters::default() };
+    let credentials = CredentialSources {
+        dir: dir.path().to_owned(),
+        vault: None,
+        opened: ConnectionCounters::default(),
+    };
     let file = CredentialRef::File(server.file("password"));
     let variable = CredentialRef::Variable("HOME".into());
     for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {

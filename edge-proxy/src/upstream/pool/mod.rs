@@ -20,8 +20,8 @@ use writ_edge_core::{BackendStatements, SessionNames};
 use writ_model::PrincipalId;
 use writ_model::config::Database;
 
-use crate::telemetry::metrics::EdgeMetrics;
 use crate::session::buffered_peer::BufferedPeer;
+use crate::telemetry::metrics::EdgeMetrics;
 use crate::thread_number;
 use crate::upstream::{CancelKey, UpstreamConnection, UpstreamStream};
 
@@ -298,7 +298,12 @@ impl ConnectionPool {
     }
 
     /// Returns a permit and wakes the waiter that receives it, preferring one on thread `home`.
-    fn give_back(&self, mut shelf: MutexGuard<'_, ConnectionPoolState>, held: &PermitCount, home: usize) {
+    fn give_back(
+        &self,
+        mut shelf: MutexGuard<'_, ConnectionPoolState>,
+        held: &PermitCount,
+        home: usize,
+    ) {
         let next = shelf.line.give_back(held, home);
         self.note_waiting(&shelf);
         drop(shelf);
@@ -373,7 +378,13 @@ impl ConnectionPool {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
         let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
-        ConnectionSlot { pool, metrics, held: Arc::clone(key.held()), lent: false, home: thread_number::number() }
+        ConnectionSlot {
+            pool,
+            metrics,
+            held: Arc::clone(key.held()),
+            lent: false,
+            home: thread_number::number(),
+        }
     }
 
     fn welcome(
@@ -467,7 +478,11 @@ impl ConnectionPoolState {
         }
     }
 
-    fn take_where(&mut self, key: &PoolKey, wanted: impl Fn(&IdleConnection) -> bool) -> Option<IdleConnection> {
+    fn take_where(
+        &mut self,
+        key: &PoolKey,
+        wanted: impl Fn(&IdleConnection) -> bool,
+    ) -> Option<IdleConnection> {
         let of_key = self.idle.get_mut(key)?;
         let at = of_key.iter().rposition(wanted)?;
         Some(of_key.remove(at))

@@ -123,7 +123,8 @@ impl PermitQueue {
     fn join(&mut self, held: &Arc<PermitCount>, until: Instant, thread: usize) -> Arc<PoolWaiter> {
         let before = self.left.saturating_add(self.waiting.len() as u64);
         let (turn, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
-        let place = Arc::new(PoolWaiter { held: Arc::clone(held), turn, until, thread, before, waker });
+        let place =
+            Arc::new(PoolWaiter { held: Arc::clone(held), turn, until, thread, before, waker });
         self.waiting.push_back(Arc::clone(&place));
         place
     }

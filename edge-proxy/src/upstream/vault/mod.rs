@@ -178,11 +178,16 @@ impl VaultClient {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         reference: &VaultRef,
     ) -> Result<(StatusCode, Bytes), VaultReadError> {
-        let silent = |e: &dyn fmt::Display| VaultReadError::Silent(format!("did not complete the request ({e})"));
+        let silent = |e: &dyn fmt::Display| {
+            VaultReadError::Silent(format!("did not complete the request ({e})"))
+        };
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await;
         let token = token.map_err(|e| {
-            VaultReadError::Silent(format!("cannot be queried: {} cannot be read ({e})", file.display()))
+            VaultReadError::Silent(format!(
+                "cannot be queried: {} cannot be read ({e})",
+                file.display()
+            ))
         })?;
         let mut request = Request::get(format!("/v1/{}", reference.path()))
             .header("Host", format!("{}:{}", self.address.host, self.address.port))
@@ -216,7 +221,11 @@ impl VaultClient {
     }
 }
 
-fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<CachedSecret, VaultReadError> {
+fn kept(
+    reference: &VaultRef,
+    status: StatusCode,
+    body: &[u8],
+) -> Result<CachedSecret, VaultReadError> {
     let refused = |why: String| Err(VaultReadError::Refused(why));
     match status {
         StatusCode::OK => {}

@@ -3,7 +3,7 @@
 
 use writ_edge_core::client_message_bytes_max;
 use writ_edge_core::wire::frame;
-use writ_edge_core::wire::frame::{FRAME_BYTES_MAX, HEADER_BYTES, FrameHeader, FrameScan};
+use writ_edge_core::wire::frame::{FRAME_BYTES_MAX, FrameHeader, FrameScan, HEADER_BYTES};
 
 use super::choices::Choices;
 use crate::rig::{Rig, query};

@@ -1,7 +1,11 @@
 //! Fuzzes startup packets, split in any way, and SCRAM authentication.
 
-use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier};
-use writ_edge_core::wire::startup::{CANCEL_KEY_BYTES, StartupAction, StartupNegotiation, STARTUP_BYTES_MAX, ProtocolVersion};
+use writ_edge_core::auth::scram::{
+    ChannelBindingData, ExpectClientFirst, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier,
+};
+use writ_edge_core::wire::startup::{
+    CANCEL_KEY_BYTES, ProtocolVersion, STARTUP_BYTES_MAX, StartupAction, StartupNegotiation,
+};
 use writ_model::Secret;
 
 use super::choices::Choices;
@@ -122,13 +126,19 @@ fn ends(packet: &[u8], next: &StartupAction) {
             assert_eq!([&cancel.process_id.to_be_bytes(), &cancel.key.expose()[..]].concat(), body);
         }
         StartupAction::Refuse(_) | StartupAction::Close(_) => {}
-        StartupAction::Read(_) | StartupAction::StartTls | StartupAction::Decline => unreachable!("not an end"),
+        StartupAction::Read(_) | StartupAction::StartTls | StartupAction::Decline => {
+            unreachable!("not an end")
+        }
     }
 }
 
 /// Checks that no SCRAM exchange succeeds without the password.
 fn proofs(choices: &mut Choices<'_>) {
-    let link = if choices.flag() { ChannelBindingData::EndPoint(vec![7; 32]) } else { ChannelBindingData::Unbound };
+    let link = if choices.flag() {
+        ChannelBindingData::EndPoint(vec![7; 32])
+    } else {
+        ChannelBindingData::Unbound
+    };
     let mechanism = choices.one_of(&[SCRAM, SCRAM_PLUS, "OAUTHBEARER"]);
     let nobodys = ScramVerifier::mock(&Secret::new([1; 32]), "dana");
     let awaits = ExpectClientFirst::new(&nobodys, link, &[2; NONCE_BYTES]);

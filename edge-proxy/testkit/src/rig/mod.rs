@@ -10,15 +10,18 @@ use bytes::BytesMut;
 pub use frames::*;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementProfile};
-use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_core::gate::{
-    LazyAsciiSql, LeakBudgetBalance, CatalogFreshness, RemainingBudgets, LocalCatalogResult, BudgetBalance, StatementDecision, CatalogView, SessionNames, DecisionVersion,
-    TouchedColumn, DdlWatch,
+    BudgetBalance, CatalogFreshness, CatalogView, DdlWatch, DecisionVersion, LazyAsciiSql,
+    LeakBudgetBalance, LocalCatalogResult, RemainingBudgets, SessionNames, StatementDecision,
+    TouchedColumn,
 };
 use writ_edge_core::message_redaction::RedactionRules;
-use writ_edge_core::screen::{ValueDetector, ScreeningRules};
-use writ_edge_core::{BackendStatements, StepContext, Effect, Gate, Journal, JournalFull, Outbox, Session};
-use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_core::screen::{ScreeningRules, ValueDetector};
+use writ_edge_core::{
+    BackendStatements, Effect, Gate, Journal, JournalFull, Outbox, Session, StepContext,
+};
+use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
     BasisDigest, Budget, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits, OpaqueReason,
@@ -283,9 +286,9 @@ impl WordGate {
             inputs: None,
             touched: Arc::clone(&self.watched.touched),
             redact_binds: false,
-            screen: shown
-                .contains("screened")
-                .then(|| Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })),
+            screen: shown.contains("screened").then(|| {
+                Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })
+            }),
             estimated: false,
             guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
             frees_keys: matches!(word.as_str(), "free" | "offer"),
@@ -391,7 +394,12 @@ impl Gate for WordGate {
     fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
         ruling.text.starts_with(b"expect") && !ruling.estimated
     }
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, _now: Timestamp) -> Arc<StatementDecision> {
+    fn rule_expecting(
+        &mut self,
+        text: &[u8],
+        rows: Option<u64>,
+        _now: Timestamp,
+    ) -> Arc<StatementDecision> {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
         let mut ruling = Arc::into_inner(self.ruling(text, verdict(word), sqlstate::REFUSED))
             .expect("just made");
@@ -423,7 +431,8 @@ impl Gate for WordGate {
     }
     fn left(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
         let rows: u64 = self.charged.borrow().iter().map(|(rows, _)| rows).sum();
-        let rest = |rest: BudgetBalance| BudgetBalance { left: rest.left.saturating_sub(rows), ..rest };
+        let rest =
+            |rest: BudgetBalance| BudgetBalance { left: rest.left.saturating_sub(rows), ..rest };
         RemainingBudgets { rows: self.left.rows.map(rest), ..self.left }
     }
 }
@@ -543,7 +552,10 @@ impl Rig {
         &self.from_server
     }
 
-    pub fn with(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut StepContext<'_>)) -> &mut Self {
+    pub fn with(
+        &mut self,
+        f: impl FnOnce(&mut Session<WordGate>, &mut StepContext<'_>),
+    ) -> &mut Self {
         self.step(f);
         self
     }

@@ -81,7 +81,8 @@ impl SimulatedEdge {
             join_token: Some(admin.join_token().await?),
             data_dir: root.join(name(number)),
         };
-        let dialer = SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;
+        let dialer =
+            SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;
         Ok(Self { number, dialer, held: None, epoch: 0, counts })
     }
 
@@ -103,7 +104,8 @@ impl SimulatedEdge {
         let (epoch, held) = (self.epoch, self.held.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.dialer.subscribe(hello).await?;
-        let people = (0..PEOPLE).map(|n| session_credentials::digest(&format!("user:p{}", self.number + n)));
+        let people =
+            (0..PEOPLE).map(|n| session_credentials::digest(&format!("user:p{}", self.number + n)));
         let grounds = session_credentials::bounded(people.collect());
         let heartbeat =
             v1::EdgeHeartbeat { sessions: PEOPLE as u64, grounds, ..Default::default() };
@@ -134,7 +136,10 @@ impl SimulatedEdge {
             Some(Told::Delta(delta)) => return Ok(delta.signed),
             Some(Told::Snapshot(snapshot)) => snapshot.signed,
             Some(Told::Part(part)) if part.is_last => {
-                SinglePartSnapshot::decode(part.bytes)?.snapshot.context("a change in parts")?.signed
+                SinglePartSnapshot::decode(part.bytes)?
+                    .snapshot
+                    .context("a change in parts")?
+                    .signed
             }
             _ => return Ok(None),
         };

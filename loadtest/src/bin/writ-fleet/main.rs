@@ -11,16 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use admin::FleetAdminClient;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
+use edge::{EdgeCounters, SimulatedEdge};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 use tokio_postgres::NoTls;
-
-use admin::FleetAdminClient;
-use edge::{EdgeCounters, SimulatedEdge};
 
 /// The same allocator as `writ`. The system allocator spends a quarter of the machine's CPU
 /// searching the freed buffers of ten thousand closed connections.
@@ -152,7 +151,8 @@ async fn main() -> Result<()> {
     let add = async |id| admin.clone().add_developer(id).await.map(drop);
     stream::iter(all).map(add).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
     eprintln!("{} people; enrolling {simulated} edges", args.people);
-    let enrol = |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
+    let enrol =
+        |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
     let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(AT_ONCE);
     let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
     let (before, begun) = (resident_bytes(args.pid)?, Instant::now());

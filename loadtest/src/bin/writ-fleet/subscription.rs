@@ -19,9 +19,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::{Request, Uri, header};
-use writ_node::NodeIdentity;
-use writ_node::peer;
 use writ_node::peer::PeerRole;
+use writ_node::{NodeIdentity, peer};
 use writ_proto::v1;
 
 /// The size of a gRPC frame header, in bytes: the compression flag and the length.

@@ -6,14 +6,16 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{MaskKind, Relation};
 
-use super::{MaskedAssignment, GIVEN, MASKS_AS_DATA, EvaluationSite, as_text, given_text, inner, unbounded};
-use crate::statements::dml::assigned;
+use super::{
+    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, as_text, given_text, inner, unbounded,
+};
+use crate::analyzer::Analyzer;
 use crate::masking::client_values::{filled, listed_behind, place};
+use crate::masking::mask::quoted;
 use crate::masking::mask_expressions;
 use crate::masking::mask_expressions::literal;
-use crate::masking::mask::quoted;
+use crate::statements::dml::assigned;
 use crate::syntax_tree::parse;
-use crate::analyzer::Analyzer;
 
 impl Analyzer<'_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
@@ -111,8 +113,10 @@ fn new_row(
         let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
             continue;
         };
-        let back = MaskedAssignment { at, column: column.clone(), mask, seen: EvaluationSite::Anywhere };
-        let shown = mask_expressions::redacted(column, mask).filter(|_| mask.kind == MaskKind::Redact);
+        let back =
+            MaskedAssignment { at, column: column.clone(), mask, seen: EvaluationSite::Anywhere };
+        let shown =
+            mask_expressions::redacted(column, mask).filter(|_| mask.kind == MaskKind::Redact);
         let (Some(shown), false) = (shown, back.is_ordinary()) else { continue };
         let may_be = match inner(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,

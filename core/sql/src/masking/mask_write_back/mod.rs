@@ -18,15 +18,13 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
-use crate::syntax_tree::visitor::{Visitor, descend};
-use crate::masking::client_values;
-use crate::masking::client_values::{filled, place};
-use crate::masking::mask_expressions;
-use crate::masking::mask;
-use crate::masking::mask::quoted;
-use crate::syntax_tree::parse;
-use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource};
 use crate::analyzer::Analyzer;
+use crate::masking::client_values::{filled, place};
+use crate::masking::mask::quoted;
+use crate::masking::{client_values, mask, mask_expressions};
+use crate::resolve::scope::{ColumnLookup, RangeEntry, RangeSource};
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
 pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
@@ -124,9 +122,11 @@ impl MaskedAssignment<'_> {
 
     /// Returns true if `value` is a string literal that differs from the mask.
     fn surely_differs(&self, value: &Node) -> bool {
-        let is_text = mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
+        let is_text =
+            mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
         let given = given_text(value).filter(|_| is_text);
-        given.is_some_and(|given| mask_expressions::redacted(&self.column, self.mask) != Some(given))
+        given
+            .is_some_and(|given| mask_expressions::redacted(&self.column, self.mask) != Some(given))
     }
 
     fn written(&self, value: &Node) -> Option<MaskWriteBack> {
@@ -295,7 +295,9 @@ impl Analyzer<'_> {
             client_values::put_behind(&mut looked_at, part.source.as_deref()?)?;
             Some((looked_at, usize::try_from(part.ncolumns).ok()?))
         });
-        let Some((source, count)) = source else { return self.refuse("cannot check the values that are assigned to masked columns") };
+        let Some((source, count)) = source else {
+            return self.refuse("cannot check the values that are assigned to masked columns");
+        };
         self.is_changed = true;
         for target in targets.iter_mut().skip(first).take(count) {
             if let Some(part) = client_values::row_at_mut(target) {
@@ -336,7 +338,10 @@ impl Analyzer<'_> {
                 let others =
                     entries.iter().filter(|e| !e.target && table.is_none_or(|t| e.alias == *t));
                 let hidden = others.filter_map(|entry| match (&entry.source, entry.hit(column)) {
-                    (RangeSource::Relation { schema, name, only, .. }, ColumnLookup::Column(real)) => {
+                    (
+                        RangeSource::Relation { schema, name, only, .. },
+                        ColumnLookup::Column(real),
+                    ) => {
                         let found = self.catalog.relation(schema, name)?;
                         mask::of(self.catalog, masks, found, *only)
                             .contains_key(&real)

@@ -87,7 +87,11 @@ fn tokens_that_nobody_signed_take_no_name_away() {
         assert_eq!(world.verdict("dana", HERE), LoginVerdict::Go);
         world.attempts.failed(LoginFailureKind::Token, "dana", address, world.now);
     }
-    assert_eq!(world.verdict("dana", HERE), LoginVerdict::Refuse(WINDOW), "the network's own limit");
+    assert_eq!(
+        world.verdict("dana", HERE),
+        LoginVerdict::Refuse(WINDOW),
+        "the network's own limit"
+    );
     assert_eq!(world.verdict("ada", HERE), LoginVerdict::Go);
     assert_eq!(world.verdict("dana", THERE), LoginVerdict::Go);
 }
@@ -108,7 +112,10 @@ fn addresses_of_one_network_count_together() {
     for n in 0..FAILURES_OF_NAME_MAX {
         world.fail(1, "service:batch", &format!("2001:db8:1:2::{n:x}"));
     }
-    assert_eq!(world.verdict("service:batch", "2001:db8:1:2:ffff::1"), LoginVerdict::Refuse(WINDOW));
+    assert_eq!(
+        world.verdict("service:batch", "2001:db8:1:2:ffff::1"),
+        LoginVerdict::Refuse(WINDOW)
+    );
     assert_eq!(world.verdict("service:batch", "2001:db8:1:3::1"), LoginVerdict::Go, "control");
     world.fail(FAILURES_OF_NAME_MAX, "service:batch", HERE);
     let mapped = format!("::ffff:{HERE}");

@@ -150,12 +150,20 @@ impl ExpectClientFirst {
     /// Starts an exchange with the salt of `verifier`. `nonce` must come from a secure source of
     /// randomness.
     #[must_use]
-    pub fn new(verifier: &ScramVerifier, link: ChannelBindingData, nonce: &[u8; NONCE_BYTES]) -> Self {
+    pub fn new(
+        verifier: &ScramVerifier,
+        link: ChannelBindingData,
+        nonce: &[u8; NONCE_BYTES],
+    ) -> Self {
         Self { salt: verifier.salt, link, nonce: STANDARD.encode(nonce) }
     }
 
     /// Parses the client-first-message. Returns the next state and the server-first-message.
-    pub fn first(self, mechanism: &str, message: &[u8]) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
+    pub fn first(
+        self,
+        mechanism: &str,
+        message: &[u8],
+    ) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
         let Self { salt, link, nonce } = self;
         let end_point = match (mechanism, &link) {
             (SCRAM, _) => None,
@@ -202,7 +210,12 @@ impl ExpectClientFirst {
 impl ExpectClientFinal {
     /// Parses the client-final-message and checks its proof against `verifier`. `user` is used only
     /// in the error message.
-    pub fn last(self, verifier: &ScramVerifier, user: &str, message: &[u8]) -> Result<ScramSuccess, DiagnosticMessage> {
+    pub fn last(
+        self,
+        verifier: &ScramVerifier,
+        user: &str,
+        message: &[u8],
+    ) -> Result<ScramSuccess, DiagnosticMessage> {
         let text = text(message)?;
         let (unproven, proof) = text
             .rsplit_once(",p=")
@@ -259,7 +272,11 @@ fn split_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
 
 /// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
 /// strips the offer of channel binding.
-fn check_flag(header: &str, plus: bool, link: &ChannelBindingData) -> Result<(), DiagnosticMessage> {
+fn check_flag(
+    header: &str,
+    plus: bool,
+    link: &ChannelBindingData,
+) -> Result<(), DiagnosticMessage> {
     let flag = header.trim_end_matches(',');
     match (flag.split_once('='), flag) {
         (Some(("p", kind)), _) if plus && kind == END_POINT => Ok(()),

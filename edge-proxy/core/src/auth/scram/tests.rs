@@ -3,7 +3,6 @@
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::password::scram_sha_256;
 use proptest::prelude::*;
-
 use writ_model::password::PasswordKeys;
 
 use super::*;
@@ -140,7 +139,8 @@ fn nobody_learns_who_exists() {
     assert_eq!(mock(1, "robot").len(), salt(verifier()).len());
     let refusal = |verifier, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
-        log_in(verifier, ChannelBindingData::Unbound, SCRAM, binding, password).expect_err("refused")
+        log_in(verifier, ChannelBindingData::Unbound, SCRAM, binding, password)
+            .expect_err("refused")
     };
     let unknown = refusal(ScramVerifier::mock(&mock_salts(1), "robot"), PASSWORD);
     assert_eq!(unknown, refusal(verifier(), b"wrong"));
@@ -201,7 +201,10 @@ fn first_messages_that_are_none_are_told_as_the_server_does() {
         (b"n,,n=\xff,r=abc", "08P01"),
         (long.as_bytes(), "08P01"),
     ];
-    let first = |message| ExpectClientFirst::new(&verifier(), ChannelBindingData::Unbound, NONCE).first(SCRAM, message);
+    let first = |message| {
+        ExpectClientFirst::new(&verifier(), ChannelBindingData::Unbound, NONCE)
+            .first(SCRAM, message)
+    };
     for (message, code) in table {
         let refused = first(message).expect_err("refused");
         assert_eq!(refused.code.0, code, "{}", String::from_utf8_lossy(message));

@@ -11,12 +11,12 @@ use writ_model::config::{Database, EdgeConfig, Environment};
 use writ_model::{
     Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
-use writ_sql::{StatementShape, ShapeTemplate};
+use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
+use writ_sql::{ShapeTemplate, StatementShape};
 
-use super::cache_budget::{SharedCacheUsage, CacheBudget};
+use super::cache_budget::{CacheBudget, SharedCacheUsage};
 use super::sensitivity::{KnownColumns, sensitive_columns};
-use crate::gate::{StatementDecision, SessionNames};
+use crate::gate::{SessionNames, StatementDecision};
 use crate::message_redaction::RedactionRules;
 use crate::secrets;
 
@@ -445,7 +445,11 @@ impl DecisionScope {
     }
 
     /// Derives a decision from a cached statement of the same shape, if the shape has a template.
-    pub(super) fn of_shape(&self, shape: &StatementShape, text: &[u8]) -> Option<Arc<StatementDecision>> {
+    pub(super) fn of_shape(
+        &self,
+        shape: &StatementShape,
+        text: &[u8],
+    ) -> Option<Arc<StatementDecision>> {
         let mut rulings = lock(&self.rulings);
         let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
         let again = rulings.seen(text);
@@ -476,7 +480,8 @@ impl DecisionScope {
             return;
         }
         drop(rulings);
-        let shaped = template().map(|template| ShapeDecision { ruling: Arc::clone(ruling), template });
+        let shaped =
+            template().map(|template| ShapeDecision { ruling: Arc::clone(ruling), template });
         lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
     }
 

@@ -99,7 +99,8 @@ fn what_is_too_long_is_not_remembered() {
 #[test]
 fn what_many_scopes_remember_together_is_bounded() {
     let of_all = SharedCacheUsage::default();
-    let scopes: Vec<DecisionScope> = (0..64).map(|_| DecisionScope::new(Ok(Arc::default()), &of_all)).collect();
+    let scopes: Vec<DecisionScope> =
+        (0..64).map(|_| DecisionScope::new(Ok(Arc::default()), &of_all)).collect();
     let mut most = 0;
     // Fill every cache. Without the shared limit, they would use twice that limit.
     for scope in &scopes {

@@ -11,17 +11,16 @@ use writ_audit::ProtocolKind;
 use writ_model::facts::ValueRetention;
 use writ_model::{BasisDigest, StatementFacts, StatementKind, sqlstate};
 
+use crate::gate::{DecisionVersion, Gate, Permit, StatementDecision};
 use crate::session::admission::PendingAdmission;
 use crate::session::freshness::CatalogReloadState;
+use crate::session::freshness::probe::{DecisionReadiness, PROBE, Probe};
 use crate::session::limits::metering::ends_transactions;
-use crate::session::protocol::pending::PendingReply;
-use crate::session::freshness::probe::{PROBE, Probe, DecisionReadiness};
-use crate::session::protocol::replies::TransactionStatus;
 use crate::session::pipeline::LimitCheck;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
-use crate::gate::{Gate, Permit, StatementDecision, DecisionVersion};
-use crate::wire::write;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{Session, StepContext};
+use crate::wire::{frame, write};
 
 /// The state of the final check.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -76,7 +75,11 @@ impl<G: Gate> Session<G> {
 
     /// Returns true if the basis of an approval request is unchanged, whatever else has changed
     /// (E5).
-    pub(crate) fn still_stands(&self, asked_on: &mut ApprovalBasis, ruling: &StatementDecision) -> bool {
+    pub(crate) fn still_stands(
+        &self,
+        asked_on: &mut ApprovalBasis,
+        ruling: &StatementDecision,
+    ) -> bool {
         if asked_on.stamp == self.gate.stamp() {
             return true;
         }
@@ -126,7 +129,8 @@ impl<G: Gate> Session<G> {
                 let reads =
                     self.freshness.stale.awaiting_database || self.freshness.probe.is_some();
                 if reads
-                    || (self.freshness.stale.catalog && self.ready_to_rule(None, cx) == DecisionReadiness::Wait)
+                    || (self.freshness.stale.catalog
+                        && self.ready_to_rule(None, cx) == DecisionReadiness::Wait)
                 {
                     *seal = RecheckState::Reading;
                     return None;
@@ -144,7 +148,11 @@ impl<G: Gate> Session<G> {
 
     /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
     /// that it cannot be rolled back afterwards.
-    pub(crate) fn seal_for(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+    pub(crate) fn seal_for(
+        &mut self,
+        ruling: &StatementDecision,
+        cx: &mut StepContext<'_>,
+    ) -> LimitCheck {
         if !(ends_transactions(&ruling.facts) && self.may_be_undone(&ruling.facts)) {
             return LimitCheck::Kept;
         }
@@ -189,7 +197,9 @@ impl<G: Gate> Session<G> {
         // Use Flush, because Sync would end an implicit transaction.
         write::bare(b'H', out);
         let replies = 2 * texts.len();
-        self.replies.pending.extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
+        self.replies
+            .pending
+            .extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
         self.freshness.probe = Some(Probe::lock());
         true
     }
@@ -241,7 +251,9 @@ impl<G: Gate> Session<G> {
         if let Some(seal) = self.seal()
             && *seal == RecheckState::Reading
         {
-            *seal = RecheckState::Failed("the definitions of the objects that it uses could not be read".to_owned());
+            *seal = RecheckState::Failed(
+                "the definitions of the objects that it uses could not be read".to_owned(),
+            );
         }
     }
 
@@ -258,7 +270,8 @@ impl<G: Gate> Session<G> {
             Some(PendingAdmission::Held(held)) => Some(&held.seal),
             _ => self.freshness.looked.as_deref().map(|looked| &looked.seal),
         };
-        seal.is_some_and(|seal| matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done))
-            && self.replies.transaction == TransactionStatus::Idle
+        seal.is_some_and(|seal| {
+            matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done)
+        }) && self.replies.transaction == TransactionStatus::Idle
     }
 }

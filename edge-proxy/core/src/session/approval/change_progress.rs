@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use writ_model::{Decision, RuleId, StatementFacts, StatementKind, Verdict};
 
-use crate::pre_approval::{ApprovedChange, DependencyDigests, HalfDigest, DependencyAspect, held_by};
+use crate::pre_approval::{
+    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, held_by,
+};
 
 #[derive(Debug)]
 pub(in crate::session) struct ChangeProgress {
@@ -65,7 +67,12 @@ impl ChangeProgress {
     ///
     /// After a commit, other sessions may have run DDL before the catalog was read. An existing
     /// relation must then keep its identity, and no code is attributed to the statement.
-    pub(in crate::session) fn leave(&mut self, ran: &StatementFacts, now: &DependencyDigests, committed: bool) {
+    pub(in crate::session) fn leave(
+        &mut self,
+        ran: &StatementFacts,
+        now: &DependencyDigests,
+        committed: bool,
+    ) {
         let last =
             |name: &str| name.rsplit('.').next().unwrap_or(name).trim_matches('"').to_owned();
         let defined: BTreeSet<String> = ran.defines.iter().map(|name| last(name)).collect();
@@ -101,7 +108,11 @@ impl ChangeProgress {
 
     /// Returns true if these rules also held these statements when approval was requested. A
     /// statement that was harmless then may do more now.
-    pub(in crate::session) fn was_held_so(&self, statements: &[[u8; 32]], rules: &[RuleId]) -> bool {
+    pub(in crate::session) fn was_held_so(
+        &self,
+        statements: &[[u8; 32]],
+        rules: &[RuleId],
+    ) -> bool {
         let known = |rule: &RuleId, one: &[u8; 32]| {
             self.change.footing.things.contains_key(&held_by(one, rule.as_str()))
         };
@@ -110,11 +121,15 @@ impl ChangeProgress {
 }
 
 /// Returns the `DependencyDigests` entries that record which rules held these statements.
-pub(in crate::session) fn held_with(statements: &[[u8; 32]], decision: &Decision) -> Vec<(HalfDigest, HalfDigest)> {
+pub(in crate::session) fn held_with(
+    statements: &[[u8; 32]],
+    decision: &Decision,
+) -> Vec<(HalfDigest, HalfDigest)> {
     if !matches!(decision.verdict, Verdict::Hold(_)) {
         return Vec::new();
     }
     let rules = || decision.rules.iter();
-    let of_one = |one| rules().map(move |rule| (held_by(one, rule.as_str()), HalfDigest::default()));
+    let of_one =
+        |one| rules().map(move |rule| (held_by(one, rule.as_str()), HalfDigest::default()));
     statements.iter().flat_map(of_one).collect()
 }

@@ -7,11 +7,11 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_model::{ApprovalId, Verdict};
 use writ_sql::Charset;
 
-use crate::session::admission::detail;
-use super::pre_approval;
 use super::approval_recheck::{ApprovalBasis, RecheckState};
+use super::pre_approval;
 use crate::gate::StatementDecision;
-use crate::outbox::{ApprovalUpdate, Outbox, ApprovalPurpose};
+use crate::outbox::{ApprovalPurpose, ApprovalUpdate, Outbox};
+use crate::session::admission::detail;
 use crate::wire::write::DiagnosticMessage;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -109,7 +109,9 @@ impl HeldStatement {
     /// Returns true if the statement was assumed to be part of a pre-approved change, but that
     /// claim was rejected.
     pub(in crate::session) fn has_no_place(&self) -> bool {
-        self.asked == HoldKind::Approved && self.id.is_none() && matches!(self.stage, HoldStage::Ended(_))
+        self.asked == HoldKind::Approved
+            && self.id.is_none()
+            && matches!(self.stage, HoldStage::Ended(_))
     }
 
     /// Returns the error for the client if the statement does not run.
@@ -147,9 +149,14 @@ fn groups(groups: &[writ_model::GroupName]) -> String {
 }
 
 /// The reason given when an approval is void because its basis changed.
-pub(in crate::session) const CHANGED: &str = "the statement's effect or its rules changed after approval was requested; run it again";
+pub(in crate::session) const CHANGED: &str =
+    "the statement's effect or its rules changed after approval was requested; run it again";
 
-pub(in crate::session) fn approval_ended(ruling: &StatementDecision, id: Option<&ApprovalId>, reason: &str) -> DiagnosticMessage {
+pub(in crate::session) fn approval_ended(
+    ruling: &StatementDecision,
+    id: Option<&ApprovalId>,
+    reason: &str,
+) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was not approved: {reason}"),

@@ -10,24 +10,26 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_model::pre_approval::{PreApproval, DigestList, FOOTING_MAX, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE};
-use writ_model::facts::{ValueRetention, SessionEffect};
+use writ_model::facts::{SessionEffect, ValueRetention};
+use writ_model::pre_approval::{
+    DigestList, FOOTING_MAX, PreApproval, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE,
+};
 use writ_model::{
     ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
 };
 
+use super::change_progress::{ChangeProgress, held_with};
+use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
+use crate::approver_view::ApproverView;
+use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
+use crate::outbox::ApprovalPurpose;
+use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
 use crate::session::admission::{AdmissionOutcome, detail};
 use crate::session::limits::metering::changes_rows;
-use super::change_progress::{ChangeProgress, held_with};
 use crate::session::protocol::replies::TransactionStatus;
-use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
-use crate::session::{StepContext, Session};
-use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
+use crate::session::{Session, StepContext};
 use crate::wire::frame;
 use crate::wire::frame::BindParameters;
-use crate::gate::{Gate, StatementDecision, CatalogView, TouchedColumn};
-use crate::outbox::ApprovalPurpose;
-use crate::approver_view::ApproverView;
 use crate::wire::write::DiagnosticMessage;
 
 /// The number of DDL statements to remember in case they belong to a change that the edge has not
@@ -292,7 +294,10 @@ impl<G: Gate> Session<G> {
             return ApprovalPurpose::Waits;
         }
         shown.statement.insert_str(0, &before);
-        ApprovalPurpose::Ahead(Box::new(PreApproval { statements: DigestList(statements), footing }))
+        ApprovalPurpose::Ahead(Box::new(PreApproval {
+            statements: DigestList(statements),
+            footing,
+        }))
     }
 
     /// Tracks a statement that is being forwarded.
@@ -363,7 +368,8 @@ impl<G: Gate> Session<G> {
         file: &str,
         now: Timestamp,
     ) -> Result<ChangeSubmission, DiagnosticMessage> {
-        let refused = |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
+        let refused =
+            |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
         let written = writ_sql::written(file).map_err(|why| {
             let next = "send plain SQL; psql meta-commands are not supported";
             DiagnosticMessage::error(
@@ -424,7 +430,8 @@ impl<G: Gate> Session<G> {
         // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
         // can be pre-approved.
         let alters = facts.kinds.iter().all(|kind| *kind == StatementKind::Alter);
-        let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
+        let defines =
+            (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
         if changes && !defines && self.gate.reads_masked(facts) {
             return Some((
                 "reads columns that are masked for you, and would change data based on the masked values",
@@ -432,7 +439,10 @@ impl<G: Gate> Session<G> {
             ));
         }
         if !facts.executes.is_empty() || !facts.cursors.is_empty() {
-            return Some(("refers to a prepared statement or cursor by name", "write out the SQL instead"));
+            return Some((
+                "refers to a prepared statement or cursor by name",
+                "write out the SQL instead",
+            ));
         }
         if facts.session.contains(&SessionEffect::Undo) {
             return Some((
@@ -476,7 +486,11 @@ impl<G: Gate> Session<G> {
                 statements.len(),
                 footing.0.len()
             );
-            return Err(DiagnosticMessage::error(sqlstate::TOO_LARGE, what, "split it into several requests"));
+            return Err(DiagnosticMessage::error(
+                sqlstate::TOO_LARGE,
+                what,
+                "split it into several requests",
+            ));
         }
         let shown = ApproverView::new(file.as_bytes(), &[], BindParameters::default(), false);
         if let Some(too_large) = shown.refusal() {

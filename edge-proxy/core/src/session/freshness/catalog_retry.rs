@@ -4,10 +4,10 @@
 
 use writ_model::{OpaqueReason, Verdict};
 
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{StepContext, Session};
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::Effect;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{Session, StepContext};
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
 const LOOKED_MAX: usize = 8;
@@ -34,7 +34,12 @@ fn may_be_outdated(ruling: &StatementDecision) -> bool {
 impl<G: Gate> Session<G> {
     /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
     /// statement must wait for it.
-    pub(crate) fn look_again(&mut self, text: &[u8], ruling: &StatementDecision, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn look_again(
+        &mut self,
+        text: &[u8],
+        ruling: &StatementDecision,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         if !may_be_outdated(ruling)
             || self.replies.transaction == TransactionStatus::Failed
             || self.replies.skipping

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
+use crate::gate::{CatalogFreshness, CatalogView, DecisionVersion, Gate, StatementDecision};
+use crate::outbox::{Effect, EndReason};
+use crate::pre_approval::DependencyDigests;
 use crate::session::admission::detail;
+use crate::session::compact_timestamp::CompactTimestamp;
 use crate::session::limits::metering::CutoffReason;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::compact_timestamp::CompactTimestamp;
-use crate::session::{StepContext, Session};
-use crate::pre_approval::DependencyDigests;
+use crate::session::{Session, StepContext};
 use crate::wire::frame;
 use crate::wire::frame::{FrameHeader, FrameScan};
-use crate::gate::{CatalogFreshness, Gate, StatementDecision, CatalogView, DecisionVersion};
-use crate::outbox::{Effect, EndReason};
 use crate::wire::write::DiagnosticMessage;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
@@ -34,8 +34,7 @@ const LOOKS_PER_ANSWER: u64 = 10;
 /// when DDL is running.
 const SLOW: DurationMs = DurationMs(500);
 
-const WHAT: &str =
-    "result withheld: objects that the statement uses were redefined while it ran";
+const WHAT: &str = "result withheld: objects that the statement uses were redefined while it ran";
 const NEXT: &str = "run it again";
 const NEXT_CHANGE: &str = "its changes may have been applied; check before you run it again";
 
@@ -305,7 +304,8 @@ impl<G: Gate> Session<G> {
     /// Sends the client an error in place of the result. `alone` means that no other statement is
     /// pending.
     fn hide_answer(&mut self, alone: bool, cx: &mut StepContext<'_>) {
-        let lasts = |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
+        let lasts =
+            |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
         let lasts = self.replies.pending.iter().any(lasts);
         if self.usage.meter.is_some() && !lasts {
             return self.cut_short(&CutoffReason::Overtaken, cx);
@@ -411,7 +411,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
-    pub(crate) fn note_redefinition(&mut self, ruling: &StatementDecision, ends: bool, cx: &mut StepContext<'_>) {
+    pub(crate) fn note_redefinition(
+        &mut self,
+        ruling: &StatementDecision,
+        ends: bool,
+        cx: &mut StepContext<'_>,
+    ) {
         if self.overtaken.redefines == OwnDdlState::No && ruling.facts.redefines() {
             self.overtaken.redefines = OwnDdlState::Open;
         }
@@ -520,7 +525,8 @@ pub(in crate::session) fn overtaken(ruling: &StatementDecision, undone: bool) ->
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
     let code = if changes { sqlstate::UNAVAILABLE } else { sqlstate::SERIALIZATION_FAILURE };
-    let mut message = DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
+    let mut message =
+        DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
     message.detail = detail(ruling, None);
     message
 }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
+use crate::gate::{Gate, StatementDecision};
 use crate::session::protocol::prepared_names::Portal;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{StepContext, Session};
-use crate::gate::{Gate, StatementDecision};
+use crate::session::{Session, StepContext};
 
 impl<G: Gate> Session<G> {
     /// Returns true if a portal resolves some names only when it runs.
@@ -59,7 +59,10 @@ impl<G: Gate> Session<G> {
 
     /// Refuses SQL that changes names or definitions if a cursor could then run functions before
     /// the edge can decide again.
-    pub(crate) fn runs_past_changes(&mut self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn runs_past_changes(
+        &mut self,
+        facts: &StatementFacts,
+    ) -> Option<Arc<StatementDecision>> {
         let changes = facts.session.contains(&SessionEffect::Names)
             || facts.session.contains(&SessionEffect::Definitions);
         if !changes {

@@ -1,17 +1,17 @@
 //! Tracks whether the session's cached name resolution state, catalog and encoding are still valid.
 
-pub(super) mod deferred_execution;
 pub(super) mod catalog_retry;
 pub(super) mod ddl_race;
+pub(super) mod deferred_execution;
 pub(super) mod probe;
 
+use probe::Probe;
 use writ_model::{DurationMs, Timestamp};
 use writ_sql::Charset;
 
-use super::limits::row_estimate::PlannerEstimate;
-use probe::Probe;
 use super::approval::approval_recheck::RecheckState;
 use super::compact_timestamp::CompactTimestamp;
+use super::limits::row_estimate::PlannerEstimate;
 use crate::gate::DecisionVersion;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.

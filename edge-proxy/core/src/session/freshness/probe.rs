@@ -5,18 +5,17 @@ use std::sync::LazyLock;
 
 use writ_model::{StatementFacts, StatementKind, Verdict, sqlstate};
 
-use super::{FreshnessTracker, CatalogReloadState};
-use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{StepContext, Session};
+use super::{CatalogReloadState, FreshnessTracker};
 use crate::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
     PRINT_PLAINLY, SET_MARK, parse_names,
 };
-use crate::wire::frame;
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::{Effect, EndReason};
-use crate::wire::write;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{Session, StepContext};
+use crate::wire::{frame, write};
 
 pub(crate) const PROBE: &[u8] = b"writ_probe";
 
@@ -146,7 +145,11 @@ impl<G: Gate> Session<G> {
 
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
-    pub(crate) fn ready_to_rule(&mut self, text: Option<&[u8]>, cx: &mut StepContext<'_>) -> DecisionReadiness {
+    pub(crate) fn ready_to_rule(
+        &mut self,
+        text: Option<&[u8]>,
+        cx: &mut StepContext<'_>,
+    ) -> DecisionReadiness {
         if self.freshness.probe.is_some() || self.freshness.stale.awaiting_database {
             return DecisionReadiness::Wait;
         }
@@ -265,8 +268,10 @@ impl<G: Gate> Session<G> {
                 }
             }
             b'1' | b'2' | b'3' | b'C' => {
-                let last =
-                    matches!(self.replies.pending.pop_front(), Some(PendingReply::Own { last: true }));
+                let last = matches!(
+                    self.replies.pending.pop_front(),
+                    Some(PendingReply::Own { last: true })
+                );
                 if let Some(probe) = &mut self.freshness.probe {
                     probe.answered += usize::from(tag == b'C');
                 }
@@ -381,8 +386,9 @@ impl<G: Gate> Session<G> {
     }
 
     fn probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
-        let text =
-            format!("cannot decide statements because the session's name resolution state could not be read: {reason}");
+        let text = format!(
+            "cannot decide statements because the session's name resolution state could not be read: {reason}"
+        );
         self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
 }

@@ -5,12 +5,11 @@
 use bytes::BytesMut;
 
 use super::metering::FrameAction;
+use crate::gate::{Gate, Permit};
 use crate::session::protocol::pending::PendingReply;
 use crate::session::running::RunningStatement;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
-use crate::gate::{Gate, Permit};
-use crate::wire::write;
+use crate::session::{Session, StepContext};
+use crate::wire::{frame, write};
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
 const ROLLBACKS_MAX: u32 = 3;
@@ -45,7 +44,12 @@ impl ImplicitTransaction {
 
 impl<G: Gate> Session<G> {
     /// Sends BEGIN. The statement `run` is forwarded once the transaction is open.
-    pub(crate) fn begin_wrap(&mut self, permit: Permit, run: RunningStatement, cx: &mut StepContext<'_>) {
+    pub(crate) fn begin_wrap(
+        &mut self,
+        permit: Permit,
+        run: RunningStatement,
+        cx: &mut StepContext<'_>,
+    ) {
         self.note_unnamed_dropped();
         write::query(b"BEGIN", cx.out.control());
         self.set_wrap(ImplicitTransaction::Begin(permit));
@@ -60,10 +64,9 @@ impl<G: Gate> Session<G> {
     }
 
     fn take_wrap(&mut self) -> ImplicitTransaction {
-        self.usage
-            .meter
-            .as_mut()
-            .map_or(ImplicitTransaction::No, |meter| std::mem::replace(&mut meter.wrap, ImplicitTransaction::No))
+        self.usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
+            std::mem::replace(&mut meter.wrap, ImplicitTransaction::No)
+        })
     }
 
     /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
@@ -92,7 +95,13 @@ impl<G: Gate> Session<G> {
     }
 
     /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
-    pub(crate) fn wrap_reply(&mut self, tag: u8, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn wrap_reply(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         match tag {
             b'E' => self.wrap_error(whole, body, cx),
             b'Z' => self.wrap_ready(whole, body, cx),
@@ -135,7 +144,9 @@ impl<G: Gate> Session<G> {
                 self.replies.pending.push_back(PendingReply::Wrap(run));
                 return;
             }
-            (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => self.put(&held, cx),
+            (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
+                self.put(&held, cx)
+            }
             (_, b'I') => {}
             _ => {
                 self.finish(&run, true, cx);

@@ -11,22 +11,21 @@
 //! statement.
 
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
-use writ_model::{Limits, RelationUse, BudgetWindow, StatementFacts, StatementKind, sqlstate};
+use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
+use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind, sqlstate};
 
+use super::implicit_transaction::ImplicitTransaction;
+use crate::gate::{BudgetBalance, Gate, RemainingBudgets, StatementDecision};
+use crate::outbox::Effect;
 use crate::session::admission::detail;
 use crate::session::freshness::ddl_race::overtaken;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::running::RunningStatement;
-use super::implicit_transaction::ImplicitTransaction;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
+use crate::session::{Session, StepContext};
 use crate::wire::frame::FrameHeader;
-use crate::gate::{Gate, RemainingBudgets, BudgetBalance, StatementDecision};
-use crate::outbox::Effect;
-use crate::wire::write;
 use crate::wire::write::DiagnosticMessage;
+use crate::wire::{frame, write};
 
 /// The state of a metered statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,9 +99,7 @@ impl CutoffReason {
                 "ask for fewer rows with WHERE or LIMIT",
             ),
             Self::Bytes(max) => (
-                format!(
-                    "the statement returns more than {max} bytes, the limit set by policy"
-                ),
+                format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
             Self::RowsOf(span) => used_up("rows", *span),
@@ -123,8 +120,7 @@ impl CutoffReason {
                 },
             ),
             Self::Uncounted => (
-                "changed rows cannot be counted when the result is fetched in batches"
-                    .to_owned(),
+                "changed rows cannot be counted when the result is fetched in batches".to_owned(),
                 "nothing was changed; execute it without a limit on rows",
             ),
         };
@@ -142,7 +138,9 @@ fn limit_reached(what: String, next: &str, ruling: &StatementDecision) -> Diagno
 /// Returns the message and hint for an exhausted budget.
 fn used_up(what: &str, span: BudgetWindow) -> (String, &'static str) {
     let (span, next) = match span {
-        BudgetWindow::Hour => ("an hour", "wait for the budget to refill every five minutes over the next hour"),
+        BudgetWindow::Hour => {
+            ("an hour", "wait for the budget to refill every five minutes over the next hour")
+        }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
     (format!("this principal's budget of {what} for {span} is used up"), next)
@@ -226,20 +224,30 @@ impl<G: Gate> Session<G> {
     /// Returns an error if the statement's budget is exhausted. The statement must not run at all,
     /// because its errors could leak data too. Statements that change rows are exempt.
     #[inline]
-    pub(crate) fn took_enough(&self, ruling: &StatementDecision, cx: &StepContext<'_>) -> Option<DiagnosticMessage> {
+    pub(crate) fn took_enough(
+        &self,
+        ruling: &StatementDecision,
+        cx: &StepContext<'_>,
+    ) -> Option<DiagnosticMessage> {
         let budgets = &ruling.decision.limits.budgets;
         if budgets.is_empty() || !returns_rows(&ruling.facts) || changes_rows(&ruling.facts) {
             return None;
         }
         let RemainingBudgets { rows, bytes } = self.gate.left(budgets, cx.now);
-        let gone = |rest: Option<BudgetBalance>| rest.filter(|rest| rest.left == 0).map(|rest| rest.span);
+        let gone =
+            |rest: Option<BudgetBalance>| rest.filter(|rest| rest.left == 0).map(|rest| rest.span);
         let of_rows = gone(rows).map(|span| used_up("rows", span));
         let (what, next) = of_rows.or_else(|| gone(bytes).map(|span| used_up("bytes", span)))?;
         Some(limit_reached(what, next, ruling))
     }
 
     /// Starts metering a statement that is about to be forwarded.
-    pub(crate) fn start_meter(&mut self, run: &RunningStatement, portal: Option<&[u8]>, cx: &StepContext<'_>) {
+    pub(crate) fn start_meter(
+        &mut self,
+        run: &RunningStatement,
+        portal: Option<&[u8]>,
+        cx: &StepContext<'_>,
+    ) {
         let facts = &run.ruling.facts;
         let mut limits = run.ruling.decision.limits.clone();
         let (mut rows_left, mut bytes_left) = (limits.rows_max, limits.bytes_max);
@@ -268,7 +276,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Meters the server frame at the start of `rest`.
-    pub(crate) fn meter_frame(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> FrameAction {
+    pub(crate) fn meter_frame(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> FrameAction {
         let Some(meter) = &mut self.usage.meter else { return FrameAction::Pass };
         // A notice can carry data, so it counts as a row.
         let is_data = matches!(header.tag, b'D' | b'd' | b'N');
@@ -295,7 +308,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// Cancels a running statement.
-    pub(in crate::session) fn cut_short(&mut self, excess: &CutoffReason, cx: &mut StepContext<'_>) {
+    pub(in crate::session) fn cut_short(
+        &mut self,
+        excess: &CutoffReason,
+        cx: &mut StepContext<'_>,
+    ) {
         self.cut(excess);
         self.usage.cancelling = true;
         cx.out.effects.push(Effect::CancelUpstream);
@@ -311,7 +328,8 @@ impl<G: Gate> Session<G> {
         if let Some(meter) = &mut self.usage.meter {
             meter.stage = MeterStage::Cut;
         }
-        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = self.replies.pending.front_mut()
+        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.replies.pending.front_mut()
         {
             run.refusal = Some(Box::new(excess.message(run)));
         }
@@ -346,7 +364,11 @@ impl<G: Gate> Session<G> {
         if meter.stage == MeterStage::Counting {
             let last = meter.completed >= statements;
             // Report completion only after the transaction has committed, as the server does.
-            return if last && meter.wrap.hold_back(whole) { FrameAction::Drop } else { FrameAction::Pass };
+            return if last && meter.wrap.hold_back(whole) {
+                FrameAction::Drop
+            } else {
+                FrameAction::Pass
+            };
         }
         if matches!(self.replies.pending.front(), Some(PendingReply::Execute(_))) {
             self.refuse_completed(cx);
@@ -358,7 +380,9 @@ impl<G: Gate> Session<G> {
     fn changed_too_many(&mut self, suspended: bool, cx: &StepContext<'_>) -> Option<CutoffReason> {
         let meter = self.usage.meter.as_ref()?;
         let (max, affected) = (meter.limits.rows_affected_max?, meter.affected);
-        let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = self.replies.pending.front() else {
+        let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.replies.pending.front()
+        else {
             return None;
         };
         if affected > max {
@@ -376,7 +400,12 @@ impl<G: Gate> Session<G> {
         }
         if let Some(PendingReply::Execute(run)) = self.replies.pending.pop_front() {
             let out = cx.out.control();
-            write::parse(crate::session::protocol::extended_query::REFUSED_NAME, write::REFUSED_TEXT, &[], out);
+            write::parse(
+                crate::session::protocol::extended_query::REFUSED_NAME,
+                write::REFUSED_TEXT,
+                &[],
+                out,
+            );
             write::bare(b'H', out);
             self.replies.pending.push_front(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
         }

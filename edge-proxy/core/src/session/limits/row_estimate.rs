@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use writ_model::{DurationMs, Timestamp, sqlstate};
 
-use crate::session::freshness::CatalogReloadState;
-use crate::session::freshness::probe::is_nameless;
-use crate::session::{StepContext, Session};
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::Effect;
+use crate::session::freshness::CatalogReloadState;
+use crate::session::freshness::probe::is_nameless;
+use crate::session::{Session, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
 const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
@@ -44,8 +44,17 @@ impl<G: Gate> Session<G> {
 
     /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
     /// decision is pending.
-    pub(crate) fn rule_text(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
-        if self.freshness.estimate.as_ref().is_some_and(|e| matches!(e.answer, EstimateState::Awaited)) {
+    pub(crate) fn rule_text(
+        &mut self,
+        text: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
+        if self
+            .freshness
+            .estimate
+            .as_ref()
+            .is_some_and(|e| matches!(e.answer, EstimateState::Awaited))
+        {
             return None;
         }
         let ruling = self.gate.rule(text, cx.now);
@@ -72,8 +81,11 @@ impl<G: Gate> Session<G> {
         {
             return Some(self.gate.rule_expecting(text, *rows, cx.now));
         }
-        self.freshness.estimate =
-            Some(PlannerEstimate { text: text.into(), asked_at: cx.now, answer: EstimateState::Awaited });
+        self.freshness.estimate = Some(PlannerEstimate {
+            text: text.into(),
+            asked_at: cx.now,
+            answer: EstimateState::Awaited,
+        });
         cx.out.effects.push(Effect::Estimate {
             search_path: self.gate.names().search_path.clone(),
             // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.

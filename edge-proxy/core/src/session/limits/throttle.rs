@@ -6,11 +6,11 @@ use std::sync::Arc;
 use writ_model::Timestamp;
 use writ_model::sqlstate::SqlState;
 
-use crate::session::{StepContext, Session};
-use crate::wire::frame::FrameHeader;
 use crate::gate::Gate;
 use crate::outbox::Effect;
-use crate::rate_limit::{DELAY_MAX_US, TokenBucket, RateLimitOutcome};
+use crate::rate_limit::{DELAY_MAX_US, RateLimitOutcome, TokenBucket};
+use crate::session::{Session, StepContext};
+use crate::wire::frame::FrameHeader;
 
 /// configuration_limit_exceeded.
 pub(crate) const TOO_FAST: SqlState = SqlState("53400");
@@ -84,7 +84,11 @@ impl<G: Gate> Session<G> {
 
     /// Applies the rate limit to a message. Returns `None` if it may proceed, `Some(None)` if it
     /// must wait, and otherwise the number of bytes consumed by refusing it.
-    pub(crate) fn throttled(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<Option<usize>> {
+    pub(crate) fn throttled(
+        &mut self,
+        header: FrameHeader,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Option<usize>> {
         if self.throttle.front == ThrottleStage::New {
             self.throttle.front = self.throttle.ask(header.tag, cx.now);
         }
@@ -95,7 +99,8 @@ impl<G: Gate> Session<G> {
                 }
                 return Some(None);
             }
-            self.throttle.front = if *refused { ThrottleStage::Refused } else { ThrottleStage::Due };
+            self.throttle.front =
+                if *refused { ThrottleStage::Refused } else { ThrottleStage::Due };
         }
         if self.throttle.front == ThrottleStage::Due {
             return None;

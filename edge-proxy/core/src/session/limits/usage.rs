@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use writ_model::facts::CursorUse;
 use writ_model::{Limits, StatementFacts};
 
-use super::metering::{StatementMeter, MeterStage};
+use super::metering::{MeterStage, StatementMeter};
 
 /// The limits of one cursor or portal, and the rows and bytes fetched from it so far.
 #[derive(Debug, Clone, Default)]

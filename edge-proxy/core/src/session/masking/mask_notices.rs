@@ -5,10 +5,10 @@ use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{MASKS_AS_DATA, MaskWriteBack};
 
-use crate::session::approval::pre_approval::works_on_masks;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
 use crate::gate::{Gate, StatementDecision};
+use crate::session::approval::pre_approval::works_on_masks;
+use crate::session::{Session, StepContext};
+use crate::wire::frame;
 use crate::wire::write::DiagnosticMessage;
 
 /// The substring that identifies a mask whose text differs from row to row.
@@ -37,7 +37,12 @@ struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
 impl<G: Gate> Session<G> {
     /// Tells the client which columns a statement leaves unchanged because their new value is a
     /// mask. `bind` has the statement's formats and values.
-    pub(crate) fn tell_written_back(&mut self, ruling: &StatementDecision, bind: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn tell_written_back(
+        &mut self,
+        ruling: &StatementDecision,
+        bind: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         if ruling.rewritten.is_none() && ruling.written_back.is_empty() {
             return;
         }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
-use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{StepContext, SQL_PREPARED_MAX, Session};
-use crate::gate::{Gate, StatementDecision, DecisionVersion, RetainedColumn};
+use crate::gate::{DecisionVersion, Gate, RetainedColumn, StatementDecision};
 use crate::outbox::EndReason;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{SQL_PREPARED_MAX, Session, StepContext};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
@@ -146,7 +146,11 @@ impl<G: Gate> Session<G> {
 
     /// Refuses a statement that runs a cursor which was opened with wider access, or whose
     /// functions may no longer run.
-    pub(crate) fn fetches_outdated(&mut self, ruling: &StatementDecision, cx: &StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn fetches_outdated(
+        &mut self,
+        ruling: &StatementDecision,
+        cx: &StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         let stamp = self.gate.stamp();
         let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd)
             && !(ruling.facts.statements == 1
@@ -202,8 +206,7 @@ impl<G: Gate> Session<G> {
         }
         let lost = taken.stored.values().any(|column| self.gate.is_narrower(column));
         if lost {
-            let why =
-                "this session has temporary tables with values that are now masked for you";
+            let why = "this session has temporary tables with values that are now masked for you";
             self.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
         }
         lost

@@ -11,11 +11,11 @@
 use writ_model::facts::{SessionEffect, StatementKind};
 use writ_model::sqlstate;
 
+use crate::gate::{Gate, StatementDecision};
 use crate::session::admission::detail;
 use crate::session::limits::metering::rows_affected;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{StepContext, Session};
-use crate::gate::{Gate, StatementDecision};
+use crate::session::{Session, StepContext};
 use crate::wire::write::DiagnosticMessage;
 
 /// The number of rows assumed for a change that reports no row count, as in WITH or EXPLAIN
@@ -84,7 +84,11 @@ impl<G: Gate> Session<G> {
 
     /// Returns an error if the budget does not cover a change that could be a guess, or an EXPLAIN
     /// that could reveal the results of guesses.
-    pub(crate) fn guessed_enough(&self, ruling: &StatementDecision, cx: &StepContext<'_>) -> Option<DiagnosticMessage> {
+    pub(crate) fn guessed_enough(
+        &self,
+        ruling: &StatementDecision,
+        cx: &StepContext<'_>,
+    ) -> Option<DiagnosticMessage> {
         // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
         // changes.
         let looks = ruling.reads_masks() && ruling.facts.kinds.contains(&StatementKind::Explain);
@@ -129,7 +133,9 @@ impl<G: Gate> Session<G> {
 
     fn guesses_running(&self) -> u64 {
         let running = self.replies.pending.iter().map(|pending| match pending {
-            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => run.ruling.guesses,
+            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
+                run.ruling.guesses
+            }
             _ => 0,
         });
         running.map(u64::from).sum()
@@ -143,7 +149,9 @@ impl<G: Gate> Session<G> {
             None => {}
         }
         self.guesses.last = 0;
-        let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = self.replies.pending.front() else {
+        let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.replies.pending.front()
+        else {
             return;
         };
         if run.ruling.frees_keys {
@@ -163,7 +171,8 @@ impl<G: Gate> Session<G> {
 
     /// Accounts for a suspended portal. Its changes are already made, and it may never complete.
     pub(crate) fn note_guess_paused(&self, cx: &StepContext<'_>) {
-        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = self.replies.pending.front()
+        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.replies.pending.front()
             && run.ruling.frees_keys
         {
             self.charge_bits(UNCOUNTED_ROWS, cx);
@@ -174,7 +183,8 @@ impl<G: Gate> Session<G> {
     /// the error may answer a guess.
     pub(crate) fn note_guess_failed(&mut self) {
         // A refused statement has not run.
-        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = self.replies.pending.front()
+        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
+            self.replies.pending.front()
             && run.refusal.is_none()
         {
             let (guesses, tries) = (run.ruling.guesses, run.ruling.tries);

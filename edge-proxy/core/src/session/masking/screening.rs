@@ -8,15 +8,14 @@ use std::sync::Arc;
 use writ_model::facts::CursorUse;
 use writ_model::sqlstate;
 
-use crate::session::protocol::pending::PendingReply;
 use super::retained_access::RetainedData;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
-use crate::wire::frame::FrameHeader;
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::EndReason;
-use crate::screen::{self, ScreeningPlan, SCREENED_ROW_BYTES_MAX, ScreeningRules};
-use crate::wire::write;
+use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
+use crate::session::protocol::pending::PendingReply;
+use crate::session::{Session, StepContext};
+use crate::wire::frame::FrameHeader;
+use crate::wire::{frame, write};
 
 /// A session's screening state.
 #[derive(Debug, Default)]
@@ -72,19 +71,25 @@ impl<G: Gate> Session<G> {
             return None;
         }
         match self.replies.pending.front() {
-            Some(PendingReply::Query(run) | PendingReply::Execute(run)) => self.screen_of(&run.ruling),
+            Some(PendingReply::Query(run) | PendingReply::Execute(run)) => {
+                self.screen_of(&run.ruling)
+            }
             _ => None,
         }
     }
 
     /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
     /// large.
-    pub(crate) fn has_whole(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn has_whole(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         let bytes = header.total;
         if bytes > SCREENED_ROW_BYTES_MAX {
-            let text = format!(
-                "a row of {bytes} bytes is too large to be screened for sensitive values"
-            );
+            let text =
+                format!("a row of {bytes} bytes is too large to be screened for sensitive values");
             self.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
             return false;
         }
@@ -106,7 +111,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Sends Describe for a portal before its Execute, if its results are screened.
-    pub(crate) fn describe_screened(&mut self, portal: &[u8], ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+    pub(crate) fn describe_screened(
+        &mut self,
+        portal: &[u8],
+        ruling: &StatementDecision,
+        cx: &mut StepContext<'_>,
+    ) {
         if self.screen_of(ruling).is_some() {
             write::describe_portal(portal, cx.out.control());
             self.replies.pending.push_back(PendingReply::Description);
@@ -130,7 +140,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Screens and forwards one complete message.
-    pub(crate) fn screened_frame(&mut self, screen: &ScreeningRules, whole: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn screened_frame(
+        &mut self,
+        screen: &ScreeningRules,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         let start = cx.out.to_client.len();
         self.put(whole, cx);
         let tag = whole.first().copied().unwrap_or_default();

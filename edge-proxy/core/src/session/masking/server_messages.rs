@@ -4,13 +4,12 @@
 use bytes::BytesMut;
 use writ_model::sqlstate::SqlState;
 
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
 use crate::gate::Gate;
-use crate::message_redaction::{RedactionRules, MARKER, cleared, without_quoted};
+use crate::message_redaction::{MARKER, RedactionRules, cleared, without_quoted};
 use crate::screen::ValueDetector;
-use crate::wire::write;
+use crate::session::{Session, StepContext};
 use crate::wire::write::DiagnosticMessage;
+use crate::wire::{frame, write};
 
 /// The reported settings that can hold arbitrary text.
 const FREE_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
@@ -104,7 +103,11 @@ impl<G: Gate> Session<G> {
     }
 
     fn is_screened(&self) -> bool {
-        let front = self.replies.pending.front().and_then(crate::session::protocol::pending::PendingReply::run);
+        let front = self
+            .replies
+            .pending
+            .front()
+            .and_then(crate::session::protocol::pending::PendingReply::run);
         front.is_some_and(|run| run.ruling.screen.is_some())
     }
 
@@ -114,7 +117,11 @@ impl<G: Gate> Session<G> {
         let own = |settings: &std::collections::BTreeSet<String>| {
             settings.iter().any(|setting| setting.as_bytes() == name)
         };
-        let front = self.replies.pending.front().and_then(crate::session::protocol::pending::PendingReply::run);
+        let front = self
+            .replies
+            .pending
+            .front()
+            .and_then(crate::session::protocol::pending::PendingReply::run);
         if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.ruling.facts.settings))
         {
             return None;

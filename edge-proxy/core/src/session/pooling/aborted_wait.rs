@@ -9,15 +9,14 @@ use bytes::BufMut;
 use writ_audit::ProtocolKind;
 use writ_model::sqlstate::SqlState;
 
-use crate::session::admission::{PendingAdmission, AdmissionOutcome};
 use super::lease::ConnectionLease;
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
-use crate::wire::frame::{BindParameters, FrameScan};
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::Effect;
-use crate::wire::write;
+use crate::session::admission::{AdmissionOutcome, PendingAdmission};
+use crate::session::{Session, StepContext};
+use crate::wire::frame::{BindParameters, FrameScan};
 use crate::wire::write::DiagnosticMessage;
+use crate::wire::{frame, write};
 
 /// query_canceled.
 const CANCELLED: SqlState = SqlState("57014");
@@ -62,7 +61,12 @@ impl<G: Gate> Session<G> {
 
     /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
     /// the message is not read. Returns true if the message was consumed.
-    pub(crate) fn answered_alone(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn answered_alone(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         if self.replies.skipping {
             // The messages skipped before this Sync never reached a server.
             self.replies.skipping = false;

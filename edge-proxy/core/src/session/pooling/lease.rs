@@ -14,15 +14,15 @@ use writ_audit::SessionProfile;
 use writ_model::sqlstate::SqlState;
 use writ_model::{StatementFacts, StatementKind};
 
-use crate::session::admission::PendingAdmission;
-use crate::session::protocol::prepared_names::PreparedStatement;
-use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use super::pinning::pin_of;
+use crate::gate::{Gate, Permit, SessionNames, StatementDecision};
+use crate::outbox::{Effect, EndReason};
+use crate::session::admission::PendingAdmission;
+use crate::session::protocol::pending::{PendingReply, UndoRecord};
+use crate::session::protocol::prepared_names::PreparedStatement;
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::running::RunningStatement;
-use crate::session::{StepContext, Session};
-use crate::gate::{Gate, Permit, StatementDecision, SessionNames};
-use crate::outbox::{Effect, EndReason};
+use crate::session::{Session, StepContext};
 use crate::wire::write;
 
 /// The maximum number of prepared statement names per connection. A connection with more is not
@@ -135,7 +135,12 @@ impl<G: Gate> Session<G> {
 
     /// Attaches a connection after [`Effect::Acquire`]. `names` is its name resolution state. Call
     /// [`Session::on_client`] afterwards.
-    pub fn attach(&mut self, backend: BackendStatements, names: &SessionNames, client_encoding: &str) {
+    pub fn attach(
+        &mut self,
+        backend: BackendStatements,
+        names: &SessionNames,
+        client_encoding: &str,
+    ) {
         self.note_charset(client_encoding);
         if **self.gate.names() != *names {
             self.gate.set_names(names.clone());
@@ -249,7 +254,9 @@ impl<G: Gate> Session<G> {
         match &self.lease {
             ConnectionLease::Own => true,
             ConnectionLease::None { .. } => false,
-            ConnectionLease::Shared { backend, .. } => backend.has(name, &prepared.ruling, &prepared.types),
+            ConnectionLease::Shared { backend, .. } => {
+                backend.has(name, &prepared.ruling, &prepared.types)
+            }
         }
     }
 
@@ -291,7 +298,8 @@ impl<G: Gate> Session<G> {
             // The name stays unknown, because the Close has not been answered yet.
             None => backend.statements.insert(name.into(), None),
             Some(PreparedStatement { ruling, types, .. }) => {
-                let known = BackendStatement { ruling: Arc::clone(ruling), types: Arc::clone(types) };
+                let known =
+                    BackendStatement { ruling: Arc::clone(ruling), types: Arc::clone(types) };
                 backend.statements.insert(name.into(), Some(known))
             }
         };
@@ -345,7 +353,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
-    pub(crate) fn names_unsettled(&mut self, facts: &StatementFacts, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn names_unsettled(
+        &mut self,
+        facts: &StatementFacts,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         !self.backend_is_own()
             && names_of(facts).any(|name| {
                 let name = name.as_bytes();
@@ -404,7 +416,10 @@ impl<G: Gate> Session<G> {
             return false;
         }
         if !name.is_empty()
-            && let ConnectionLease::Shared { backend: BackendStatements { changed_by_sql: false, .. }, .. } = self.lease
+            && let ConnectionLease::Shared {
+                backend: BackendStatements { changed_by_sql: false, .. },
+                ..
+            } = self.lease
             && let Some(own) = self.prepared.statements.get(name).cloned()
         {
             // The name must be taken, so that the server raises its own duplicate statement error.

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::sqlstate::SqlState;
 use writ_model::{StatementFacts, StatementKind, sqlstate};
 
-use crate::session::admission::AdmissionOutcome;
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
-use crate::session::{BIND_BYTES_MAX, CONTROL_BYTES_MAX, StepContext, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session};
-use crate::wire::frame;
-use crate::wire::frame::{FrameHeader, FrameScan};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::outbox::EndReason;
-use crate::wire::write;
+use crate::session::admission::AdmissionOutcome;
+use crate::session::{
+    BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session,
+    StepContext,
+};
+use crate::wire::frame::{FrameHeader, FrameScan};
+use crate::wire::{frame, write};
 
 /// out_of_memory.
 const NO_MEMORY: SqlState = SqlState("53200");
@@ -71,7 +72,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
-    fn client_frame(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> Option<usize> {
+    fn client_frame(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<usize> {
         let FrameHeader { tag, total } = header;
         if self.replies.skipping && !matches!(tag, b'S' | b'X') {
             // The server would ignore everything until Sync, so do not forward it.
@@ -97,7 +103,8 @@ impl<G: Gate> Session<G> {
                 return None;
             }
         }
-        if self.replies.copy_in == CopyInState::Running && !matches!(tag, b'c' | b'f' | b'S' | b'H') {
+        if self.replies.copy_in == CopyInState::Running && !matches!(tag, b'c' | b'f' | b'S' | b'H')
+        {
             self.not_copied(tag, cx);
             return None;
         }
@@ -127,7 +134,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// Handles a complete message of a known type.
-    fn client_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+    fn client_message(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.client_request(tag, whole, cx),
             b'D' => self.client_describe(whole, cx),
@@ -236,7 +248,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// Decodes the client's SQL and decides it with [`Session::rule_read`].
-    pub(crate) fn rule(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn rule(
+        &mut self,
+        text: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         match self.read(text) {
             Ok(text) => self.rule_read(&text, cx),
             Err(refused) => Some(refused),
@@ -245,7 +261,11 @@ impl<G: Gate> Session<G> {
 
     /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
     /// [`Session::fresh`].
-    pub(crate) fn rule_read(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn rule_read(
+        &mut self,
+        text: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         let ruling = self.rule_text(text, cx)?;
         if let Some(refused) = self.unwritable(&ruling) {
             return Some(refused);
@@ -274,13 +294,21 @@ impl<G: Gate> Session<G> {
     }
 
     /// Decides previously decided SQL again under the latest configuration.
-    pub(crate) fn rule_again(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn rule_again(
+        &mut self,
+        text: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         let ruling = self.rule_text(text, cx)?;
         self.with_executed(ruling, cx)
     }
 
     /// Combines a decision with the current decisions on the prepared statements that it executes.
-    fn with_executed(&mut self, ruling: Arc<StatementDecision>, cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    fn with_executed(
+        &mut self,
+        ruling: Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         if self.screening.taken().is_some() {
             if self.ends_with_stored(cx) {
                 return None;
@@ -378,7 +406,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// Tracks the session state that a forwarded statement may change.
-    pub(crate) fn note_effects(&mut self, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) {
+    pub(crate) fn note_effects(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) {
         let facts = &ruling.facts;
         if facts.leaves_nothing() {
             return;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{Charset, CharsetError};
 
-use crate::session::Session;
 use crate::gate::{Gate, StatementDecision};
+use crate::session::Session;
 use crate::wire::write;
 
 /// untranslatable_character.
@@ -32,7 +32,10 @@ impl<G: Gate> Session<G> {
     }
 
     /// Decodes the client's SQL to UTF-8, or returns a refusal that explains why it cannot.
-    pub(crate) fn read<'t>(&mut self, text: &'t [u8]) -> Result<Cow<'t, [u8]>, Arc<StatementDecision>> {
+    pub(crate) fn read<'t>(
+        &mut self,
+        text: &'t [u8],
+    ) -> Result<Cow<'t, [u8]>, Arc<StatementDecision>> {
         self.freshness.charset.read(text).map_err(|error| match error {
             CharsetError::Character { .. } => self.gate.refuse(
                 UNTRANSLATABLE,
@@ -56,7 +59,10 @@ impl<G: Gate> Session<G> {
     }
 
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.
-    pub(crate) fn unwritable(&mut self, ruling: &StatementDecision) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn unwritable(
+        &mut self,
+        ruling: &StatementDecision,
+    ) -> Option<Arc<StatementDecision>> {
         let sure =
             self.server_reads_utf8() || ruling.sent().is_ascii() || ruling.in_ascii().is_some();
         (!sure).then(|| {

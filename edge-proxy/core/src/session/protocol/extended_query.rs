@@ -6,21 +6,19 @@ use std::sync::Arc;
 use writ_audit::ProtocolKind;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
-use writ_model::sqlstate;
-use writ_model::{StatementFacts, Verdict};
+use writ_model::{StatementFacts, Verdict, sqlstate};
 
-use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
 use super::client::MessageOutcome;
-use super::prepared_names::{Portal, PreparedStatement, portal_name};
 use super::pending::{DescribeTarget, PendingReply, UndoRecord};
-use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::running::RunningStatement;
-use crate::session::pipeline::{LimitCheck, StatementMessage};
-use crate::session::{StepContext, PREPARED_MAX, Session};
-use crate::wire::frame;
-use crate::wire::frame::BindParameters;
+use super::prepared_names::{Portal, PreparedStatement, portal_name};
 use crate::gate::{Gate, Permit, StatementDecision};
-use crate::wire::write;
+use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::running::RunningStatement;
+use crate::session::{PREPARED_MAX, Session, StepContext};
+use crate::wire::frame::BindParameters;
+use crate::wire::{frame, write};
 
 /// The statement name used to make the server raise a refusal. No statement is ever stored under
 /// it.
@@ -77,7 +75,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.knows_names() || session.ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
+        (session.knows_names()
+            || session.ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
             && session.fresh(cx)
     }
 
@@ -102,7 +101,12 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         session.rule(self.text, cx).map(Ok)
     }
 
-    fn bounds(&self, session: &mut Session<G>, _: &mut Arc<StatementDecision>, _: &mut StepContext<'_>) -> LimitCheck {
+    fn bounds(
+        &self,
+        session: &mut Session<G>,
+        _: &mut Arc<StatementDecision>,
+        _: &mut StepContext<'_>,
+    ) -> LimitCheck {
         session.too_many(session.prepared.statements.len(), "prepared statements")
     }
 
@@ -155,7 +159,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.knows_names() || session.ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
+        (session.knows_names()
+            || session.ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
             && session.fresh(cx)
     }
 
@@ -172,7 +177,12 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         }
     }
 
-    fn bounds(&self, session: &mut Session<G>, _: &mut RevalidatedStatement, _: &mut StepContext<'_>) -> LimitCheck {
+    fn bounds(
+        &self,
+        session: &mut Session<G>,
+        _: &mut RevalidatedStatement,
+        _: &mut StepContext<'_>,
+    ) -> LimitCheck {
         session.too_many(session.prepared.portals.len(), "portals")
     }
 
@@ -210,7 +220,10 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let names = Arc::clone(session.gate.names());
         let granted = run.is_some() && matches!(ruling.decision.verdict, Verdict::Hold(_));
         if let Some(run) = run {
-            session.note_planned(self.portal, RunningStatement { ruling: Arc::clone(&ruling), ..*run });
+            session.note_planned(
+                self.portal,
+                RunningStatement { ruling: Arc::clone(&ruling), ..*run },
+            );
         }
         let portal = Portal { ruling, stamp, names, bind, types, granted };
         session.usage.open_cursor(self.portal, &portal.ruling.decision.limits, false);
@@ -269,7 +282,12 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
     }
 
-    fn bounds(&self, session: &mut Session<G>, ruled: &mut ExecuteDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+    fn bounds(
+        &self,
+        session: &mut Session<G>,
+        ruled: &mut ExecuteDecision,
+        cx: &mut StepContext<'_>,
+    ) -> LimitCheck {
         let (facts, decision) = (&ruled.ruling.facts, &ruled.ruling.decision);
         if matches!(decision.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
@@ -288,7 +306,12 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
     }
 
-    fn admitted(&self, session: &mut Session<G>, ruled: &ExecuteDecision, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruled: &ExecuteDecision,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
         let ExecuteDecision { ruling, bind, types, granted, .. } = ruled;
         if session.has_planned()
             && let Some(planned) = session.take_planned(self.portal, ruling, cx)
@@ -334,7 +357,10 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
 impl<G: Gate> Session<G> {
     /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
     /// Execute (E1).
-    pub(crate) fn fetches_bound(&mut self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
+    pub(crate) fn fetches_bound(
+        &mut self,
+        facts: &StatementFacts,
+    ) -> Option<Arc<StatementDecision>> {
         let bound = |cursor: &CursorUse| match cursor {
             CursorUse::Fetch(name) => self.prepared.bound.contains(portal_name(name.as_bytes())),
             _ => false,
@@ -351,7 +377,11 @@ impl<G: Gate> Session<G> {
 
     /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
     /// because nothing runs before its Execute.
-    pub(crate) fn admit_prepared(&mut self, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) -> AdmissionOutcome<()> {
+    pub(crate) fn admit_prepared(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<()> {
         if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
             return AdmissionOutcome::Go(Permit::grant(), ());
         }
@@ -363,7 +393,12 @@ impl<G: Gate> Session<G> {
 
     /// Returns true if an Execute must wait for the pending replies, either because it is metered
     /// and its rows must not mix with others, or because its admission depends on those replies.
-    fn runs_behind(&mut self, ruling: &StatementDecision, metered: bool, cx: &mut StepContext<'_>) -> bool {
+    fn runs_behind(
+        &mut self,
+        ruling: &StatementDecision,
+        metered: bool,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         let counts = metered && self.replies.copy_may_come();
         let waits =
             counts || self.guesses_ahead(ruling, cx) || self.names_unsettled(&ruling.facts, cx);
@@ -409,7 +444,12 @@ impl<G: Gate> Session<G> {
 
     /// Stores a revalidated statement, and prepares it again if the server has different SQL or
     /// none.
-    fn renew(&mut self, name: &[u8], renewed: RevalidatedStatement, cx: &mut StepContext<'_>) -> Arc<StatementDecision> {
+    fn renew(
+        &mut self,
+        name: &[u8],
+        renewed: RevalidatedStatement,
+        cx: &mut StepContext<'_>,
+    ) -> Arc<StatementDecision> {
         let RevalidatedStatement { prepared, lacks, changed } = renewed;
         let undo = match changed {
             true => self.prepared.set_statement(name, Some(prepared.clone())),
@@ -421,7 +461,11 @@ impl<G: Gate> Session<G> {
         prepared.ruling
     }
 
-    pub(crate) fn client_describe(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+    pub(crate) fn client_describe(
+        &mut self,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         let Some((what, name)) = frame::target(frame::body(whole)) else {
             return self.malformed(b'D', cx);
         };
@@ -449,7 +493,11 @@ impl<G: Gate> Session<G> {
         MessageOutcome::Taken
     }
 
-    pub(crate) fn client_close(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+    pub(crate) fn client_close(
+        &mut self,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         let Some((what, name)) = frame::target(frame::body(whole)) else {
             return self.malformed(b'C', cx);
         };
@@ -499,7 +547,11 @@ impl<G: Gate> Session<G> {
 
     /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
     /// the statement is now denied, and `None` if the decision is pending.
-    fn restore(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> Option<Result<(), Arc<StatementDecision>>> {
+    fn restore(
+        &mut self,
+        name: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<(), Arc<StatementDecision>>> {
         let Some(prepared) = self.prepared.statements.get(name).cloned() else {
             return Some(Err(self.unknown_statement(name)));
         };

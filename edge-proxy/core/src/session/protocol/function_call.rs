@@ -4,18 +4,16 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_model::Verdict;
-use writ_model::sqlstate;
+use writ_model::{Verdict, sqlstate};
 
+use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::running::RunningStatement;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
-use crate::session::{StepContext, Session};
-use crate::wire::frame;
+use crate::session::running::RunningStatement;
+use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
-use crate::gate::{Gate, Permit, StatementDecision};
-use crate::wire::write;
+use crate::wire::{frame, write};
 
 impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     const PROTOCOL: ProtocolKind = ProtocolKind::FunctionCall;
@@ -38,12 +36,22 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         session.rule_called(self, cx).map(Ok)
     }
 
-    fn bounds(&self, _: &mut Session<G>, _: &mut Arc<StatementDecision>, _: &mut StepContext<'_>) -> LimitCheck {
+    fn bounds(
+        &self,
+        _: &mut Session<G>,
+        _: &mut Arc<StatementDecision>,
+        _: &mut StepContext<'_>,
+    ) -> LimitCheck {
         // A call that would need metering was already refused.
         LimitCheck::Kept
     }
 
-    fn admitted(&self, session: &mut Session<G>, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruling: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
         session.admit(
             ruling,
             ProtocolKind::FunctionCall,
@@ -68,7 +76,11 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
 
 impl<G: Gate> Session<G> {
     /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
-    fn rule_called(&mut self, call: &frame::FunctionCall, cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+    fn rule_called(
+        &mut self,
+        call: &frame::FunctionCall,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<StatementDecision>> {
         let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
             let what = "the OID in the fast-path function call is unknown";
             return Some(self.only_by_select(what));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use writ_model::facts::SessionEffect;
 
 use super::prepared_names::{Portal, PreparedStatement};
-use crate::session::running::RunningStatement;
-use crate::session::{StepContext, Session};
 use crate::gate::Gate;
+use crate::session::running::RunningStatement;
+use crate::session::{Session, StepContext};
 use crate::wire::write;
 use crate::wire::write::DiagnosticMessage;
 
@@ -124,8 +124,9 @@ impl PendingReply {
 
     /// Returns true if this message may end the transaction and so drop all portals.
     pub(crate) fn may_end_portals(&self) -> bool {
-        let ends =
-            |run: &RunningStatement| run.ruling.facts.session.contains(&SessionEffect::TransactionEnd);
+        let ends = |run: &RunningStatement| {
+            run.ruling.facts.session.contains(&SessionEffect::TransactionEnd)
+        };
         matches!(self, Self::Sync | Self::Query(_)) || self.run().is_some_and(ends)
     }
 

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use crate::session::PORTAL_NAME_BYTES;
 use super::pending::{PendingReply, UndoRecord};
-use crate::gate::{StatementDecision, SessionNames, DecisionVersion};
+use crate::gate::{DecisionVersion, SessionNames, StatementDecision};
+use crate::session::PORTAL_NAME_BYTES;
 
 /// A prepared statement.
 #[derive(Debug, Clone)]
@@ -62,7 +62,11 @@ pub(crate) fn portal_name(name: &[u8]) -> &[u8] {
 impl PreparedNames {
     /// Sets or removes a prepared statement. Returns the record that reverts this.
     #[inline]
-    pub(crate) fn set_statement(&mut self, name: &[u8], prepared: Option<PreparedStatement>) -> UndoRecord {
+    pub(crate) fn set_statement(
+        &mut self,
+        name: &[u8],
+        prepared: Option<PreparedStatement>,
+    ) -> UndoRecord {
         let before = match prepared {
             Some(prepared) => self.statements.insert(name, prepared),
             None => self.statements.remove(name),

@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
-use crate::session::StepContext;
 use super::pending::{PendingReply, UndoRecord};
+use crate::session::StepContext;
 use crate::session::running::RunningStatement;
 use crate::wire::write;
 
@@ -96,8 +96,9 @@ impl ReplyTracker {
     /// Returns true if a statement is in flight, and so may request COPY data or return rows.
     #[inline]
     pub(crate) fn copy_may_come(&self) -> bool {
-        let runs =
-            |p: &PendingReply| matches!(p, PendingReply::Query(_) | PendingReply::Execute(_) | PendingReply::Wrap(_));
+        let runs = |p: &PendingReply| {
+            matches!(p, PendingReply::Query(_) | PendingReply::Execute(_) | PendingReply::Wrap(_))
+        };
         self.pending.iter().any(runs)
     }
 

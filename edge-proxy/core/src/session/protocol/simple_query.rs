@@ -5,12 +5,12 @@ use std::sync::Arc;
 use writ_audit::ProtocolKind;
 use writ_model::{Verdict, sqlstate};
 
+use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::running::RunningStatement;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
-use crate::session::{StepContext, Session};
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::session::running::RunningStatement;
+use crate::session::{Session, StepContext};
 use crate::wire::write;
 
 /// The SQL of a Query message.
@@ -44,7 +44,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session.rule(self.0, cx).map(|ruling| Ok(QueryDecision { ruling, metered: false }))
     }
 
-    fn bounds(&self, session: &mut Session<G>, ruled: &mut QueryDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+    fn bounds(
+        &self,
+        session: &mut Session<G>,
+        ruled: &mut QueryDecision,
+        cx: &mut StepContext<'_>,
+    ) -> LimitCheck {
         let decision = &ruled.ruling.decision;
         let denied = matches!(decision.verdict, Verdict::Deny(_));
         ruled.metered = !denied && session.is_metered(&ruled.ruling.facts, &decision.limits, None);
@@ -57,7 +62,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
     }
 
-    fn admitted(&self, session: &mut Session<G>, ruled: &QueryDecision, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruled: &QueryDecision,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
         session.admit(&ruled.ruling, ProtocolKind::Simple, None, cx)
     }
 

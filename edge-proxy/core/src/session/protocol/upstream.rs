@@ -6,17 +6,16 @@ use std::sync::Arc;
 use writ_model::Timestamp;
 
 use super::partial_frames::take;
-use crate::session::limits::metering::FrameAction;
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
-use crate::session::masking::mask_notices::masks_as_data;
-use crate::session::{StepContext, REPLY_BYTES_MAX, Session};
-use crate::wire::frame;
-use crate::wire::frame::{HEADER_BYTES, FrameHeader, FrameScan};
 use crate::gate::Gate;
 use crate::outbox::EndReason;
-use crate::wire::write;
+use crate::session::limits::metering::FrameAction;
+use crate::session::masking::mask_notices::masks_as_data;
+use crate::session::{REPLY_BYTES_MAX, Session, StepContext};
+use crate::wire::frame::{FrameHeader, FrameScan, HEADER_BYTES};
 use crate::wire::write::ErrorPositions;
+use crate::wire::{frame, write};
 
 /// An encoded ParseComplete message.
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
@@ -80,7 +79,8 @@ impl<G: Gate> Session<G> {
                     break;
                 }
             }
-            if self.usage.meter.is_some() && self.meter_frame(header, rest, cx) == FrameAction::Drop {
+            if self.usage.meter.is_some() && self.meter_frame(header, rest, cx) == FrameAction::Drop
+            {
                 self.pass(input, from, used, cx);
                 self.frames.upstream_drop = header.total;
                 continue;
@@ -252,11 +252,16 @@ impl<G: Gate> Session<G> {
                 self.put(PARSE_COMPLETE, cx);
             }
             (b'T' | b'n', Some(PendingReply::Description)) => self.own_description(tag, body),
-            (b'E', Some(PendingReply::Renewal(_) | PendingReply::Known(_) | PendingReply::Description)) => {
+            (
+                b'E',
+                Some(PendingReply::Renewal(_) | PendingReply::Known(_) | PendingReply::Description),
+            ) => {
                 self.error(whole, body, cx);
             }
             (_, Some(PendingReply::Wrap(_))) => self.wrap_reply(tag, whole, body, cx),
-            (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => self.probe_reply(tag, body, cx),
+            (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => {
+                self.probe_reply(tag, body, cx)
+            }
             (b't', _) => self.parameter_types(whole, body, cx),
             (b'C' | b'I' | b's', _) => self.completed(tag, whole, body, cx),
             (b'G', _) => self.copy_in_started(whole, cx),
@@ -313,7 +318,8 @@ impl<G: Gate> Session<G> {
             b's' => self.note_guess_paused(cx),
             _ => {}
         }
-        if self.usage.meter.is_some() && self.meter_completion(whole, command, cx) == FrameAction::Drop
+        if self.usage.meter.is_some()
+            && self.meter_completion(whole, command, cx) == FrameAction::Drop
         {
             if let Some(PendingReply::Query(run)) = self.replies.pending.front_mut() {
                 run.note_tag(command);
@@ -324,7 +330,8 @@ impl<G: Gate> Session<G> {
         match self.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => run.note_tag(command),
             Some(PendingReply::Execute(_)) => {
-                if let Some(mut run) = self.replies.pending.pop_front().and_then(PendingReply::into_run)
+                if let Some(mut run) =
+                    self.replies.pending.pop_front().and_then(PendingReply::into_run)
                 {
                     run.note_tag(command);
                     if tag == b's' {
@@ -345,7 +352,10 @@ impl<G: Gate> Session<G> {
         if self.meter_copy_in(cx) == FrameAction::Drop {
             return;
         }
-        if !matches!(self.replies.pending.front(), Some(PendingReply::Execute(_) | PendingReply::Query(_))) {
+        if !matches!(
+            self.replies.pending.front(),
+            Some(PendingReply::Execute(_) | PendingReply::Query(_))
+        ) {
             self.broken("an unexpected CopyInResponse", cx);
             return;
         }
@@ -483,7 +493,8 @@ impl<G: Gate> Session<G> {
         }
         match self.replies.pending.front() {
             Some(PendingReply::Query(_)) => {
-                if let Some(run) = self.replies.pending.pop_front().and_then(PendingReply::into_run) {
+                if let Some(run) = self.replies.pending.pop_front().and_then(PendingReply::into_run)
+                {
                     self.put(whole, cx);
                     if run.sqlstate.is_none() {
                         self.note_cursors(&run.ruling.facts);
@@ -515,7 +526,9 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn running_since(&self) -> Option<Timestamp> {
         self.replies.pending.iter().find_map(|p| match p {
-            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => Some(run.started),
+            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
+                Some(run.started)
+            }
             _ => None,
         })
     }

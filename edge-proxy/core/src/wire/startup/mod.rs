@@ -4,8 +4,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, BytesMut};
-use writ_model::Secret;
-use writ_model::sqlstate;
+use writ_model::{Secret, sqlstate};
 
 use crate::wire::frame::{take_array, take_cstr};
 use crate::wire::write::{DiagnosticMessage, framed};
@@ -205,7 +204,9 @@ impl StartupNegotiation {
         }
         match received.len() {
             less if less < length => StartupAction::Read(length - less),
-            more if more > length => StartupAction::Close("extra bytes after a start-up packet".to_owned()),
+            more if more > length => {
+                StartupAction::Close("extra bytes after a start-up packet".to_owned())
+            }
             _ => self.packet(code, rest),
         }
     }
@@ -250,10 +251,12 @@ fn too_long(length: usize, code: u32) -> StartupAction {
 fn cancel(body: &[u8]) -> StartupAction {
     let mut key = body;
     match take_array(&mut key) {
-        Some(process_id) if CANCEL_KEY_BYTES.contains(&key.len()) => StartupAction::Cancel(CancelRequest {
-            process_id: i32::from_be_bytes(process_id),
-            key: Secret::new(key.to_vec()),
-        }),
+        Some(process_id) if CANCEL_KEY_BYTES.contains(&key.len()) => {
+            StartupAction::Cancel(CancelRequest {
+                process_id: i32::from_be_bytes(process_id),
+                key: Secret::new(key.to_vec()),
+            })
+        }
         _ => StartupAction::Close("a cancel request with an invalid key length".to_owned()),
     }
 }

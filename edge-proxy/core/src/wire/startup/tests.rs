@@ -81,7 +81,11 @@ fn versions_are_negotiated_as_the_server_does() {
     ];
     for (asked, spoken, told, key) in table {
         let startup = session(version(asked.0, asked.1), DANA);
-        assert_eq!(startup.version(), ProtocolVersion { major: spoken.0, minor: spoken.1 }, "{asked:?}");
+        assert_eq!(
+            startup.version(),
+            ProtocolVersion { major: spoken.0, minor: spoken.1 },
+            "{asked:?}"
+        );
         assert_eq!(startup.cancel_key_bytes(), key, "{asked:?}");
         let expected = told.then_some(&b"v\0\0\0\x0c\0\x03\0\x02\0\0\0\0"[..]);
         assert_eq!(startup.negotiation().as_deref(), expected, "{asked:?}");
@@ -176,9 +180,13 @@ fn asks(direct_tls: bool, codes: &[u32]) -> Vec<StartupAction> {
 
 #[test]
 fn each_encryption_is_asked_for_once() {
-    let again = |next: &StartupAction| matches!(next, StartupAction::Refuse(m) if m.code.0 == "0A000");
+    let again =
+        |next: &StartupAction| matches!(next, StartupAction::Refuse(m) if m.code.0 == "0A000");
     assert_eq!(asks(false, &[SSL_REQUEST]), [StartupAction::StartTls]);
-    assert_eq!(asks(false, &[GSSENC_REQUEST, SSL_REQUEST]), [StartupAction::Decline, StartupAction::StartTls]);
+    assert_eq!(
+        asks(false, &[GSSENC_REQUEST, SSL_REQUEST]),
+        [StartupAction::Decline, StartupAction::StartTls]
+    );
     assert!(again(&asks(false, &[GSSENC_REQUEST, GSSENC_REQUEST])[1]));
     // Over TLS that was asked for, there is nothing more to ask for.
     for second in [SSL_REQUEST, GSSENC_REQUEST] {
@@ -189,7 +197,10 @@ fn each_encryption_is_asked_for_once() {
     assert_eq!(direct[..2], [StartupAction::Decline, StartupAction::Decline]);
     assert!(again(&direct[2]));
     for code in [SSL_REQUEST, GSSENC_REQUEST] {
-        assert!(matches!(first(&packet(code, b"x")), StartupAction::Close(_)), "a request is eight bytes");
+        assert!(
+            matches!(first(&packet(code, b"x")), StartupAction::Close(_)),
+            "a request is eight bytes"
+        );
     }
 }
 

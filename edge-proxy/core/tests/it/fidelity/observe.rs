@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use writ_testkit::PostgresServer;
+
 use super::session::{Session, Shared};
 use super::tally::Tally;
 

@@ -84,7 +84,8 @@ fn a_name_that_is_set_in_another_way_is_refused() {
 fn sessions_of_one_scope_keep_their_own_labels() {
     let state = writ_edge_testkit::gates::state();
     let mut both = ["s-1", "s-2"].map(|session| {
-        let mut gate = writ_edge_testkit::gates::gate_on(state.clone(), "user:ada", NOW).expect("may connect");
+        let mut gate =
+            writ_edge_testkit::gates::gate_on(state.clone(), "user:ada", NOW).expect("may connect");
         gate.set_label(Some(label(session)));
         gate
     });
@@ -95,7 +96,8 @@ fn sessions_of_one_scope_keep_their_own_labels() {
             assert_eq!(sent(gate, text), expected);
         }
     }
-    let mut without = writ_edge_testkit::gates::gate_on(state, "user:ada", NOW).expect("may connect");
+    let mut without =
+        writ_edge_testkit::gates::gate_on(state, "user:ada", NOW).expect("may connect");
     assert_eq!(sent(&mut without, text), text, "control: nothing of the label is shared");
 }
 

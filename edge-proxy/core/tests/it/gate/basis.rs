@@ -1,10 +1,10 @@
 //! Tests that an approval's basis covers only the definitions and permissions relevant to the
 //! statement (C4, E5).
 
+use writ_edge_core::gate::{CatalogView, LocalCatalogResult};
+use writ_edge_core::{SessionNames, StatementDecision};
 use writ_edge_testkit::gates::*;
-use writ_edge_core::gate::{LocalCatalogResult, CatalogView};
-use writ_edge_core::{StatementDecision, SessionNames};
-use writ_model::implicit_code::{ImplicitCode, FunctionBody, DefinitionVersions};
+use writ_model::implicit_code::{DefinitionVersions, FunctionBody, ImplicitCode};
 use writ_model::{BasisDigest, Function};
 
 const TEXT: &str = "DELETE FROM v_old WHERE expired(id)";

@@ -1,9 +1,9 @@
 //! Tests that usage counts against each rule that has a budget, and against every principal in a
 //! delegation chain.
 
-use writ_edge_testkit::gates::*;
 use writ_edge_core::gate::BudgetBalance;
 use writ_edge_core::usage_ledger::UsageLedger;
+use writ_edge_testkit::gates::*;
 use writ_model::{Budget, BudgetWindow};
 
 const BUDGETS: &str = r#"

@@ -2,8 +2,8 @@
 
 use std::sync::Mutex;
 
-use writ_edge_testkit::gates::*;
 use writ_edge_core::StatementDecision;
+use writ_edge_testkit::gates::*;
 
 const TEXT: &[u8] = b"SELECT id, status FROM orders";
 
@@ -167,7 +167,8 @@ fn what_changes_back_is_decided_by_what_holds_now() {
 fn who_is_disabled_is_refused_whatever_was_decided() {
     let shop = Shop::new();
     let (mut dana, mut agent) = (shop.connect("user:dana"), shop.connect("agent:copilot"));
-    ruled(&mut dana); ruled(&mut agent);
+    ruled(&mut dana);
+    ruled(&mut agent);
     shop.change(|next| {
         let dana = next.config.principals.get_mut(&"user:dana".parse().expect("id"));
         dana.expect("there").disabled = true;

@@ -1,15 +1,16 @@
 //! Tests that a decision can be reproduced from its audit record, the principals of its epoch and
 //! the policies.
 
-use writ_edge_testkit::gates::*;
 use writ_audit::{
-    BindValuesRef, RecordBody, DecisionKind, StatementEffect, EncodedSession, RecordedFacts, RecordHeader, Intent, IntentRef,
-    ProtocolKind, Record, SessionProfile, encode_facts, encode_intent,
+    BindValuesRef, DecisionKind, EncodedSession, Intent, IntentRef, ProtocolKind, Record,
+    RecordBody, RecordHeader, RecordedFacts, SessionProfile, StatementEffect, encode_facts,
+    encode_intent,
 };
 use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
 use writ_edge_core::StatementDecision;
+use writ_edge_testkit::gates::*;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
-use writ_policy::{ColumnSensitivity, RequestContext, PolicySubject};
+use writ_policy::{ColumnSensitivity, PolicySubject, RequestContext};
 
 fn session(who: &str) -> SessionProfile {
     SessionProfile {
@@ -52,11 +53,16 @@ fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFa
 }
 
 /// Evaluates the policies again from the audit records.
-fn again(state: &DatabaseState, intent: &Intent, facts: &RecordedFacts) -> (DecisionKind, Vec<RuleId>) {
+fn again(
+    state: &DatabaseState,
+    intent: &Intent,
+    facts: &RecordedFacts,
+) -> (DecisionKind, Vec<RuleId>) {
     let inputs = intent.inputs.as_ref().expect("asked");
     assert_eq!(inputs.facts, facts.digest());
     let actor = state.config.actor(&intent.session.principal).expect("known");
-    let subject = PolicySubject { actor: &actor, database: &state.database, epoch: intent.profile.epoch };
+    let subject =
+        PolicySubject { actor: &actor, database: &state.database, epoch: intent.profile.epoch };
     let usage = |count: Option<u64>| count.unwrap_or_default();
     let context = RequestContext {
         now: inputs.at.unwrap_or(NOW),

@@ -384,7 +384,8 @@ fn what_is_executed_counts_as_it_would_alone() {
         key(20_001, RelationConstraintKind::Primary, 1),
         orders_of,
     ];
-    let catalog = Catalog::clone(&known.catalog).with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
+    let catalog = Catalog::clone(&known.catalog)
+        .with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
     let found = [classified("customers", "ssn", Some("pii.national_id"))];
     let state = DatabaseState::new(
         Arc::clone(&known.config),
@@ -394,8 +395,9 @@ fn what_is_executed_counts_as_it_would_alone() {
         KnownColumns::new(&[], &found),
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
-    let counts =
-        |ruling: &writ_edge_core::StatementDecision| (ruling.guesses, ruling.tries, ruling.facts.along);
+    let counts = |ruling: &writ_edge_core::StatementDecision| {
+        (ruling.guesses, ruling.tries, ruling.facts.along)
+    };
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),
         ("DELETE FROM customers WHERE id = 1", (0, 1, 500)),

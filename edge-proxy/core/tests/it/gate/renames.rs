@@ -1,7 +1,7 @@
 //! Tests that masked columns stay masked when their relation is renamed (E3).
 
-use writ_edge_testkit::gates::*;
 use writ_edge_core::policy_gate::sensitivity::{KnownColumns, sensitive_columns};
+use writ_edge_testkit::gates::*;
 use writ_model::{Catalog, Verdict};
 
 fn refusal(gate: &mut PolicyGate, text: &str) -> String {

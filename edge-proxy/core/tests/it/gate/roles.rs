@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex};
 
 use writ_edge_testkit::gates::{
-    ConnectingClient, DatabaseStateSource, DatabaseState, Gate, NOW, PolicyFile, PolicyGate, SessionNames, Timestamp,
-    Verdict,
+    ConnectingClient, DatabaseState, DatabaseStateSource, Gate, NOW, PolicyFile, PolicyGate,
+    SessionNames, Timestamp, Verdict,
 };
 use writ_model::role::RoleRule;
 
@@ -66,7 +66,10 @@ fn state(rules: &[&str]) -> Arc<DatabaseState> {
     database.roles = rules.iter().map(|rule| rule.parse::<RoleRule>().expect("a rule")).collect();
     let known = writ_edge_testkit::gates::KnownColumns::new(
         &[],
-        &[writ_edge_testkit::gates::classified("orders", "id", None), writ_edge_testkit::gates::classified("orders", "status", None)],
+        &[
+            writ_edge_testkit::gates::classified("orders", "id", None),
+            writ_edge_testkit::gates::classified("orders", "status", None),
+        ],
     );
     let (config, policies) = (Arc::clone(&of.config), Arc::clone(&of.policies));
     Arc::new(DatabaseState::new(config, policies, database, Arc::clone(&of.catalog), known))
@@ -82,7 +85,11 @@ fn names(role: &str) -> SessionNames {
 }
 
 fn client(who: &str) -> ConnectingClient {
-    ConnectingClient { principal: who.parse().expect("id"), address: None, application_name: String::new() }
+    ConnectingClient {
+        principal: who.parse().expect("id"),
+        address: None,
+        application_name: String::new(),
+    }
 }
 
 fn connect(rules: &[&str], who: &str, role: &str) -> Result<PolicyGate, writ_model::Denial> {

@@ -8,12 +8,12 @@ mod generate;
 use std::collections::BTreeMap;
 
 use generate::Generator;
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_edge_core::hardening::HardeningPlan;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, Rewrite, analyze};
+use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn text, tier text);
@@ -80,7 +80,8 @@ impl World {
     }
 
     fn script(&self) -> String {
-        HardeningPlan { catalog: &self.catalog(), masks: &self.masks, role: ROLE }.script("postgres", &[])
+        HardeningPlan { catalog: &self.catalog(), masks: &self.masks, role: ROLE }
+            .script("postgres", &[])
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.

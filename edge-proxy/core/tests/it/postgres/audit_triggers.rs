@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_sql::derived_columns;
+use writ_testkit::PostgresServer;
 
 const LOGS: &str = r#"
 CREATE TABLE people (id int PRIMARY KEY, name text, ssn text);

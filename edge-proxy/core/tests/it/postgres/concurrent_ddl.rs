@@ -2,15 +2,17 @@
 //! other sessions' statements use, and cursors and portals that run after name resolution or
 //! definitions changed.
 
-use writ_edge_testkit::gates::*;
-use writ_testkit::PostgresServer;
-use writ_edge_testkit::rig::{MemoryJournal, bind, complete, execute, field, parse, query, ready, sync};
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_edge_core::{StepContext, Outbox, Session};
+use writ_edge_core::{Outbox, Session, StepContext};
+use writ_edge_testkit::gates::*;
+use writ_edge_testkit::rig::{
+    MemoryJournal, bind, complete, execute, field, parse, query, ready, sync,
+};
 use writ_model::implicit_code::FunctionBody;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, MaskKind};
 use writ_sql::{NameContext, analyze};
+use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = r#"
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn text);
@@ -281,7 +283,8 @@ impl Developer {
         assert_eq!(self.session.ended(), None, "{text}");
         self.out.to_client.clear();
         let refused = sent.windows(12).any(|at| at == b"writ_refused");
-        let answer = if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
+        let answer =
+            if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
         self.answers(&[answer, ready(b'T')].concat());
         if text.starts_with("SET") {
             self.path = 1;
@@ -345,7 +348,9 @@ fn a_portal_runs_no_function_under_names_that_were_not_decided() {
         assert_eq!(dana.runs("BEGIN"), None);
         let bound = [parse("s", text), bind("p", "s"), sync()].concat();
         assert!(!dana.sends(&bound).is_empty());
-        dana.answers(&[writ_edge_testkit::rig::PARSED, writ_edge_testkit::rig::BOUND, &ready(b'T')].concat());
+        dana.answers(
+            &[writ_edge_testkit::rig::PARSED, writ_edge_testkit::rig::BOUND, &ready(b'T')].concat(),
+        );
         assert_eq!(dana.runs("SET LOCAL search_path = own"), None);
         let sent = dana.sends(&[execute("p"), sync()].concat());
         let stopped = sent.windows(12).any(|at| at == b"writ_refused");

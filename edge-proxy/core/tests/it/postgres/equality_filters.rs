@@ -1,11 +1,11 @@
 //! Tests equality filters on masked columns against a real PostgreSQL. A permitted filter reveals
 //! only what policy allows and can use an index. GROUP BY a key still works on masked tables.
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind};
 use writ_sql::{NameContext, Rewrite, analyze};
+use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn varchar(11) UNIQUE, born date, doc json);

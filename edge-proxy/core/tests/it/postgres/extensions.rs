@@ -1,11 +1,11 @@
 //! Tests extension functions against a real PostgreSQL. Functions that only compute are allowed.
 //! Functions that execute SQL or resolve names are not trusted, however they are declared.
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, analyze};
+use writ_testkit::PostgresServer;
 
 /// C functions with arbitrary declarations, which need not match the library's code. They are never
 /// called.

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::lineage::SourceColumn;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, Rewrite, analyze, derived_columns};
+use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = r#"
 CREATE TABLE customers (id int PRIMARY KEY, name text NOT NULL, email varchar(40) UNIQUE, ssn varchar(5));
@@ -166,7 +166,9 @@ fn constraints_that_answer_about_masked_values_are_found() {
     }
     // Whoever sees the columns asks about nothing.
     let open = ColumnMasks::default();
-    assert!(analyze(PROBES[0].0, &catalog, &NameContext::default()).oracles(&catalog, &open).is_empty());
+    assert!(
+        analyze(PROBES[0].0, &catalog, &NameContext::default()).oracles(&catalog, &open).is_empty()
+    );
 }
 
 /// A schema whose columns are derived from other columns.

@@ -1,11 +1,11 @@
 //! Tests code that resolves names at run time, where the caller's search path determines what it
 //! reads.
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, analyze};
+use writ_testkit::PostgresServer;
 
 const TWO_PEOPLE: &str = r#"
 CREATE TABLE public.people (id int, ssn text); INSERT INTO public.people VALUES (1, 'CANARY');

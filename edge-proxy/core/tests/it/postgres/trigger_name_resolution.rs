@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_sql::{DefaultSearchPath, NameContext, analyze};
+use writ_testkit::PostgresServer;
 
 /// The test schema. It has no user-defined operators, because those alone would determine the
 /// result.
@@ -34,12 +34,22 @@ fn judged_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
 }
 
 /// Like `judged`, in a session that has these temporary tables.
-fn judged_beside(server: &PostgresServer, table: &str, path: &[&str], temporary: &[&str]) -> Vec<String> {
+fn judged_beside(
+    server: &PostgresServer,
+    table: &str,
+    path: &[&str],
+    temporary: &[&str],
+) -> Vec<String> {
     let temp_relations = temporary.iter().map(|name| (*name).to_owned()).collect();
     judged_with(server, table, path, NameContext { temp_relations, ..NameContext::default() })
 }
 
-fn judged_with(server: &PostgresServer, table: &str, path: &[&str], names: NameContext) -> Vec<String> {
+fn judged_with(
+    server: &PostgresServer,
+    table: &str,
+    path: &[&str],
+    names: NameContext,
+) -> Vec<String> {
     let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");
     let search_path = path.iter().map(|schema| (*schema).to_owned()).collect();

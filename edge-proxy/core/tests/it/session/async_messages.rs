@@ -1,10 +1,10 @@
 //! Tests how the session relays notifications, notices, errors and parameter changes raised by code
 //! in the database.
 
-use writ_edge_testkit::gates::Arc;
-use writ_edge_testkit::rig::*;
 use writ_edge_core::Gate;
 use writ_edge_core::message_redaction::RedactionRules;
+use writ_edge_testkit::gates::Arc;
+use writ_edge_testkit::rig::*;
 use writ_model::ColumnMasks;
 use writ_model::mask::{ColumnMask, MaskKind};
 

@@ -1,8 +1,8 @@
 //! Tests cancel requests that arrive while no client statement is running, and messages that are
 //! rejected before they have fully arrived.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::{EndReason, client_message_bytes_max};
+use writ_edge_testkit::rig::*;
 
 /// Returns a session that is waiting for the reply to its name resolution query.
 fn stale() -> Rig {

@@ -1,10 +1,10 @@
 //! Tests that results are withheld if concurrent DDL changed what a statement's names refer to
 //! (E3).
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
-use writ_edge_core::pre_approval::DependencyDigests;
 use writ_edge_core::gate::{CatalogFreshness, TouchedColumn};
+use writ_edge_core::pre_approval::DependencyDigests;
+use writ_edge_testkit::rig::*;
 use writ_model::DurationMs;
 
 /// Returns a session whose principal has masked columns.
@@ -293,7 +293,8 @@ fn ones_own_definitions_keep_nobody_elses_away() {
         rig.with(|session, _| {
             if changed {
                 let things = [([1; 16], [2; 16])].into();
-                session.gate_mut().watched.footing = Some(DependencyDigests { things, ..DependencyDigests::default() });
+                session.gate_mut().watched.footing =
+                    Some(DependencyDigests { things, ..DependencyDigests::default() });
             }
             session.on_database_fresh();
         });
@@ -399,7 +400,8 @@ fn a_definition_that_is_done_is_not_overtaken_by_itself() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             let things = [([1; 16], [2; 16])].into();
-            session.gate_mut().watched.footing = Some(DependencyDigests { things, ..DependencyDigests::default() });
+            session.gate_mut().watched.footing =
+                Some(DependencyDigests { things, ..DependencyDigests::default() });
             session.on_database_fresh();
         });
         rig.server_part(b"");

@@ -1,10 +1,10 @@
 //! Tests what the client and the server receive when a running statement exceeds a limit, in every
 //! protocol.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
-use writ_edge_core::gate::{RemainingBudgets, BudgetBalance};
-use writ_model::{Budget, Limits, BudgetWindow};
+use writ_edge_core::gate::{BudgetBalance, RemainingBudgets};
+use writ_edge_testkit::rig::*;
+use writ_model::{Budget, BudgetWindow, Limits};
 
 fn rows(max: u64) -> Limits {
     Limits { rows_max: Some(max), ..Limits::default() }

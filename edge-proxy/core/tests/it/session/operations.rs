@@ -1,10 +1,10 @@
 //! Tests the session activity that operators see, and what happens to a statement when they
 //! terminate its session.
 
-use writ_edge_testkit::rig::*;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, SessionState, EndReason};
+use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, EndReason, SessionState};
+use writ_edge_testkit::rig::*;
 use writ_model::sqlstate::ADMIN_SHUTDOWN;
 use writ_model::{DurationMs, Epoch, Timestamp};
 

@@ -1,8 +1,8 @@
 //! Tests pipelining: replies to earlier messages must not affect the messages that were sent after
 //! them.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
+use writ_edge_testkit::rig::*;
 
 /// Returns Parse, Bind, Execute and Sync for `text` as an unnamed statement.
 fn series(text: &str) -> Vec<u8> {
@@ -227,7 +227,8 @@ fn a_query_ends_the_unnamed_portal() {
     rig.server(&[frame(b'1', b""), frame(b'2', b""), ready(b'T')].concat());
     rig.client(&query("select 1"));
     rig.server(&[complete("SELECT 1"), ready(b'T')].concat());
-    rig.to_server(); rig.effects();
+    rig.to_server();
+    rig.effects();
     rig.client(&[execute(""), sync()].concat());
     assert!(!asks_for_approval(&mut rig), "nobody decides on what cannot run");
     assert_eq!(tags(&rig.to_server()), "PS");
@@ -319,7 +320,8 @@ fn a_parse_that_fails_drops_the_unnamed_statement() {
         rig.server(&[frame(b'1', b""), ready(b'I')].concat());
         rig.client(&[before, parse("", "syntax"), sync()].concat());
         rig.server(&[error("42601"), ready(b'I')].concat());
-        rig.to_server(); rig.to_client();
+        rig.to_server();
+        rig.to_client();
         rig.client(&[bind("", ""), execute(""), sync()].concat());
         assert_eq!(asks_for_approval(&mut rig), is_there, "nobody decides on what cannot run");
         assert_eq!(tags(&rig.to_server()), if is_there { "B" } else { "PPS" });

@@ -1,8 +1,8 @@
 //! Tests messages that wait for a pooled connection and never get one.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
 use writ_edge_core::{ApprovalUpdate, BackendStatements, Effect, EndReason};
+use writ_edge_testkit::rig::*;
 use writ_model::{DurationMs, sqlstate};
 
 /// Returns a pooled session in which `message` is waiting for a connection.

@@ -1,10 +1,10 @@
 //! Tests when pooled sessions acquire and release connections, and that no state leaks from one
 //! session to another.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
 use writ_edge_core::session::BACKEND_STATEMENTS_MAX;
 use writ_edge_core::{ApprovalUpdate, BackendStatements, Effect};
+use writ_edge_testkit::rig::*;
 use writ_model::DurationMs;
 
 fn close(name: &str) -> Vec<u8> {
@@ -28,7 +28,9 @@ fn a_connection_is_asked_for_once_and_nothing_goes_before_it_is_there() {
     rig.client(&query("select 2"));
     assert_eq!(rig.effects(), []);
     assert_eq!((rig.to_server(), rig.journal.lines.len()), (vec![], 0));
-    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| {
+        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+    });
     assert_eq!(rig.to_server(), query("select 1"));
     assert!(!rig.session.is_at_rest());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
@@ -95,7 +97,9 @@ fn what_waits_for_approvers_has_no_connection() {
     assert_eq!(rig.effects(), []);
     rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Granted, cx));
     assert_eq!(rig.effects(), [Effect::Acquire], "before the grant is used");
-    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| {
+        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+    });
     assert!(matches!(rig.effects()[..], [Effect::UseGrant { .. }]));
     assert!(!rig.session.is_at_rest());
     rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Used, cx));
@@ -320,7 +324,8 @@ fn a_second_statement_of_a_name_is_the_servers_to_refuse() {
             rig.session.detach().expect("at rest");
             rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         }
-        rig.to_server(); rig.to_client();
+        rig.to_server();
+        rig.to_client();
         rig.client(&[parse("s", "select 2"), sync()].concat());
         assert_eq!(tags(&rig.to_server()), sent);
         let renewed = if elsewhere { [CLOSED, PARSED].concat() } else { vec![] };
@@ -369,7 +374,8 @@ fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
         let ignored = if elsewhere { vec![] } else { close("s") };
         rig.client(&[parse("", "error"), ignored, sync()].concat());
         rig.server(&[error("42601"), ready(b'E')].concat());
-        rig.to_server(); rig.to_client();
+        rig.to_server();
+        rig.to_client();
         rig.client(&[parse("s", "rollback"), sync()].concat());
         let taken = [close("s"), parse("s", ""), parse("s", "rollback"), sync()].concat();
         assert_eq!(rig.to_server(), taken, "elsewhere: {elsewhere}");
@@ -389,7 +395,8 @@ fn what_a_failed_parse_dropped_is_not_prepared_again() {
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.client(&[parse("", "syntax"), sync()].concat());
     rig.server(&[error("42601"), ready(b'I')].concat());
-    rig.to_server(); rig.to_client();
+    rig.to_server();
+    rig.to_client();
     rig.client(&[bind("", ""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PS", "there is none");
     rig.server(&[error("42601"), ready(b'I')].concat());
@@ -419,7 +426,8 @@ fn prepares_by_sql_what_it_has() -> Rig {
     rig.client(&[parse("p", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
-    rig.to_server(); rig.to_client();
+    rig.to_server();
+    rig.to_client();
     rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.client(&query("prepare p select"));
     rig
@@ -457,7 +465,9 @@ fn a_message_over_the_limit_waits_for_a_connection_as_others_do() {
     header.extend((100_u32 << 20).to_be_bytes());
     rig.client(&header);
     assert_eq!((rig.effects(), rig.to_server()), (vec![Effect::Acquire], vec![]));
-    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| {
+        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+    });
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
 
@@ -484,7 +494,8 @@ fn prepared_elsewhere(backend: BackendStatements) -> Rig {
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
-    rig.to_server(); rig.to_client();
+    rig.to_server();
+    rig.to_client();
     rig.session.attach(backend, &SessionNames::default(), "UTF8");
     rig
 }
@@ -529,7 +540,8 @@ fn a_deallocate_that_failed_drops_nothing() {
     let mut rig = prepared_elsewhere(BackendStatements::default());
     rig.client(&query("deallocate s"));
     rig.server(&[CLOSED, PARSED, &error("57014"), &ready(b'I')].concat());
-    rig.to_server(); rig.to_client();
+    rig.to_server();
+    rig.to_client();
     rig.client(&[bind("", "s"), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "CPBS", "prepared again, as it was");
 }

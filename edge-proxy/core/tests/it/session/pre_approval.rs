@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use writ_edge_core::pre_approval::{
+    ApprovedChange, DependencyAspect, DependencyDigests, statement,
+};
+use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, Effect};
 use writ_edge_testkit::rig::*;
-use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests, DependencyAspect, statement};
-use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, Effect, ApprovalPurpose};
 use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
 use writ_model::{DurationMs, Timestamp};
 
@@ -106,7 +108,8 @@ fn what_was_approved_runs_without_waiting() {
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
     let used = ApprovedChange { used: [0].into(), ..change.clone() };
-    let moved = DependencyDigests { things: [([1; 16], [2; 16])].into(), ..DependencyDigests::default() };
+    let moved =
+        DependencyDigests { things: [([1; 16], [2; 16])].into(), ..DependencyDigests::default() };
     for purpose in [
         run(change.clone(), DependencyDigests::default(), "DROP TABLE b"),
         run(used, DependencyDigests::default(), "DROP TABLE a"),
@@ -184,7 +187,10 @@ fn what_was_undone_is_no_part_of_what_ran() {
         vec![begun(), updated(), ("commit", done("COMMIT", b'I')), ("read", failed(b'I'))],
     ] {
         let purpose = after(&steps);
-        assert!(matches!(purpose, ApprovalPurpose::Approved { place: 1, .. }), "control: {steps:?}");
+        assert!(
+            matches!(purpose, ApprovalPurpose::Approved { place: 1, .. }),
+            "control: {steps:?}"
+        );
     }
 }
 
@@ -267,7 +273,10 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
 #[test]
 fn what_says_by_a_name_what_it_runs_is_no_part_of_a_change() {
     let (code, text) = request("execute p; DROP TABLE a").expect_err("refused");
-    assert!(code == "42501" && text.contains("prepared statement or cursor by name"), "{code} {text}");
+    assert!(
+        code == "42501" && text.contains("prepared statement or cursor by name"),
+        "{code} {text}"
+    );
     let ask = request("DROP TABLE a").expect("asked for");
     let mut change = approved(&ahead(&ask));
     change.statements = vec![statement("execute\0p\0", b"", b"")];
@@ -289,7 +298,8 @@ fn what_ran_is_in_nobodys_way() {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = approved.map(Arc::new).to_vec());
         rig.client(&query("DROP TABLE a"));
-        let here = ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
+        let here =
+            ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
         assert_eq!(asked(&mut rig).purpose, here);
     }
 }

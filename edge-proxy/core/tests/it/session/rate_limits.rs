@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
 use writ_edge_core::rate_limit::{DELAY_MAX_US, TokenBucket};
 use writ_edge_core::session::CONTROL_BYTES_MAX;
+use writ_edge_testkit::rig::*;
 use writ_model::Timestamp;
 
 const SECOND_US: i64 = 1_000_000;

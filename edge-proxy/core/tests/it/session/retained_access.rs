@@ -3,12 +3,12 @@
 
 use std::sync::Mutex;
 
+use writ_edge_core::{EndReason, Outbox, Session, StepContext};
 use writ_edge_testkit::gates::{
-    Arc, ConnectingClient, DatabaseStateSource, DatabaseState, EdgeConfig, Epoch, KnownColumns, NOW, PolicyGate,
-    SessionNames, Timestamp,
+    Arc, ConnectingClient, DatabaseState, DatabaseStateSource, EdgeConfig, Epoch, KnownColumns,
+    NOW, PolicyGate, SessionNames, Timestamp,
 };
 use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
-use writ_edge_core::{StepContext, EndReason, Outbox, Session};
 
 /// A state source whose state can be replaced.
 struct Switched(Mutex<Arc<DatabaseState>>);
@@ -81,15 +81,18 @@ impl Real {
         // It waits for its record, and for what names mean.
         while self.session.on_client(&query(text), &mut cx) == 0 && self.session.ended().is_none() {
             if has(&cx.out.to_upstream().split(), b"writ_probe") {
-                let names =
-                    [writ_edge_testkit::rig::answer(&self.names.each_ref().map(Vec::as_slice)), ready(b'I')];
+                let names = [
+                    writ_edge_testkit::rig::answer(&self.names.each_ref().map(Vec::as_slice)),
+                    ready(b'I'),
+                ];
                 self.session.on_upstream(&names.concat(), &mut cx);
             }
             self.session.on_durable(u64::MAX);
             self.session.on_database_fresh();
         }
         let refused = has(&cx.out.to_upstream().split(), b"writ_refused");
-        let answer = if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
+        let answer =
+            if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
         cx.out.to_client.clear();
         self.session.on_upstream(&[answer, ready(b'I')].concat(), &mut cx);
         field(&cx.out.to_client.split(), b'M')

@@ -1,12 +1,13 @@
 //! Tests guessing masked values through writes. Rolled-back writes that involve masked columns
 //! count against an hourly budget (E3).
 
-use writ_edge_testkit::gates::{
-    Arc, ConnectingClient, DatabaseStateSource, DatabaseState, Gate, NOW, PolicyGate, SessionNames, Timestamp, Verdict,
-};
-use writ_edge_testkit::rig::*;
 use writ_edge_core::EndReason;
 use writ_edge_core::usage_ledger::{BITS_PER_HOUR_MAX, UsageLedger};
+use writ_edge_testkit::gates::{
+    Arc, ConnectingClient, DatabaseState, DatabaseStateSource, Gate, NOW, PolicyGate, SessionNames,
+    Timestamp, Verdict,
+};
+use writ_edge_testkit::rig::*;
 
 fn rig(bits_max: u64) -> Rig {
     let mut rig = Rig::new();

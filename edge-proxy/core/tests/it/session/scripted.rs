@@ -1,8 +1,8 @@
 //! Tests what the session decides, forwards, rewrites, holds and records, with a scripted client
 //! and server.
 
-use writ_edge_testkit::rig::*;
 use writ_edge_core::{ApprovalUpdate, Effect};
+use writ_edge_testkit::rig::*;
 use writ_model::DurationMs;
 
 #[test]
@@ -240,9 +240,11 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
         };
         rig.with(|s, cx| s.on_approval(old, pending("apr-old"), cx));
         rig.with(|s, cx| s.on_approval(new, pending("apr-new"), cx));
-        for late in
-            [ApprovalUpdate::Granted, ApprovalUpdate::Used, ApprovalUpdate::Ended("cancelled".into())]
-        {
+        for late in [
+            ApprovalUpdate::Granted,
+            ApprovalUpdate::Used,
+            ApprovalUpdate::Ended("cancelled".into()),
+        ] {
             rig.with(|s, cx| s.on_approval(old, late, cx));
         }
         assert!(rig.effects().is_empty());

@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
 use writ_edge_core::Gate;
-use writ_edge_core::gate::{RemainingBudgets, LocalCatalogResult, StatementDecision, SessionNames, DecisionVersion, DdlWatch};
+use writ_edge_core::gate::{
+    DdlWatch, DecisionVersion, LocalCatalogResult, RemainingBudgets, SessionNames,
+    StatementDecision,
+};
 use writ_edge_core::screen::ValueDetector;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::{self, SqlState};
@@ -199,7 +202,12 @@ impl Gate for FuzzGate {
     fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
         self.words.wants_estimate(ruling)
     }
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
+    fn rule_expecting(
+        &mut self,
+        text: &[u8],
+        rows: Option<u64>,
+        now: Timestamp,
+    ) -> Arc<StatementDecision> {
         let ruling = self.words.rule_expecting(text, rows, now);
         self.note(Arc::into_inner(ruling).expect("just made"))
     }

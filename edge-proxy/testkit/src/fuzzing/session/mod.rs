@@ -10,15 +10,16 @@ mod server;
 mod words;
 mod world;
 
-use super::choices::Choices;
-use super::wire;
-use crate::rig::frame;
 use checks::Checks;
 use client::Client;
 pub use pool::{forgetful, leaky, pooling};
 use server::Server;
 use world::World;
 use writ_edge_core::EndReason;
+
+use super::choices::Choices;
+use super::wire;
+use crate::rig::frame;
 
 /// The maximum number of steps in one run.
 const STEPS_MAX: usize = 96;

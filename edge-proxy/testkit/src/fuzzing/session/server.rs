@@ -6,12 +6,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use writ_edge_core::catalog::NAMES_QUERY;
+use writ_sql::Charset;
+
 use super::programs::{self, Act, Change};
 use super::words::{APPROVAL_ENDED, Fate, ends_transaction, fate};
 use crate::fuzzing::wire;
 use crate::rig::{error, frame, ready};
-use writ_edge_core::catalog::NAMES_QUERY;
-use writ_sql::Charset;
 
 /// A portal.
 #[derive(Debug, Clone)]
@@ -339,10 +340,7 @@ impl Server {
             return self.fail("42P03");
         }
         let left = Some(programs::extended(&text));
-        self.portals.insert(
-            portal.to_vec(),
-            Portal { text, name: name.to_vec(), left },
-        );
+        self.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), left });
         self.out.extend(frame(b'2', b""));
     }
 

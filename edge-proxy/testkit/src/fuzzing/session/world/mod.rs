@@ -6,9 +6,13 @@ mod sharing;
 use std::collections::HashMap;
 
 use bytes::BytesMut;
-use writ_audit::{StatementEffect as RecordEffect, EncodedStatement, IntentRef, OutcomeRef, SessionProfile};
+use sharing::Lease;
+pub use sharing::{Fault, Shelf};
+use writ_audit::{
+    EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementEffect as RecordEffect,
+};
 use writ_edge_core::{
-    ApprovalSubmission, ApprovalUpdate, StepContext, Effect, Journal, JournalFull, Outbox, Session,
+    ApprovalSubmission, ApprovalUpdate, Effect, Journal, JournalFull, Outbox, Session, StepContext,
 };
 use writ_model::{DurationMs, Timestamp};
 
@@ -18,8 +22,6 @@ use super::server::Server;
 use super::shown;
 use super::words::{is_approved, is_lucky};
 use crate::fuzzing::choices::Choices;
-use sharing::Lease;
-pub use sharing::{Fault, Shelf};
 
 /// An intent record.
 pub struct Intent {
@@ -145,7 +147,8 @@ impl World {
 
     fn step<T>(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>) -> T) -> T {
         let ended = self.session.ended().is_some();
-        let mut cx = StepContext { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
+        let mut cx =
+            StepContext { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
         let result = f(&mut self.session, &mut cx);
         let to_client = self.out.to_client.split();
         let to_server = self.out.to_upstream().split();

@@ -114,7 +114,8 @@ impl World {
         let mut shelf = lease.shelf.borrow_mut();
         let Some(Idle { server, backend }) = shelf.take(which) else { return };
         assert_eq!(server.left(), None, "left by another session");
-        let backend = if shelf.fault == Fault::Forgets { BackendStatements::default() } else { backend };
+        let backend =
+            if shelf.fault == Fault::Forgets { BackendStatements::default() } else { backend };
         shelf.waiting -= 1;
         drop(shelf);
         (lease.waits, lease.connected, lease.seen) = (false, true, self.seen.len());
