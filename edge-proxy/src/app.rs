@@ -528,7 +528,7 @@ fn follow_ports(
     FollowPorts {
         clock: Arc::clone(&ports.clock),
         apply: Arc::new(move |config| {
-            databases.apply(Arc::clone(&config))?;
+            databases.apply(&config)?;
             swept.sweep(&config);
             Ok(())
         }),

@@ -194,7 +194,7 @@ async fn nobody_fills_the_process_of_sessions() {
         many.as_db_error().is_some_and(|it| it.message().contains("4096 statements")),
         "{many:?}"
     );
-    let sets = format!("SELECT {}", vec!["set_config('a.b', $1, false)"; 11].join(", "));
+    let sets = format!("SELECT {}", ["set_config('a.b', $1, false)"; 11].join(", "));
     let large = one.query(&sets, &[&"x".repeat(900_000)]).await.expect_err("each is long");
     assert!(
         large.as_db_error().is_some_and(|it| it.message().contains("too many settings or names")),

@@ -96,8 +96,8 @@ fn a_real_client_gets_in_with_its_password_alone() {
         (end_point(), SCRAM_PLUS, || bound(CERTIFICATE)),
     ];
     for (link, mechanism, binding) in ways {
-        log_in(verifier(), link.clone(), mechanism, binding(), PASSWORD).expect("let in");
-        let refused = log_in(verifier(), link, mechanism, binding(), b"wrong").expect_err("wrong");
+        log_in(&verifier(), link.clone(), mechanism, binding(), PASSWORD).expect("let in");
+        let refused = log_in(&verifier(), link, mechanism, binding(), b"wrong").expect_err("wrong");
         assert_eq!(refused.code.0, "28P01");
         assert_eq!(refused.message, "password authentication failed for user \"robot\"");
     }
@@ -106,7 +106,7 @@ fn a_real_client_gets_in_with_its_password_alone() {
 #[test]
 fn another_connection_and_a_withheld_offer_are_found() {
     let said = |link, mechanism, binding| {
-        let refused = log_in(verifier(), link, mechanism, binding, PASSWORD).expect_err("refused");
+        let refused = log_in(&verifier(), link, mechanism, binding, PASSWORD).expect_err("refused");
         (refused.code.0, refused.message)
     };
     let check = ("28000", "SCRAM channel binding check failed".to_owned());
@@ -142,11 +142,11 @@ fn nobody_learns_who_exists() {
         log_in(verifier, ChannelBindingData::Unbound, SCRAM, binding, password)
             .expect_err("refused")
     };
-    let unknown = refusal(ScramVerifier::mock(&mock_salts(1), "robot"), PASSWORD);
-    assert_eq!(unknown, refusal(verifier(), b"wrong"));
+    let unknown = refusal(&ScramVerifier::mock(&mock_salts(1), "robot"), PASSWORD);
+    assert_eq!(unknown, refusal(&verifier(), b"wrong"));
     // The placeholder keys must not admit a service whose passwords were all removed.
     let none = ScramVerifier { keys: [None; PASSWORDS_MAX], ..verifier() };
-    assert_eq!(refusal(none, PASSWORD).code.0, "28P01");
+    assert_eq!(refusal(&none, PASSWORD).code.0, "28P01");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn either_of_two_passwords_is_right_until_it_is_removed() {
     passwords.keys.extend(derived(b"the new one", [5; SALT_BYTES]).keys);
     let said = |passwords: &PasswordVerifiers, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
-        log_in(ScramVerifier::of(passwords), ChannelBindingData::Unbound, SCRAM, binding, password)
+        log_in(&ScramVerifier::of(passwords), ChannelBindingData::Unbound, SCRAM, binding, password)
     };
     said(&passwords, b"the old one").expect("let in");
     said(&passwords, b"the new one").expect("let in");

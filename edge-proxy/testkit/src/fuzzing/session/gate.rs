@@ -12,7 +12,7 @@ use writ_edge_core::gate::{
 };
 use writ_edge_core::screen::ValueDetector;
 use writ_model::facts::SessionEffect;
-use writ_model::sqlstate::{self, SqlState};
+use writ_model::sqlstate::SqlState;
 use writ_model::{Budget, Timestamp, Verdict};
 
 use crate::rig::{WordGate, profile, verdict};
