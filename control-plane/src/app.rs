@@ -1,13 +1,13 @@
 //! The composition root: the only place that opens listeners, files and clocks.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fmt, io};
 
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -18,9 +18,8 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::config::PolicyFile;
-use writ_model::ids::IdError;
 use writ_model::{DurationMs, EventSeq, Principal, PrincipalId, Timestamp};
-use writ_node::token::{Audience, TokenError};
+use writ_node::token::Audience;
 use writ_node::{Clock, private_directory};
 
 use crate::approval_expiry::expire;
@@ -35,15 +34,16 @@ pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::tokens::sign;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{listener, message_size};
-use crate::leader::{LeaderHandle, PolicyPort, SubmitError};
+use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
-use crate::pki::ca::{CaError, CertificateSubject, ServerCertificateResolver};
+use crate::pki::ca::{CertificateSubject, ServerCertificateResolver};
 pub use crate::pki::keys::KeysError;
 use crate::pki::keys::{ControlPlaneKeys, write_private};
 use crate::push::ConfigPublisher;
-use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler, StoreError};
+use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler};
+pub use crate::start_error::StartError;
 use crate::{backup, raft};
 
 /// Default lifetime of a token.
@@ -171,67 +171,6 @@ impl IdGenerator {
         (self.random)(&mut bytes);
         format!("{prefix}-{}", hex::encode(bytes))
     }
-}
-
-/// An error that prevents the control plane from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The port is in use, or the address does not belong to this machine.
-    #[error(
-        "cannot listen on {address}: {source}; stop what uses the port, or set another `listen`"
-    )]
-    Listen {
-        /// The configured address.
-        address: SocketAddr,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// A file or directory could not be accessed.
-    #[error("{path}: {source}")]
-    File {
-        /// The file or directory.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// The store could not be opened.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// A key file could not be read or written.
-    #[error(transparent)]
-    Keys(#[from] KeysError),
-    /// A certificate could not be issued.
-    #[error(transparent)]
-    Ca(#[from] CaError),
-    /// The administrator's token could not be signed.
-    #[error("the administrator's token cannot be signed: {0}")]
-    Token(#[from] TokenError),
-    /// A name in the initial state is invalid.
-    #[error(transparent)]
-    Name(#[from] IdError),
-    /// The event log could not be replayed.
-    #[error("could not replay the event log: {0}; restore it from a backup")]
-    Replay(io::Error),
-    /// The log was written by a newer version. It is intact and was not modified.
-    #[error("this version of Writ is too old for its data: {0}")]
-    TooOld(io::Error),
-    /// Raft failed to start.
-    #[error("could not start the replicated log: {0}")]
-    Raft(String),
-    /// The initial state could not be created.
-    #[error("could not create the initial state: {0}")]
-    Bootstrap(#[from] SubmitError),
-    /// The keys on disk do not match the keys recorded in the log.
-    #[error("the keys under {0} do not match the event log; restore both from the same backup")]
-    ForeignKeys(PathBuf),
-    /// The node's log is missing, and its Raft votes were lost with it.
-    #[error(
-        "the log in {0} is missing, and this node's Raft votes were lost with it; move the directory away, then restore a backup or join the control plane as a new node with `writ cluster join`"
-    )]
-    Forgetful(PathBuf),
-    /// A restore was interrupted, so data may be missing.
-    #[error("a restore into {0} did not finish; run `writ cluster restore` again before starting")]
-    Unrestored(PathBuf),
 }
 
 /// A running control plane.

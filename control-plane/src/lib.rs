@@ -12,6 +12,7 @@ mod membership;
 pub mod pki;
 mod push;
 pub mod raft;
+mod start_error;
 
 pub use grpc::login::{backup_proof, machine_proof, node_proof};
 pub use membership::join::{JoinError, PendingJoin};

@@ -17,8 +17,7 @@ use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
 use writ_node::usage::process_name;
 use writ_node::{
-    Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow, metrics_port,
-    peer,
+    Clock, FollowPorts, NodeConfig, NodeIdentity, enroll_or_load, follow, metrics_port, peer,
 };
 use writ_proto::v1;
 
@@ -31,20 +30,21 @@ use crate::database::registry::DatabaseRegistry;
 use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
 use crate::limits::{LimitsConfig, ResourceLimiter};
-use crate::mask_key::{MaskKey, MaskKeyError};
+use crate::mask_key::MaskKey;
 use crate::session::registry::SessionRegistry;
 use crate::session::task::SessionServices;
 use crate::session::workers::SessionWorkers;
 use crate::spool::directories::SpoolDirectories;
 use crate::spool::journal::SpoolJournal;
 use crate::spool::shipper::{ShipPorts, ShipStatus};
-use crate::spool::{Spool, SpoolError, directories, shipper};
+use crate::spool::{Spool, directories, shipper};
+pub use crate::start_error::StartError;
 use crate::takeover::cancel_router::CancelRouter;
 use crate::takeover::control_socket::PendingControlSocket;
 use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
 use crate::takeover::retire::RetirementTask;
 use crate::takeover::successor::TakeoverOffer;
-use crate::takeover::{ListenerRole, TakeOverError, control_socket, successor};
+use crate::takeover::{ListenerRole, control_socket, successor};
 use crate::telemetry::health::{EdgeHealth, behind_pooler, unreached};
 use crate::telemetry::metrics::{EdgeMetrics, HealthSource};
 use crate::telemetry::{self, SpanExporter, Telemetry, metrics};
@@ -121,60 +121,6 @@ pub struct EdgePorts {
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
     pub random: crate::accept::acceptor::RandomSource,
-}
-
-/// An error that prevents an edge from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Binding a listener failed.
-    #[error(
-        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen` or `metrics_listen`"
-    )]
-    Listen {
-        /// The address to bind.
-        address: SocketAddr,
-        /// The underlying error.
-        source: std::io::Error,
-    },
-    /// Another process is serving from this data directory.
-    #[error(
-        "another edge process is using the data directory {0}; stop it, replace it with --take-over, or use a different data directory"
-    )]
-    Busy(PathBuf),
-    /// The takeover from the running process failed.
-    #[error("take-over: {0}")]
-    TakeOver(#[from] TakeOverError),
-    /// Creating the control socket for a later takeover failed.
-    #[error(
-        "could not create the takeover socket in {path}: {source}; check that the current user owns the directory"
-    )]
-    Control {
-        /// The socket's path.
-        path: PathBuf,
-        /// The underlying error.
-        source: std::io::Error,
-    },
-    /// The edge has no certificate, or cannot get one from the control plane.
-    #[error(transparent)]
-    Node(#[from] NodeError),
-    /// The spool cannot be opened.
-    #[error("the audit spool cannot be opened: {0}")]
-    Spool(#[from] SpoolError),
-    /// The mask key cannot be loaded.
-    #[error(transparent)]
-    MaskKey(#[from] MaskKeyError),
-    /// The session worker threads cannot be started.
-    #[error("could not start the session worker threads: {0}; raise the thread limit")]
-    Threads(std::io::Error),
-    /// The trace export settings are unusable.
-    #[error("traces: {0}")]
-    Traces(String),
-    /// The Vault configuration is invalid.
-    #[error("{0}")]
-    Vault(String),
-    /// The certificate cannot be used.
-    #[error("TLS: {0}")]
-    Tls(String),
 }
 
 /// A running edge.

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod mask_key;
 pub mod session;
 pub mod spool;
+mod start_error;
 pub mod stream;
 pub mod takeover;
 pub mod telemetry;

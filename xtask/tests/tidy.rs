@@ -1,4 +1,4 @@
-//! What keeps the code base in shape: who may import whom, documentation on every file, and bounds on sizes.
+//! Checks the shape of the code base: the crate graph, module docs, type names and size limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,25 +11,32 @@ use serde_json::Value;
 const FILE_LINES_MAX: usize = 600;
 /// The longest function, in lines from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
-/// Functions over the bound. This list only gets shorter.
+/// Functions over the limit. Do not add to this list.
 const LONG_FUNCTIONS: &[&str] =
-    &["core/classify/tests/tables.rs: the_shop_of_the_tour", "edge-proxy/src/app.rs: start"];
+    &["core/classify/tests/it/tables.rs: the_shop_of_the_tour", "edge-proxy/src/app.rs: start"];
 
-/// The most fields of one type: what has more is several things that should own their parts.
+/// The most fields in one struct.
 const FIELDS_MAX: usize = 20;
-/// Types over the bound: rows of a table, options of a file, a table of counters, a server to play against. `RecordVerifier` is none of
-/// these, and is to be split.
-/// This list only gets shorter.
+/// Structs over the limit: table rows, configuration files, sets of counters, a model server, and
+/// `Analyzer`, which should be split. Do not add to this list.
 const WIDE_TYPES: &[&str] = &[
-    "audit-lake/store/src/records/row.rs: Row",
+    "audit-lake/store/src/records/row.rs: RecordRow",
     "cli/src/planes/mod.rs: EdgeFile",
     "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
-    "core/sql/src/analyzer.rs: Walk",
-    "edge-proxy/core/tests/fuzzing/session/server.rs: Server",
+    "core/sql/src/analyzer.rs: Analyzer",
     "edge-proxy/src/telemetry/metrics.rs: Metrics",
+    "edge-proxy/testkit/src/fuzzing/session/server.rs: Server",
 ];
 
-/// Which of our crates each may import.
+/// The most Rust and Python files in one directory.
+const DIRECTORY_FILES_MAX: usize = 25;
+
+/// Types that are already too large: source directory, name, fields and methods. Put new logic in
+/// a type of its own, and lower these numbers when you move logic out.
+const FROZEN_TYPES: &[(&str, &str, usize, usize)] =
+    &[("core/sql/src/", "Analyzer", 0, 0), ("edge-proxy/core/src/", "Session", 0, 0)];
+
+/// The workspace crates that each crate may import, except in tests.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-model", &[]),
     ("writ-sql-tree", &[]),
@@ -39,12 +46,20 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-audit", &["writ-model"]),
     ("writ-evidence", &["writ-model", "writ-audit"]),
     ("writ-classify", &["writ-model"]),
-    ("writ-proto", &["writ-model", "writ-policy", "writ-audit"]),
+    ("writ-proto", &["writ-model"]),
+    ("writ-node", &["writ-model", "writ-proto"]),
     ("writ-control-core", &["writ-model", "writ-policy"]),
     ("writ-edge-core", &["writ-model", "writ-sql", "writ-policy", "writ-decision", "writ-audit"]),
     (
         "writ-control-plane",
-        &["writ-model", "writ-policy", "writ-audit", "writ-proto", "writ-control-core"],
+        &[
+            "writ-model",
+            "writ-policy",
+            "writ-audit",
+            "writ-proto",
+            "writ-node",
+            "writ-control-core",
+        ],
     ),
     (
         "writ-edge-proxy",
@@ -55,10 +70,48 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-audit",
             "writ-classify",
             "writ-proto",
+            "writ-node",
             "writ-edge-core",
         ],
     ),
-    ("writ-audit-lake", &["writ-model", "writ-policy", "writ-audit", "writ-proto"]),
+    ("writ-lake-store", &["writ-model", "writ-audit", "writ-proto", "writ-node"]),
+    ("writ-lake-pg-dialect", &["writ-model"]),
+    (
+        "writ-lake-query",
+        &[
+            "writ-model",
+            "writ-audit",
+            "writ-proto",
+            "writ-node",
+            "writ-lake-store",
+            "writ-lake-pg-dialect",
+        ],
+    ),
+    (
+        "writ-lake-pg-server",
+        &[
+            "writ-model",
+            "writ-audit",
+            "writ-node",
+            "writ-lake-store",
+            "writ-lake-pg-dialect",
+            "writ-lake-query",
+        ],
+    ),
+    (
+        "writ-audit-lake",
+        &[
+            "writ-model",
+            "writ-policy",
+            "writ-audit",
+            "writ-proto",
+            "writ-node",
+            "writ-lake-store",
+            "writ-lake-pg-dialect",
+            "writ-lake-query",
+            "writ-lake-pg-server",
+        ],
+    ),
     (
         "writ",
         &[
@@ -67,9 +120,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-audit",
             "writ-evidence",
             "writ-proto",
+            "writ-node",
             "writ-control-plane",
             "writ-edge-proxy",
             "writ-audit-lake",
+            "writ-lake-store",
         ],
     ),
     ("writ-testkit", &["writ-model"]),
@@ -78,10 +133,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &["writ-model", "writ-sql", "writ-policy", "writ-audit", "writ-edge-core"],
     ),
     ("xtask", &[]),
-    ("writ-loadtest", &["writ-model", "writ-proto"]),
+    ("writ-loadtest", &["writ-model", "writ-proto", "writ-node"]),
 ];
 
-/// Crates that decide, and what they must never reach, by whatever way.
+/// Crates without I/O. They may not depend on anything in `IMPURE`, even indirectly.
 const PURE: &[&str] = &[
     "writ-model",
     "writ-sql-tree",
@@ -101,8 +156,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// What `cargo metadata` says. Its own crate would turn on a feature of serde_json, and with it all crates above would be
-/// built a second time for tests.
+/// Returns the output of `cargo metadata`. The `cargo_metadata` crate would enable a feature of
+/// serde_json, so that most of the workspace would be built a second time for tests.
 fn metadata() -> Value {
     let run = |options: &[&str]| {
         let done = Command::new(env!("CARGO"))
@@ -152,11 +207,10 @@ fn crates_import_only_what_they_may() {
     }
 }
 
-#[test]
-fn pure_crates_reach_nothing_impure() {
-    let metadata = metadata();
+/// Returns the names of the direct and indirect run-time dependencies of `package`.
+fn dependencies<'a>(metadata: &'a Value, package: &str) -> BTreeSet<&'a str> {
     let names: BTreeMap<&str, &str> =
-        list(&metadata, "packages").iter().map(|p| (text(p, "id"), text(p, "name"))).collect();
+        list(metadata, "packages").iter().map(|p| (text(p, "id"), text(p, "name"))).collect();
     let normal = |dependency: &&Value| {
         list(dependency, "dep_kinds").iter().any(|kind| kind["kind"].is_null())
     };
@@ -167,43 +221,133 @@ fn pure_crates_reach_nothing_impure() {
             (text(node, "id"), reached.collect())
         })
         .collect();
-    for start in ours(&metadata).into_iter().filter(|p| PURE.contains(&text(p, "name"))) {
-        let mut seen = BTreeSet::new();
-        let mut next = vec![text(start, "id")];
-        while let Some(id) = next.pop() {
-            if seen.insert(id) {
-                let (from, to) = (text(start, "name"), names[id]);
-                assert!(!IMPURE.contains(&to), "{from} reaches {to}");
-                next.extend(edges[id].iter().copied());
+    let (start, _) = names.iter().find(|(_, name)| **name == package).expect("a known package");
+    let (mut seen, mut next) = (BTreeSet::new(), edges[start].clone());
+    while let Some(id) = next.pop() {
+        if seen.insert(id) {
+            next.extend(&edges[id]);
+        }
+    }
+    seen.into_iter().map(|id| names[id]).collect()
+}
+
+#[test]
+fn pure_crates_reach_nothing_impure() {
+    let metadata = metadata();
+    let impure =
+        |package| dependencies(&metadata, package).into_iter().find(|d| IMPURE.contains(d));
+    for package in PURE {
+        assert_eq!(impure(package), None, "{package} must stay free of I/O");
+    }
+    assert!(impure("writ-edge-proxy").is_some(), "control");
+}
+
+#[test]
+fn lake_storage_builds_without_datafusion() {
+    let metadata = metadata();
+    let uses_datafusion =
+        |package| dependencies(&metadata, package).iter().any(|d| d.starts_with("datafusion"));
+    assert!(!uses_datafusion("writ-lake-store"));
+    assert!(uses_datafusion("writ-lake-query"), "control");
+}
+
+/// Returns the files below `directory`, relative to the repository root. Skips hidden directories
+/// and build output.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(directory)).expect("a directory").flatten() {
+        let name = entry.file_name();
+        if !entry.path().is_dir() {
+            found.push(directory.join(name));
+        } else if name != "target" && !name.to_string_lossy().starts_with('.') {
+            found.extend(files(&directory.join(name)));
+        }
+    }
+    found
+}
+
+/// Returns the path and the text of every Rust file.
+fn sources() -> Vec<(String, String)> {
+    let read = |path: PathBuf| {
+        (path.display().to_string(), fs::read_to_string(root().join(path)).expect("a source file"))
+    };
+    let is_rust = |path: &PathBuf| path.extension().is_some_and(|e| e == "rs");
+    files(Path::new("")).into_iter().filter(is_rust).map(read).collect()
+}
+
+#[test]
+fn directories_are_small() {
+    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
+    for path in files(Path::new("")) {
+        if path.extension().is_some_and(|e| e == "rs" || e == "py") {
+            *counts.entry(path.parent().expect("a directory").to_owned()).or_default() += 1;
+        }
+    }
+    assert!(counts.contains_key(Path::new("core/model/src")), "control");
+    counts.retain(|_, count| *count > DIRECTORY_FILES_MAX);
+    assert!(counts.is_empty(), "group the files by subject in subdirectories: {counts:?}");
+}
+
+#[test]
+fn type_names_are_unique_within_a_crate() {
+    let mut defined = BTreeMap::new();
+    for (file, text) in sources() {
+        let Some((package, module)) = file.split_once("/src/") else { continue };
+        if module.starts_with("bin/") || module.contains("test") || package.ends_with("testkit") {
+            continue;
+        }
+        for name in text.lines().filter_map(type_defined_by) {
+            if let Some(other) = defined.insert((package.to_owned(), name.to_owned()), file.clone())
+            {
+                panic!("{name} is defined in both {other} and {file}; rename one of them");
             }
         }
-        assert!(seen.len() > 1, "control: {} depends on something", text(start, "name"));
+    }
+    assert!(defined.contains_key(&("core/sql".to_owned(), "Analyzer".to_owned())), "control");
+}
+
+/// Returns the name of the top-level struct, enum or trait whose definition starts on `line`.
+fn type_defined_by(line: &str) -> Option<&str> {
+    let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
+    matches!(words.next()?, "struct" | "enum" | "trait").then_some(())?;
+    words.next()?.split(['(', '<', ';', ':']).next()
+}
+
+#[test]
+fn the_largest_types_do_not_grow() {
+    let sources = sources();
+    for &(directory, name, fields_max, methods_max) in FROZEN_TYPES {
+        let texts = || sources.iter().filter(|(file, _)| file.starts_with(directory));
+        let fields = texts().flat_map(|(_, text)| structs(text)).find(|(it, _)| it == name);
+        let methods: usize = texts().map(|(_, text)| methods_of(name, text)).sum();
+        assert_eq!(
+            (fields.expect("the struct").1, methods),
+            (fields_max, methods_max),
+            "fields and methods of {name}: put new logic in another type, or lower FROZEN_TYPES"
+        );
     }
 }
 
-fn rust_files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(dir).expect("a directory").flatten() {
-        let path = entry.path();
-        let name = entry.file_name();
-        if path.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
-            rust_files(&path, found);
-        } else if path.extension().is_some_and(|e| e == "rs") {
-            found.push(path);
-        }
-    }
+/// Counts the functions in the top-level `impl` blocks of the type `name`.
+fn methods_of(name: &str, text: &str) -> usize {
+    let in_block = |block: &str| {
+        let (header, body) = block.split_once('{')?;
+        header.split([' ', '<', '>', '\n']).any(|word| word == name).then_some(())?;
+        let lines = body.lines().take_while(|line| *line != "}");
+        let items = lines.filter_map(|line| line.strip_prefix("    "));
+        let is_function = |item: &&str| {
+            !item.starts_with([' ', '/']) && item.split(' ').take(5).any(|word| word == "fn")
+        };
+        Some(items.filter(is_function).count())
+    };
+    text.split("\nimpl").skip(1).filter_map(in_block).sum()
 }
 
-fn sources() -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    rust_files(&root(), &mut found);
-    let root = root();
-    found
-        .into_iter()
-        .map(|path| {
-            let name = path.strip_prefix(&root).expect("below the root").display().to_string();
-            (name, fs::read_to_string(&path).expect("a source file"))
-        })
-        .collect()
+#[test]
+fn the_method_counter_counts() {
+    let text = "\nimpl<G> A<G> {\n    /// A fn.\n    pub fn a() {}\n    fn b() {\n        fn inner() {}\n    }\n}\n\
+                impl AB {\n    fn c() {}\n}\n";
+    assert_eq!((methods_of("A", text), methods_of("AB", text)), (2, 1));
 }
 
 #[test]
@@ -232,7 +376,7 @@ fn functions_are_short() {
     assert_eq!(long, known, "split new ones; take those that got shorter off the list");
 }
 
-/// Functions and their lengths, by the indentation that rustfmt gives them.
+/// Returns each function and its length in lines. Relies on the indentation of rustfmt.
 fn functions(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -283,7 +427,7 @@ fn types_are_small() {
     );
 }
 
-/// Types with named fields and how many they have, by the indentation that rustfmt gives them.
+/// Returns each struct and its number of named fields. Relies on the indentation of rustfmt.
 fn structs(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();

@@ -32,6 +32,7 @@ impl CancelFlag {
         options.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
+    /// Sets the flag, which cancels the statement at its next check.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }

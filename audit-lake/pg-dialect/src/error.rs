@@ -17,20 +17,26 @@ pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
 pub(crate) const TIME_OUT_OF_RANGE: SqlState = SqlState("22008");
 pub(crate) const DIVISION_BY_ZERO: SqlState = SqlState("22012");
 pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
+/// `invalid_parameter_value`: an argument or a setting has an invalid value.
 pub const INVALID_VALUE: SqlState = SqlState("22023");
 pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
 pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
 /// The statement cannot be planned, and no more specific SQLSTATE applies.
 pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
 pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
+/// `undefined_object`: the named object does not exist.
 pub const UNDEFINED_OBJECT: SqlState = SqlState("42704");
 pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
 pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
 pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
+/// `out_of_memory`: the statement needs more memory than is available to it.
 pub const OUT_OF_MEMORY: SqlState = SqlState("53200");
+/// `query_canceled`: the statement was ended before it finished.
 pub const ENDED: SqlState = SqlState("57014");
+/// `disk_full`: the statement needs more disk space than is available to it.
 pub const DISK_FULL: SqlState = SqlState("53100");
 const FILE_ERROR: SqlState = SqlState("58030");
+/// `internal_error`: an unexpected failure.
 pub const INTERNAL: SqlState = SqlState("XX000");
 
 /// The maximum number of characters of a value that an error message quotes.
@@ -40,7 +46,9 @@ const QUOTED_CHARS_MAX: usize = 200;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct PgError {
+    /// The SQLSTATE code.
     pub state: SqlState,
+    /// The error message.
     pub text: String,
 }
 

@@ -70,23 +70,27 @@ pub fn unmarked(text: &str) -> String {
 /// The session state that affects the meaning of a statement.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StatementContext {
+    /// The session's time zone.
     pub zone: PgTimeZone,
     /// The start times of the transaction and of the statement, in microseconds since the Unix
     /// epoch.
     pub began: (i64, i64),
     /// The session's settings, as (name, value).
     pub settings: Vec<(String, String)>,
+    /// The session's identity.
     pub who: SessionIdentity,
 }
 
 /// The attributes of a session that never change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SessionIdentity {
+    /// The user's name.
     pub user: String,
     /// The scope that the user may read, or `None` for everything.
     pub scope: Option<String>,
     /// The database name that the client connected with.
     pub database: String,
+    /// The session's number, which `pg_backend_pid()` returns.
     pub session: i32,
 }
 
@@ -96,24 +100,29 @@ pub struct QueryParameter {
     /// The parameter's type. If it is unknown, it is inferred from the parameter's use in the
     /// statement.
     pub kind: PgType,
+    /// The parameter's value.
     pub value: PgValue<'static>,
 }
 
 /// A setting change that `set_config` applies when its statement runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
+    /// The setting's name.
     pub name: String,
     /// The new value, or `None` to reset to the default.
     pub value: Option<String>,
+    /// True if the change lasts only until the end of the transaction.
     pub is_local: bool,
 }
 
 /// A planned query that is ready to run.
 #[derive(Debug, Clone)]
 pub struct PlannedQuery {
+    /// The logical plan.
     pub plan: LogicalPlan,
     /// The parameter types. A type that could not be inferred is unknown.
     pub parameters: Vec<PgType>,
+    /// The setting changes to apply when the query runs.
     pub changes: Vec<SettingChange>,
     /// The settings that the query reads, with their values.
     pub settings: Vec<(String, String)>,

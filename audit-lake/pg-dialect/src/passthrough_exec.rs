@@ -59,6 +59,7 @@ pub trait ExecutionStrategy: Clone + fmt::Debug + Send + Sync + 'static {
 pub struct PassthroughExec<W> {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
+    /// The strategy that executes the input.
     pub way: W,
 }
 

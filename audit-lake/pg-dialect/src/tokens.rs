@@ -24,6 +24,7 @@ pub struct StatementTokens<'t> {
     pub tokens: Vec<Token>,
 }
 
+/// Converts a parser error into an error with a SQLSTATE.
 pub fn syntax_error(error: ParserError) -> DataFusionError {
     match error {
         ParserError::RecursionLimitExceeded => fault(

@@ -22,6 +22,7 @@ tokio::task_local! {
     static CURRENT: QueryTasks;
 }
 
+/// A shared handle that pauses, resumes or ends all tasks of one query.
 #[derive(Debug, Clone)]
 pub struct QueryTasks(Arc<QueryTasksState>);
 
@@ -40,6 +41,7 @@ impl Default for QueryTasks {
 }
 
 impl QueryTasks {
+    /// Creates a tracker for one query, and installs the DataFusion task tracer if none is set.
     pub fn new() -> Self {
         let _set_before = set_join_set_tracer(&QueryTaskTracer);
         Self(Arc::default())
@@ -65,6 +67,7 @@ impl QueryTasks {
         self.0.paused.lock().get_or_insert_default();
     }
 
+    /// Resumes the tasks that [`Self::pause`] suspended.
     pub fn resume(&self) {
         let waiting = self.0.paused.lock().take();
         waiting.into_iter().flatten().for_each(Waker::wake);

@@ -57,10 +57,13 @@ pub struct ErasureOrder {
     pub lake: String,
     /// The lake's record count when the order was made. The order covers no later record.
     pub records: u64,
+    /// The filter that selects the records.
     pub of: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
     pub found: u64,
+    /// The reason given for the erasure.
     pub reason: String,
+    /// The time when the order was made.
     pub at: Timestamp,
 }
 
@@ -75,6 +78,7 @@ impl ErasureOrder {
         [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
+    /// Signs the order with `key`.
     pub fn sign(self, key: &SigningKey) -> SignedErasure {
         SignedErasure { signature: hex::encode(key.sign(&self.bytes())), order: self }
     }
@@ -99,6 +103,7 @@ impl fmt::Display for ErasureOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignedErasure {
+    /// The order that the signature covers.
     pub order: ErasureOrder,
     signature: String,
 }

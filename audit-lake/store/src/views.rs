@@ -26,6 +26,7 @@ SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payloa
 FROM records
 WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
+/// The SQL of the `statements` view: each intent with its outcome, if there is one.
 pub const STATEMENTS: &str = r#"
 SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user,
   i.principal_kind AS actor_kind, i.on_behalf_of, i.client_address, i.application_name,
@@ -40,6 +41,7 @@ LEFT JOIN (
   FROM records WHERE kind = 'outcome'
 ) o ON o.source = i.source AND o.statement_id = i.statement_id"#;
 
+/// The SQL of the `sessions` view: each opened session with its end, if it has ended.
 pub const SESSIONS: &str = r#"
 SELECT o."at" AS "time", o.session_id, o.principal AS actor_user, o.principal_kind AS actor_kind,
   o.on_behalf_of, o.client_address, o.application_name, o.environment,
@@ -63,6 +65,7 @@ SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, e
   facts, rows_expected, source, seq, statement_text
 FROM statements"#;
 
+/// The SQL of the `access` view: one row for each column that a statement reads or writes.
 pub const ACCESS: &str = r#"
 SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, environment,
   "database", decision, effect, a['schema_name'] AS schema_name,

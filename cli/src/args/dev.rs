@@ -45,14 +45,14 @@ pub(crate) enum DevCommand {
     /// Restart a stopped component of `writ dev --separate`
     Start {
         /// Component to restart
-        plane: Plane,
+        plane: DevComponent,
         #[command(flatten)]
         dir: DataDir,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Plane {
+pub(crate) enum DevComponent {
     ControlPlane,
     Edge,
     Lake,

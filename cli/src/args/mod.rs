@@ -27,7 +27,7 @@ pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, TlsMode};
-pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs, Plane};
+pub(crate) use dev::{DevArgs, DevCommand, DevComponent, DevStartArgs};
 pub(crate) use edges::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
 pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};

@@ -326,7 +326,7 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "joined": approval.joined,
         "used": approval.used,
         "follow_up": approval.follow_up,
-        "sessions": approval.sessions.into_iter().map(session).collect::<Vec<_>>(),
+        "sessions": approval.sessions.iter().map(session).collect::<Vec<_>>(),
     })
 }
 
@@ -335,7 +335,7 @@ fn from(address: &str, application: &str) -> String {
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn session(session: v1::WaitingSession) -> Value {
+fn session(session: &v1::WaitingSession) -> Value {
     json!({
         "session": session.session,
         "edge": session.edge,

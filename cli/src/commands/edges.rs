@@ -34,7 +34,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_edges(v1::Empty {}).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> =
-        reply.edges.into_iter().map(|edge| row(edge, reply.epoch, now)).collect();
+        reply.edges.into_iter().map(|edge| row(&edge, reply.epoch, now)).collect();
     let columns = [
         ("NODE", "id"),
         ("KIND", "kind"),
@@ -139,7 +139,7 @@ pub(crate) async fn not_obeying(
         let late: Vec<String> = late
             .map(|edge| {
                 let (name, newest) = (edge.id.clone(), reply.epoch.max(epoch));
-                let state = row(edge, newest, now_micros())["state"].take();
+                let state = row(&edge, newest, now_micros())["state"].take();
                 format!("{name}: {}", state.as_str().unwrap_or_default())
             })
             .collect();
@@ -167,7 +167,7 @@ fn drain_state(edge: &v1::EdgeStatus) -> String {
     }
 }
 
-fn row(edge: v1::EdgeStatus, epoch: u64, now: i64) -> Value {
+fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     let kind = match edge.kind() {
         v1::NodeKind::Edge => "edge",
         v1::NodeKind::Lake => "lake",
@@ -178,7 +178,7 @@ fn row(edge: v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     } else if !edge.diverged.is_empty() {
         format!("does not record into the lake: {}", edge.diverged)
     } else if edge.draining || !edge.drained_by.is_empty() {
-        drain_state(&edge)
+        drain_state(edge)
     } else if edge.epoch_rejected > 0 {
         format!("rejected epoch {}: {}", edge.epoch_rejected, edge.reject_reason)
     } else if edge.epoch_acknowledged < epoch {
@@ -239,32 +239,32 @@ mod tests {
             reject_reason: "line 3".into(),
             ..v1::EdgeStatus::default()
         };
-        assert_eq!(row(edge.clone(), 5, 0)["state"], "rejected epoch 5: line 3");
+        assert_eq!(row(&edge, 5, 0)["state"], "rejected epoch 5: line 3");
         // Also where it holds a later one, from before the control plane was restored.
         let ahead = v1::EdgeStatus { epoch_acknowledged: 26, ..edge.clone() };
-        assert_eq!(row(ahead.clone(), 5, 0)["state"], "rejected epoch 5: line 3");
+        assert_eq!(row(&ahead, 5, 0)["state"], "rejected epoch 5: line 3");
         assert!(!obeys(&ahead, 5));
         let behind = v1::EdgeStatus { epoch_rejected: 0, ..edge.clone() };
         assert!(!obeys(&behind, 5) && obeys(&behind, 4));
-        assert_eq!(row(behind, 5, 0)["state"], "behind (newest epoch: 5)");
+        assert_eq!(row(&behind, 5, 0)["state"], "behind (newest epoch: 5)");
         let drained = |draining, sessions| v1::EdgeStatus {
             drained_by: "user:ada".into(),
             draining,
             sessions,
             ..edge.clone()
         };
-        assert_eq!(row(drained(false, 3), 5, 0)["state"], "to be drained");
-        let going = row(drained(true, 3), 5, 0);
+        assert_eq!(row(&drained(false, 3), 5, 0)["state"], "to be drained");
+        let going = row(&drained(true, 3), 5, 0);
         assert_eq!(going["state"], "being drained by user:ada, 3 sessions left");
-        assert_eq!(row(drained(true, 0), 5, 0)["state"], "drained by user:ada");
+        assert_eq!(row(&drained(true, 0), 5, 0)["state"], "drained by user:ada");
         let reaches = |name: &str| v1::EdgeStatus {
             epoch_rejected: 0,
             unreached: vec![name.into()],
             ..edge.clone()
         };
-        let state = row(reaches("shop"), 4, 0)["state"].to_string();
+        let state = row(&reaches("shop"), 4, 0)["state"].to_string();
         assert!(state.contains("has not reached shop"), "{state}");
         let away = v1::EdgeStatus { connected: false, ..edge };
-        assert_eq!(row(away, 5, 0)["state"], "away");
+        assert_eq!(row(&away, 5, 0)["state"], "away");
     }
 }

@@ -3,17 +3,17 @@
 
 use std::path::Path;
 
-use crate::args::Plane;
+use crate::args::DevComponent;
 use crate::failure::{Result, file};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// Returns the name of the variable that holds a plane's process ID.
-pub(super) fn pid_name(plane: Plane) -> &'static str {
+pub(super) fn pid_name(plane: DevComponent) -> &'static str {
     match plane {
-        Plane::ControlPlane => "WRIT_PID_CONTROL_PLANE",
-        Plane::Edge => "WRIT_PID_EDGE",
-        Plane::Lake => "WRIT_PID_LAKE",
+        DevComponent::ControlPlane => "WRIT_PID_CONTROL_PLANE",
+        DevComponent::Edge => "WRIT_PID_EDGE",
+        DevComponent::Lake => "WRIT_PID_LAKE",
     }
 }
 
@@ -25,7 +25,7 @@ pub(super) struct EnvFile {
 
 impl EnvFile {
     /// Adds a variable.
-    pub(super) fn set(&mut self, name: impl Into<String>, value: impl ToString) {
+    pub(super) fn set(&mut self, name: impl Into<String>, value: impl std::fmt::Display) {
         self.lines.push((name.into(), value.to_string()));
     }
 

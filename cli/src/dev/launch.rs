@@ -8,25 +8,25 @@ use std::process::{Child, Command, Stdio};
 use super::postgres::PrivatePostgres;
 use super::state_files::{RunFile, choices};
 use super::{env, process, progress, state_files};
-use crate::args::Plane;
+use crate::args::DevComponent;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::planes::{self, RunningPlane};
 
 /// Returns a plane's name, which is also the name of its subcommand and its files.
-pub(super) fn name(plane: Plane) -> &'static str {
+pub(super) fn name(plane: DevComponent) -> &'static str {
     match plane {
-        Plane::ControlPlane => "control-plane",
-        Plane::Edge => "edge",
-        Plane::Lake => "lake",
+        DevComponent::ControlPlane => "control-plane",
+        DevComponent::Edge => "edge",
+        DevComponent::Lake => "lake",
     }
 }
 
 /// A plane's configuration file.
-pub(super) fn config_path(dir: &Path, plane: Plane) -> PathBuf {
+pub(super) fn config_path(dir: &Path, plane: DevComponent) -> PathBuf {
     dir.join(format!("{}.toml", name(plane)))
 }
 
-fn log_path(dir: &Path, plane: Plane) -> PathBuf {
+fn log_path(dir: &Path, plane: DevComponent) -> PathBuf {
     dir.join("log").join(format!("{}.log", name(plane)))
 }
 
@@ -35,7 +35,7 @@ pub(super) enum StartedPlanes {
     /// All planes run in this process, listed in start order.
     InProcess(Vec<RunningPlane>),
     /// Each plane runs in a child process.
-    Separate(Vec<(Plane, Child)>),
+    Separate(Vec<(DevComponent, Child)>),
 }
 
 impl StartedPlanes {
@@ -44,7 +44,7 @@ impl StartedPlanes {
     }
 
     /// Starts a plane from its configuration file.
-    pub(super) async fn start(&mut self, dir: &Path, plane: Plane) -> Result<()> {
+    pub(super) async fn start(&mut self, dir: &Path, plane: DevComponent) -> Result<()> {
         progress(&format!("{}: starting", name(plane)));
         match self {
             Self::InProcess(running) => {
@@ -96,7 +96,7 @@ impl StartedPlanes {
 }
 
 /// Starts a plane as a child process that is detached from the terminal.
-fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
+fn spawn(dir: &Path, plane: DevComponent) -> Result<Child> {
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
     command.arg(name(plane)).arg("--config").arg(config_path(dir, plane));
@@ -121,7 +121,7 @@ pub(super) fn detached(command: &mut Command, log: &Path) -> Result<()> {
     Ok(())
 }
 
-fn check_child(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
+fn check_child(dir: &Path, plane: DevComponent, child: &mut Child) -> Result<()> {
     match child.try_wait() {
         Ok(None) => Ok(()),
         _ => Err(ended(name(plane), &log_path(dir, plane))),
@@ -154,7 +154,7 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
 }
 
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
-pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
+pub(super) async fn restart(dir: &Path, plane: DevComponent) -> Result<CommandOutcome> {
     let choices = state_files::choices(dir)?;
     let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running(dir))?;
     let Some(old) = *run.plane(plane) else {

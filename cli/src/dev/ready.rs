@@ -9,7 +9,7 @@ use writ_proto::v1;
 
 use super::sample_logins;
 use super::state_files::DevSettings;
-use crate::args::Plane;
+use crate::args::DevComponent;
 use crate::client::AdminClient;
 use crate::failure::{Failure, Result};
 use crate::pg_client;
@@ -96,13 +96,13 @@ pub(super) async fn reads_keys(analyst: &PgTarget) -> Result<()> {
 pub(super) async fn restarted(
     dir: &Path,
     choices: &DevSettings,
-    plane: Plane,
+    plane: DevComponent,
     mut alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let (kind, address) = match plane {
-        Plane::ControlPlane => (None, choices.control_plane()),
-        Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge()),
-        Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql()),
+        DevComponent::ControlPlane => (None, choices.control_plane()),
+        DevComponent::Edge => (Some(v1::NodeKind::Edge), choices.edge()),
+        DevComponent::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql()),
     };
     let listens = || async move {
         let connected = tokio::net::TcpStream::connect(address).await;

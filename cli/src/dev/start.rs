@@ -13,7 +13,7 @@ use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
 use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS, choose};
 use super::{process, progress, ready, sample_logins, state_files};
-use crate::args::{DevStartArgs, Plane};
+use crate::args::{DevComponent, DevStartArgs};
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::pg_client::PgTarget;
@@ -119,9 +119,9 @@ async fn bring_up(
     let database = bootstrap::run(&mut admin, dir, choices).await?;
     let tokens = sample_logins::tokens(dir).await?;
 
-    let lake = lake_file(dir, choices, join(&mut admin, dir, Plane::Lake).await?);
-    state_files::write(&config_path(dir, Plane::Lake), &lake)?;
-    planes.start(dir, Plane::Lake).await?;
+    let lake = lake_file(dir, choices, join(&mut admin, dir, DevComponent::Lake).await?);
+    state_files::write(&config_path(dir, DevComponent::Lake), &lake)?;
+    planes.start(dir, DevComponent::Lake).await?;
     let node = |kind| (admin.clone(), kind);
     let lake_node = node(v1::NodeKind::Lake);
     ready::until(
@@ -131,9 +131,9 @@ async fn bring_up(
     )
     .await?;
 
-    let edge = edge_file(dir, choices, join(&mut admin, dir, Plane::Edge).await?);
-    state_files::write(&config_path(dir, Plane::Edge), &edge)?;
-    planes.start(dir, Plane::Edge).await?;
+    let edge = edge_file(dir, choices, join(&mut admin, dir, DevComponent::Edge).await?);
+    state_files::write(&config_path(dir, DevComponent::Edge), &edge)?;
+    planes.start(dir, DevComponent::Edge).await?;
     progress(&format!("edge: classifying the columns of {database}"));
     ready::until(
         "the edge",
@@ -188,15 +188,15 @@ async fn start_control_plane(
         lake_ingest: Some(choices.lake_ingest().to_string()),
         token_valid_seconds: 12 * 3_600,
     };
-    state_files::write(&config_path(dir, Plane::ControlPlane), &config)?;
-    planes.start(dir, Plane::ControlPlane).await?;
+    state_files::write(&config_path(dir, DevComponent::ControlPlane), &config)?;
+    planes.start(dir, DevComponent::ControlPlane).await?;
     ready::until("the control plane", || planes.check(dir), || sample_logins::admin(dir)).await
 }
 
 /// Returns a join token if the node needs one.
-async fn join(admin: &mut AdminClient, dir: &Path, plane: Plane) -> Result<Option<String>> {
+async fn join(admin: &mut AdminClient, dir: &Path, plane: DevComponent) -> Result<Option<String>> {
     let (kind, name) = match plane {
-        Plane::Edge => (v1::NodeKind::Edge, EDGE),
+        DevComponent::Edge => (v1::NodeKind::Edge, EDGE),
         _ => (v1::NodeKind::Lake, LAKE),
     };
     let has_certificate = dir.join(launch::name(plane)).join("identity.pb").exists();
@@ -350,7 +350,7 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
         let mut run = run;
-        for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
+        for plane in [DevComponent::ControlPlane, DevComponent::Edge, DevComponent::Lake] {
             if let Some(pid) = *run.plane(plane) {
                 env.set(pid_name(plane), pid);
             }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::args::Plane;
+use crate::args::DevComponent;
 use crate::failure::{Failure, Result, file};
 use crate::settings::write_private;
 
@@ -141,11 +141,11 @@ impl RunFile {
     pub(super) fn save(&self, dir: &Path) -> Result<()> {
         write(&dir.join("run.toml"), self)
     }
-    pub(super) fn plane(&mut self, plane: Plane) -> &mut Option<u32> {
+    pub(super) fn plane(&mut self, plane: DevComponent) -> &mut Option<u32> {
         match plane {
-            Plane::ControlPlane => &mut self.control_plane,
-            Plane::Edge => &mut self.edge,
-            Plane::Lake => &mut self.lake,
+            DevComponent::ControlPlane => &mut self.control_plane,
+            DevComponent::Edge => &mut self.edge,
+            DevComponent::Lake => &mut self.lake,
         }
     }
     /// Returns all process IDs in shutdown order, with the edge before the planes that it depends

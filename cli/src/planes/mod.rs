@@ -397,11 +397,13 @@ pub(crate) async fn run_lake(
 }
 
 /// Starts `plane` in this process from its configuration file.
-pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<RunningPlane> {
+pub(crate) async fn start(plane: crate::args::DevComponent, config: &Path) -> Result<RunningPlane> {
     match plane {
-        crate::args::Plane::ControlPlane => startup::start_control_plane(load(config)?).await,
-        crate::args::Plane::Edge => startup::start_edge(load(config)?).await,
-        crate::args::Plane::Lake => lake::start(load(config)?).await,
+        crate::args::DevComponent::ControlPlane => {
+            startup::start_control_plane(load(config)?).await
+        }
+        crate::args::DevComponent::Edge => startup::start_edge(load(config)?).await,
+        crate::args::DevComponent::Lake => lake::start(load(config)?).await,
     }
 }
 

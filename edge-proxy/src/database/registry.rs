@@ -175,7 +175,7 @@ impl DatabaseRegistry {
             }
             _ => (Arc::new(compile(&config.policies)?), Arc::new(config.policies.clone())),
         };
-        *applied = Some(AppliedConfig { config: Arc::clone(&config), policies, files });
+        *applied = Some(AppliedConfig { config: Arc::clone(config), policies, files });
         drop(applied);
         let mut served = self.served.lock();
         served.retain(|name, one| {

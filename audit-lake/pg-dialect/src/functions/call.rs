@@ -36,6 +36,7 @@ const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub struct DispatchUdf(&'static str, Signature);
 
 impl DispatchUdf {
+    /// Returns the `PLAIN` and `GROWING` UDFs, in that order.
     pub fn both() -> [Arc<ScalarUDF>; 2] {
         [false, true].map(udf)
     }

@@ -30,6 +30,7 @@ impl Default for ToChar {
 }
 
 impl ToChar {
+    /// Creates the `to_char` function, with the alias `date_format`.
     pub fn new() -> Self {
         // DataFusion's `to_char` has this alias, and would otherwise remain reachable through it.
         let aliases = ["date_format".to_owned()];

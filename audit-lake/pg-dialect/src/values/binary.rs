@@ -32,6 +32,7 @@ pub fn framed(
     Ok(())
 }
 
+/// Appends a non-NULL `value` of type `kind` to `out`, in PostgreSQL's binary format.
 pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
     match kind {
         PgType::Bool => out.put_u8(value.int() as u8),
@@ -92,6 +93,7 @@ fn write_numeric(number: Decimal, out: &mut BytesMut) {
     groups.into_iter().for_each(|group| out.put_i16(group));
 }
 
+/// Decodes a value of type `kind` from PostgreSQL's binary format.
 pub fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
     let value = match kind {
         PgType::Bytea => return Ok(bytes.into()),

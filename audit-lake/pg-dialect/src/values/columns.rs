@@ -83,6 +83,7 @@ impl ValueReader {
         Ok(Self { nulls: array.logical_nulls(), values })
     }
 
+    /// Returns the value at the zero-based index `row`.
     pub fn get(&self, row: usize) -> Result<PgValue<'_>> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(PgValue::Null);

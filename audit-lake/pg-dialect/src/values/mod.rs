@@ -25,24 +25,32 @@ pub use zone::PgTimeZone;
 /// A single value. Its [`PgType`] determines how to interpret it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum PgValue<'a> {
+    /// SQL NULL.
     #[default]
     Null,
+    /// A boolean.
     Bool(bool),
     /// An integer. Also holds a date (days since 1970), a time of day (microseconds) or a timestamp
     /// (microseconds since 1970).
     Int(i64),
+    /// An exact decimal number.
     Numeric(Decimal),
+    /// A floating-point number of either precision.
     Float(f64),
     /// A string. Also holds JSON, or a record in its text format.
     Text(Cow<'a, str>),
+    /// A binary string.
     Bytes(Cow<'a, [u8]>),
+    /// A time interval.
     Interval(PgInterval),
+    /// The elements of an array.
     List(Vec<PgValue<'a>>),
 }
 
 /// The accessors return zero or an empty value if the type is wrong. Callers already know the type
 /// from planning.
 impl<'a> PgValue<'a> {
+    /// Returns true if the value is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Self::Null)
     }
@@ -76,6 +84,7 @@ impl<'a> PgValue<'a> {
         }
     }
 
+    /// Returns the bytes of a binary string, or the UTF-8 bytes of a string.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
@@ -90,6 +99,7 @@ impl<'a> PgValue<'a> {
         }
     }
 
+    /// Returns the elements of an array.
     pub fn items(&self) -> &[PgValue<'a>] {
         match self {
             Self::List(items) => items,

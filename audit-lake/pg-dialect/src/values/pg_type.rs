@@ -17,25 +17,41 @@ const UTC: &str = "UTC";
 pub enum PgType {
     /// The type of NULL, a quoted literal or a parameter, until its context determines the type.
     Unknown,
+    /// `boolean`.
     Bool,
+    /// `smallint`, a 16-bit integer.
     Int2,
+    /// `integer`, a 32-bit integer.
     Int4,
     /// The identifier of a catalog object.
     Oid,
+    /// `bigint`, a 64-bit integer.
     Int8,
     /// `numeric` with this scale. PostgreSQL keeps a scale per value, DataFusion per column.
     Numeric(u8),
+    /// `real`, a 32-bit floating-point number.
     Float4,
+    /// `double precision`, a 64-bit floating-point number.
     Float8,
+    /// `text`, a string.
     Text,
+    /// `json`.
     Json,
+    /// `jsonb`.
     Jsonb,
+    /// `bytea`, a binary string.
     Bytea,
+    /// `date`.
     Date,
+    /// `time without time zone`.
     Time,
+    /// `timestamp without time zone`.
     Timestamp,
+    /// `timestamp with time zone`.
     Timestamptz,
+    /// `interval`.
     Interval,
+    /// `record`, an anonymous row type.
     Record,
     /// A one-dimensional array.
     List(Box<PgType>),

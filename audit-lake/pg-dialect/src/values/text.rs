@@ -152,6 +152,7 @@ pub fn read<'t>(
     })
 }
 
+/// Parses a boolean: an unambiguous prefix of `true`, `yes`, `on`, `1` or their opposites.
 pub fn truth(text: &str) -> Option<bool> {
     let text = text.to_ascii_lowercase();
     let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));

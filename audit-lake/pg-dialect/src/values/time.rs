@@ -10,6 +10,7 @@ use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 /// One second in microseconds. The following constants use the same unit.
 pub(crate) const SECOND: i64 = 1_000_000;
 pub(crate) const MINUTE: i64 = 60 * SECOND;
+/// One hour in microseconds.
 pub const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
 /// The supported range, in microseconds since the Unix epoch.

@@ -40,6 +40,7 @@ const OFFSET_MAX: i64 = 16 * HOUR;
 /// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PgTimeZone {
+    /// A zone of the IANA time zone database, such as `Europe/Berlin`.
     Named(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Tz),
     /// A fixed offset, in microseconds ahead of UTC.
     Fixed(i64),
@@ -54,6 +55,7 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Tz, D::Error> {
 }
 
 impl PgTimeZone {
+    /// Coordinated Universal Time.
     pub const UTC: Self = Self::Fixed(0);
 
     /// Parses a value of the `TimeZone` setting: a name such as `Europe/Berlin`, or a POSIX

@@ -48,10 +48,12 @@ pub struct MemoryShare {
 }
 
 impl QueryMemoryPool {
+    /// Creates a pool of `bytes_max` bytes that uses no ledger.
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Self::beside_others(bytes_max, None)
     }
 
+    /// Creates a pool of `bytes_max` bytes that reports its usage to `account`, if given.
     pub fn beside_others(bytes_max: usize, account: Option<Arc<LedgerSlot>>) -> Arc<Self> {
         let (used_bytes, people) = Default::default();
         Arc::new(Self { bytes_max, used_bytes, account, people })

@@ -14,6 +14,7 @@ pub const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
 /// The growth of its runner below which a statement is never aborted, in bytes. This protects a
 /// small query that runs next to a large one.
 pub const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// The interval between checks of resident memory.
 pub const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Resident memory sizes, in bytes.

@@ -29,7 +29,9 @@ const ROW_BYTES: usize = RUNNERS_MAX * NUMBER_BYTES;
 /// A shared resource, measured in bytes.
 #[derive(Debug, Clone, Copy)]
 pub enum SharedResource {
+    /// The memory that queries have reserved from the memory pool.
     Memory,
+    /// The disk space of queries' temporary files.
     Disk,
     /// The resident memory of a session process and its runners. The lake keeps a separate ledger
     /// for this.
@@ -48,6 +50,7 @@ pub struct LedgerSlot {
 }
 
 impl ResourceLedger {
+    /// Creates an in-memory ledger with all slots at zero.
     pub fn new() -> io::Result<Self> {
         let file = File::from(memfd_create("ledger", MemfdFlags::empty())?);
         file.write_all_at(&[0; (SharedResource::Resident as usize + 1) * ROW_BYTES], 0)?;
@@ -84,16 +87,19 @@ fn write(file: &File, place: usize, what: SharedResource, bytes: u64) {
 }
 
 impl LedgerSlot {
+    /// Opens the slot with a name that [`ResourceLedger::name`] returned.
     pub fn open(name: &str) -> io::Result<Self> {
         let (place, path) = name.split_once(' ').unwrap_or_default();
         let place = place.parse().map_err(io::Error::other)?;
         Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, place })
     }
 
+    /// Returns the slot's index in the ledger.
     pub fn place(&self) -> usize {
         self.place
     }
 
+    /// Sets this slot's usage of `what`, in bytes.
     pub fn set(&self, what: SharedResource, bytes: u64) {
         write(&self.file, self.place, what, bytes);
     }

@@ -21,6 +21,7 @@ impl LakeReadFlag {
         }
     }
 
+    /// Sets the flag, to note that the session reads the lake.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }

@@ -68,6 +68,7 @@ impl WorkerPoolConfig {
 /// The SHA-256 of the key of each enrolled lake and worker, by its name.
 type EnrolledKeyDigests = BTreeMap<String, [u8; 32]>;
 
+/// Returns the SHA-256 of the key of each enrolled lake and worker, by name.
 pub fn keys(config: &EdgeConfig) -> EnrolledKeyDigests {
     let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
     lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()

@@ -22,6 +22,7 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
+    /// Creates a writer that signs the checkpoints of `lake` with `key`, with an optional mirror.
     pub fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<BucketMirror>>) -> Self {
         Self { lake, key, mirror, doubt: None }
     }

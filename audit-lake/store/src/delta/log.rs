@@ -41,7 +41,9 @@ pub(crate) const MISSING_NAMED_MAX: usize = 100;
 /// A data file in the log, with its committed SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedFile {
+    /// The data file.
     pub file: DataFile,
+    /// The file's SHA-256, in hexadecimal.
     pub sha256: String,
 }
 
@@ -55,6 +57,7 @@ pub struct DeltaLog {
     pub lake: String,
     /// The table's `metaData` action. `schema` is its column version.
     pub metadata: Value,
+    /// The version of the table's columns.
     pub schema: u32,
     /// The last commit's version.
     pub version: u64,

@@ -131,21 +131,47 @@ pub enum TableChange {
     /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
     /// environments that are new for a source.
     Append {
+        /// The file with the new records.
         added: CommittedFile,
+        /// The lake's position after the append.
         position: LakePosition,
+        /// The names of the sources that wrote the records.
         sources: BTreeSet<String>,
+        /// The environments that are new for each source.
         served: SourceEnvironments,
     },
     /// Replaces adjacent files with one that has the same records.
-    Merge { added: CommittedFile, replaced: Vec<DataFile> },
+    Merge {
+        /// The merged file.
+        added: CommittedFile,
+        /// The files that were merged.
+        replaced: Vec<DataFile>,
+    },
     /// Deletes the oldest records. If the last replaced file also has newer records, they move to
     /// the file `left`.
-    Retire { retirement: SignedRetirement, left: Option<CommittedFile>, replaced: Vec<DataFile> },
+    Retire {
+        /// The signed statement of which records are deleted.
+        retirement: SignedRetirement,
+        /// The file with the remaining records of the last replaced file, if any.
+        left: Option<CommittedFile>,
+        /// The files that are removed from the table.
+        replaced: Vec<DataFile>,
+    },
     /// Replaces a file with one that has the same records without the erased text. Only used while
     /// the lake is stopped.
-    Erase { erasure: SignedErasure, added: CommittedFile, replaced: DataFile },
+    Erase {
+        /// The signed erasure order.
+        erasure: SignedErasure,
+        /// The file without the erased text.
+        added: CommittedFile,
+        /// The original file.
+        replaced: DataFile,
+    },
     /// Adds columns to the table. `metadata` is its new Delta metadata.
-    Columns { metadata: Value },
+    Columns {
+        /// The table's new `metaData` action.
+        metadata: Value,
+    },
 }
 
 impl TableChange {
@@ -193,6 +219,7 @@ pub struct OpenedTable {
     pub upgrade: Option<TableChange>,
 }
 
+/// Returns a function that converts an I/O error into a [`StoreError`] that names `path`.
 pub fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError + '_ {
     |source| StoreError::File { path: path.to_owned(), source }
 }

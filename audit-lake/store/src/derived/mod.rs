@@ -95,10 +95,15 @@ impl DerivedTable {
 /// A file of a derived table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DerivedFile {
+    /// The file's path, relative to the directory of the derived tables.
     pub path: String,
+    /// The file's size, in bytes.
     pub size_bytes: u64,
+    /// The file's SHA-256, in hexadecimal.
     pub sha256: String,
+    /// The number of rows in the file.
     pub rows: u64,
+    /// The sizes of the file's long values.
     #[serde(default, skip_serializing_if = "LongValueSizes::is_none")]
     pub long: LongValueSizes,
 }
@@ -140,6 +145,7 @@ pub struct DerivedManifest {
     pub begin: u64,
     /// The number of files ever set aside, including deleted ones.
     pub aside: u64,
+    /// The derived files, grouped by contiguous range of records.
     pub parts: Vec<DerivedPart>,
     /// The files of open records. Each step reads and replaces the last one; the earlier ones are
     /// set aside.
@@ -230,6 +236,7 @@ impl SignedDerivedManifest {
         Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
 
+    /// Signs the manifest `derived` with `key`.
     pub fn new(derived: DerivedManifest, key: &SigningKey) -> serde_json::Result<Self> {
         let signature = hex::encode(key.sign(&Self::bytes(&derived)?));
         Ok(Self { derived, signature })
@@ -382,6 +389,7 @@ fn read_open(directory: &Path, stored: &DerivedFile) -> Result<Vec<RecordBatch>,
     reader.map(|batch| again(batch?)).collect()
 }
 
+/// Writes `rows` to a new file of `table` in `directory`. Removes the file on failure.
 pub fn put(
     directory: &Path,
     table: DerivedTable,

@@ -66,6 +66,7 @@ pub(super) fn projection() -> String {
 /// The records of statements and sessions that were open at some lake index.
 #[derive(Debug, Default)]
 pub struct OpenRecords {
+    /// The open records, excluding those that were set aside.
     pub records: Vec<RecordBatch>,
     /// True if other open records were set aside. Their end records may still arrive.
     pub are_aside: bool,

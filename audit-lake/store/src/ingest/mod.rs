@@ -3,6 +3,7 @@
 //!
 //! Order: receive → check → Parquet → commit → acknowledge.
 
+mod intervals;
 pub mod peer;
 pub(crate) mod record_validation;
 pub(crate) mod rewrite_task;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use intervals::SOON;
+pub use intervals::{CHECKPOINT_INTERVAL, COMMIT_INTERVAL, CommitIntervals};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -75,6 +78,7 @@ pub trait IngestPort: Send + Sync {
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
 }
 
+/// A request to append one source's records, queued for the writer.
 pub struct QueuedAppend {
     source: String,
     /// The environment that the source serves, if known.
@@ -172,28 +176,6 @@ impl IngestPort for IngestHandle {
     }
 }
 
-/// The default maximum delay from the first staged record to its commit.
-pub const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
-/// The maximum commit delay for records that a client is waiting for.
-const SOON: Duration = Duration::from_millis(10);
-/// The default maximum delay from the first unsealed commit to its checkpoint.
-pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-
-impl Default for CommitIntervals {
-    fn default() -> Self {
-        Self { commit: COMMIT_INTERVAL, checkpoint: CHECKPOINT_INTERVAL }
-    }
-}
-
-/// The intervals at which the writer commits and seals.
-#[derive(Debug, Clone, Copy)]
-pub struct CommitIntervals {
-    /// The maximum delay from the first staged record to its commit.
-    pub commit: Duration,
-    /// The maximum delay from the first unsealed commit to its checkpoint.
-    pub checkpoint: Duration,
-}
-
 /// Validated records that continue their source's chain.
 struct ValidatedBatch {
     /// The source's chain head after these records.
@@ -248,15 +230,23 @@ pub struct IngestWriter {
 
 /// The state and dependencies from which a writer is built.
 pub struct WriterParts {
+    /// The table to which the writer commits records.
     pub table: RecordsTable,
+    /// The lake's committed position.
     pub position: LakePosition,
+    /// The state shared with the SQL sessions and the metrics.
     pub shared: Arc<LakeState>,
+    /// The cached state of each source.
     pub known: SourceCache,
+    /// The writer of signed checkpoints.
     pub sealing: CheckpointWriter,
+    /// The source of the current time.
     pub clock: Clock,
+    /// The intervals between commits and between checkpoints.
     pub cadence: CommitIntervals,
     /// The receive time of the last committed records.
     pub received: Timestamp,
+    /// The scheduler of checks for expired records.
     pub retiring: RetentionScheduler,
 }
 

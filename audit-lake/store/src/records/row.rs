@@ -35,56 +35,107 @@ pub struct ColumnAccessRow {
 /// kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordRow {
+    /// The record's index among all records of the lake.
     pub lake_index: i64,
+    /// The name of the source that wrote the record.
     pub source: String,
+    /// The record's sequence number within its source.
     pub seq: i64,
+    /// The record's time according to its source, in microseconds since the Unix epoch.
     pub at: i64,
+    /// The record's kind, such as `intent` or `outcome`.
     pub kind: &'static str,
+    /// The source's chain hash after this record.
     pub chain: [u8; 32],
+    /// The record's canonical bytes.
     pub record: Vec<u8>,
+    /// The statement's id, or the idempotency key in an approval event.
     pub statement_id: Option<String>,
+    /// The session's id.
     pub session_id: Option<String>,
+    /// The principal that connected, ran the query, requested approval or voted.
     pub principal: Option<String>,
+    /// The principal's kind.
     pub principal_kind: Option<&'static str>,
+    /// The principals that the principal acts for, nearest first and comma-separated.
     pub on_behalf_of: Option<String>,
+    /// The client's network address.
     pub client_address: Option<String>,
+    /// The application name that the client reported.
     pub application_name: Option<String>,
+    /// The environment's name.
     pub environment: Option<String>,
+    /// The database's name.
     pub database_name: Option<String>,
+    /// The PostgreSQL role that the session uses.
     pub database_role: Option<String>,
+    /// The statement's SQL, or a placeholder if it is redacted, sealed or too large.
     pub statement_text: Option<String>,
+    /// The statement's kinds, comma-separated.
     pub statement_kinds: Option<String>,
+    /// The protocol message that carried the statement.
     pub protocol: Option<&'static str>,
+    /// The policy decision, or the vote in an approval event.
     pub decision: Option<&'static str>,
+    /// The statement's effect: forwarded to the database, or withheld.
     pub effect: Option<&'static str>,
+    /// The rules that determined the decision, comma-separated.
     pub rules: Option<String>,
+    /// The human-readable reason, or a description of the event.
     pub reason: Option<String>,
+    /// The epoch under which the statement was decided or the session started.
     pub epoch: Option<i64>,
+    /// The id of the approval request.
     pub approval_id: Option<String>,
+    /// The masked columns, as comma-separated `schema.relation.column`.
     pub masked_columns: Option<String>,
+    /// The relations read, as comma-separated `schema.relation`.
     pub relations_read: Option<String>,
+    /// The relations written, as comma-separated `schema.relation`.
     pub relations_written: Option<String>,
+    /// The functions called, as comma-separated `schema.name`.
     pub functions: Option<String>,
+    /// The parts that analysis could not resolve, as comma-separated `reason(detail)`.
     pub opaque: Option<String>,
+    /// True if the SQL was rewritten to apply masks before it was sent.
     pub rewritten: Option<bool>,
+    /// The bind values as a JSON array, or a placeholder if they are redacted or sealed.
     pub bind_values: Option<String>,
+    /// The columns that the statement reads or writes.
     pub access: Option<Vec<ColumnAccessRow>>,
+    /// The SQLSTATE of a failed statement or a refused connection.
     pub sqlstate: Option<String>,
+    /// The number of rows sent to the client or affected.
     pub rows: Option<i64>,
+    /// The number of bytes sent to the client for the statement.
     pub bytes: Option<i64>,
+    /// The duration of the statement or the session, in microseconds.
     pub duration_us: Option<i64>,
+    /// True if the client cancelled the statement or disconnected.
     pub cancelled: Option<bool>,
+    /// The server's command tag, such as `DELETE 3`, or empty if there was none.
     pub command_tag: Option<String>,
+    /// The authentication method: `token`, `scram`, `certificate` or `oauth`.
     pub authentication: Option<String>,
+    /// True if the client's connection is encrypted.
     pub tls: Option<bool>,
+    /// The number of statements decided in the session.
     pub statements: Option<i64>,
+    /// The control event's sequence number.
     pub event_seq: Option<i64>,
+    /// The control event's kind.
     pub event_kind: Option<String>,
+    /// The control event's actor, or the unauthenticated user name of a refused connection.
     pub actor: Option<String>,
+    /// The control event's payload or the recorded facts, as JSON.
     pub payload: Option<String>,
+    /// The control event's hash, in hexadecimal.
     pub event_hash: Option<String>,
+    /// The time when the lake received the record, in microseconds since the Unix epoch.
     pub received_at: Option<i64>,
+    /// The hexadecimal digest of the facts that a decision used or that this record holds.
     pub facts: Option<String>,
+    /// The expected row count that was an input to the policy decision.
     pub rows_expected: Option<i64>,
 }
 

@@ -45,6 +45,7 @@ impl LongValueSizes {
         self.bytes
     }
 
+    /// Returns true if no long values are recorded.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }

@@ -66,6 +66,7 @@ pub struct RetentionScheduler {
 }
 
 impl RetentionScheduler {
+    /// Creates a scheduler that applies `rule`. The first check is due immediately.
     pub fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
         Self { rule, calendar, uptime, looked: None }
     }

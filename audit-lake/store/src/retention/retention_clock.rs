@@ -48,6 +48,7 @@ impl Uptime {
         Self::new(move || begun.elapsed())
     }
 
+    /// Returns the current uptime.
     pub fn now(&self) -> Duration {
         (self.0)()
     }

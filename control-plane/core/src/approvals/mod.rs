@@ -7,6 +7,7 @@ pub mod decide;
 pub mod evolve;
 pub mod join;
 pub mod pre_approval;
+mod validation;
 pub mod waiters;
 
 use approval::ApprovalRequest;

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{RenamedRelation, SessionEffect};
-use writ_model::{Column, OpaqueReason, Relation, RelationKind, StatementKind as Kind};
+use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind as Kind};
 
+use super::definitions::{new_column, range_parts};
 use crate::analyzer::Analyzer;
 use crate::resolve::overlay::{CreatedRelation, RowOrigin, creation_schema};
 use crate::resolve::scope::family;
@@ -555,23 +556,6 @@ pub(crate) fn constraint_columns(definition: Option<&Node>) -> Option<Vec<String
     Some(columns)
 }
 
-fn new_column(relation: &Relation, column: &pb::ColumnDef) -> Column {
-    let last = relation.columns.iter().map(|c| c.number).max().unwrap_or_default();
-    let generated = |n: &Node| match &n.node {
-        Some(NodeEnum::Constraint(c)) => c.contype() == pb::ConstrType::ConstrGenerated,
-        _ => false,
-    };
-    let names = column.type_name.as_ref().map(|t| parse::strings(&t.names));
-    Column {
-        number: last.saturating_add(1),
-        name: column.colname.clone(),
-        type_name: names.unwrap_or_default().join("."),
-        type_category: 'U',
-        not_null: false,
-        generated: column.constraints.iter().any(generated),
-    }
-}
-
 pub(crate) fn is_relation(kind: pb::ObjectType) -> bool {
     matches!(
         kind,
@@ -581,24 +565,4 @@ pub(crate) fn is_relation(kind: pb::ObjectType) -> bool {
             | pb::ObjectType::ObjectForeignTable
             | pb::ObjectType::ObjectSequence
     )
-}
-
-/// Returns the multirange type name of a new range type, if one is given. The outer `None` means
-/// that the type may have its own code.
-fn range_parts(parameters: &[Node]) -> Option<Option<String>> {
-    let mut multirange = None;
-    for parameter in parameters {
-        let Some(NodeEnum::DefElem(parameter)) = &parameter.node else { return None };
-        match parameter.defname.as_str() {
-            "subtype" | "collation" => {}
-            "multirange_type_name" => {
-                let Some(NodeEnum::TypeName(name)) = &parameter.arg.as_deref()?.node else {
-                    return None;
-                };
-                multirange = parse::strings(&name.names).pop();
-            }
-            _ => return None,
-        }
-    }
-    Some(multirange)
 }

@@ -4,15 +4,18 @@ pub(crate) mod alter_table;
 pub(crate) mod catalog_changes;
 pub(crate) mod concurrent_ddl;
 pub(crate) mod ddl_over_masked;
+mod definitions;
 pub(crate) mod do_blocks;
 pub(crate) mod foreign_tables;
 pub(crate) mod implicit_alter;
+mod statement_kinds;
 pub(crate) mod temporary_relations;
 pub(crate) mod type_widening;
 
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+use statement_kinds::{attaches_code, plain};
 use writ_model::facts::SessionEffect;
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
@@ -522,85 +525,4 @@ impl Analyzer<'_> {
 
 fn node_of(node: Option<&Node>) -> Option<&NodeEnum> {
     node.and_then(|node| node.node.as_ref())
-}
-
-/// Returns true if a statement attaches a function to syntax in which later analysis cannot see the
-/// call.
-fn attaches_code(statement: &NodeEnum) -> bool {
-    match statement {
-        NodeEnum::DefineStmt(define) => define.kind() == pb::ObjectType::ObjectOperator,
-        NodeEnum::CreateCastStmt(cast) => cast.func.is_some(),
-        NodeEnum::CreateOpClassStmt(_)
-        | NodeEnum::CreateConversionStmt(_)
-        | NodeEnum::CreateTransformStmt(_)
-        | NodeEnum::CreateEventTrigStmt(_)
-        | NodeEnum::AlterEventTrigStmt(_)
-        | NodeEnum::CreateAmStmt(_)
-        | NodeEnum::CreatePlangStmt(_) => true,
-        _ => false,
-    }
-}
-
-/// Returns the kind of a statement that neither reads nor writes rows and has no expression over
-/// them.
-fn plain(statement: &NodeEnum) -> Option<Kind> {
-    use NodeEnum as N;
-    Some(match statement {
-        N::CreateRoleStmt(_)
-        | N::AlterRoleStmt(_)
-        | N::AlterRoleSetStmt(_)
-        | N::DropRoleStmt(_)
-        | N::GrantRoleStmt(_)
-        | N::DropOwnedStmt(_)
-        | N::ReassignOwnedStmt(_) => Kind::Role,
-        N::AlterDefaultPrivilegesStmt(_) => Kind::Grant,
-        N::CreateRangeStmt(_)
-        | N::DefineStmt(_)
-        | N::CreateOpClassStmt(_)
-        | N::CreateOpFamilyStmt(_)
-        | N::CreateCastStmt(_)
-        | N::CreateConversionStmt(_)
-        | N::CreateTransformStmt(_)
-        | N::CreateEventTrigStmt(_)
-        | N::CreateAmStmt(_)
-        | N::CreatePlangStmt(_) => Kind::Create,
-        N::AlterCollationStmt(_)
-        | N::AlterFunctionStmt(_)
-        | N::AlterObjectDependsStmt(_)
-        | N::AlterOperatorStmt(_)
-        | N::AlterOpFamilyStmt(_)
-        | N::AlterTypeStmt(_)
-        | N::AlterEventTrigStmt(_)
-        | N::AlterExtensionContentsStmt(_)
-        // A published table without a key can no longer be updated.
-        | N::CreatePublicationStmt(_)
-        | N::AlterPublicationStmt(_)
-        | N::AlterStatsStmt(_)
-        | N::AlterTsdictionaryStmt(_)
-        | N::AlterTsconfigurationStmt(_)
-        | N::ReplicaIdentityStmt(_) => Kind::Alter,
-        N::CreateExtensionStmt(_)
-        | N::AlterExtensionStmt(_)
-        | N::CreateFdwStmt(_)
-        | N::AlterFdwStmt(_)
-        | N::CreateForeignServerStmt(_)
-        | N::AlterForeignServerStmt(_)
-        | N::CreateUserMappingStmt(_)
-        | N::AlterUserMappingStmt(_)
-        | N::DropUserMappingStmt(_)
-        | N::ImportForeignSchemaStmt(_)
-        | N::CreateSubscriptionStmt(_)
-        | N::AlterSubscriptionStmt(_)
-        | N::DropSubscriptionStmt(_)
-        | N::CreateTableSpaceStmt(_)
-        | N::DropTableSpaceStmt(_)
-        | N::AlterTableSpaceOptionsStmt(_)
-        | N::AlterTableMoveAllStmt(_)
-        | N::CreatedbStmt(_)
-        | N::AlterDatabaseStmt(_)
-        | N::AlterDatabaseRefreshCollStmt(_)
-        | N::AlterDatabaseSetStmt(_)
-        | N::DropdbStmt(_) => Kind::Server,
-        _ => return None,
-    })
 }

@@ -2,16 +2,13 @@
 
 mod census;
 mod locks;
+mod name_resolution;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
-use writ_edge_core::catalog::{
-    ASK_PLAINLY, BACK_TO_MARK, CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, DROP_MARK, NAMES_QUERY,
-    NameResolutionRow, OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog,
-    parse_catalog_after, parse_names,
-};
+use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, parse_catalog};
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 
@@ -138,186 +135,6 @@ async fn the_later_commit_of_an_earlier_transaction_is_seen() {
     let before = one(&mut late, CATALOG_FINGERPRINT_QUERY).await;
     early.query("COMMIT").await.expect("done");
     assert_ne!(before, one(&mut late, CATALOG_FINGERPRINT_QUERY).await);
-}
-
-async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
-    let rows = upstream.query(NAMES_QUERY).await.expect("names");
-    let row = rows.first().expect("a row");
-    parse_names(&row.iter().map(Option::as_deref).collect::<Vec<_>>()).expect("readable")
-}
-
-#[tokio::test]
-async fn names_follow_the_session() {
-    let server = Postgres::start();
-    let mut upstream = server.connect().await;
-    let row = names(&mut upstream).await;
-    assert_eq!(row.search_path, ["pg_catalog", "public"]);
-    assert!(row.standard_conforming_strings && row.temp_relations.is_empty());
-    // A schema that shadows what the query uses must not change the answer.
-    upstream
-        .query(
-            "CREATE SCHEMA \"e vil\"; CREATE ROLE dana; GRANT ALL ON SCHEMA \"e vil\" TO dana;
-             CREATE FUNCTION \"e vil\".current_schemas(boolean) RETURNS name[] LANGUAGE sql AS 'SELECT NULL::name[]';
-             CREATE FUNCTION \"e vil\".yes(oid, oid) RETURNS boolean LANGUAGE sql AS 'SELECT true';
-             CREATE OPERATOR \"e vil\".= (LEFTARG = oid, RIGHTARG = oid, FUNCTION = \"e vil\".yes);
-             CREATE TEMP TABLE \"or\"\"ders\" (a int); CREATE TEMP VIEW seen AS SELECT 1; SET standard_conforming_strings = off;
-             SET search_path = \"e vil\", nowhere, public, pg_catalog; SET ROLE dana",
-        )
-        .await
-        .expect("a session");
-    let row = names(&mut upstream).await;
-    let path: Vec<&str> = row.search_path.iter().map(String::as_str).collect();
-    assert!(
-        matches!(path.as_slice(), [temp, "e vil", "public", "pg_catalog"] if temp.starts_with("pg_temp_")),
-        "{path:?}"
-    );
-    assert_eq!((row.role.as_str(), row.standard_conforming_strings), ("dana", false));
-    assert_eq!(row.temp_relations, ["or\"ders", "seen"]);
-    assert_eq!(row.temp_active, ["seen"]);
-    assert_eq!(row.missing, ["nowhere"]);
-    // Where what is made without a schema is temporary, the path begins with that, however it was written.
-    for (path, temporary) in [("PG_Temp, public", true), ("public, pg_temp", false)] {
-        upstream.query(&format!("SET search_path = {path}")).await.expect("set");
-        let found = names(&mut upstream).await.search_path;
-        assert_eq!(found.first().is_some_and(|first| first == "pg_temp"), temporary, "{found:?}");
-    }
-}
-
-/// The catalog that a session reads inside its transaction must match the one that the edge reads
-/// on its own connection.
-#[tokio::test]
-async fn a_sessions_own_catalog_is_printed_as_the_shared_one() {
-    const SETTINGS: &str = "SELECT concat_ws('|', current_setting('search_path'), \
-        current_setting('quote_all_identifiers'), current_setting('standard_conforming_strings'))";
-    let server = Postgres::start();
-    let mut shared = server.connect().await;
-    let made = "CREATE DOMAIN shop.code AS text; CREATE VIEW shop.odd AS SELECT 'a\\b'::shop.code AS c FROM shop.people";
-    shared.query(&format!("{SHOP}; {made}")).await.expect("the shop");
-    shared.query("SET search_path = pg_catalog").await.expect("set");
-    let expected = one(&mut shared, CATALOG_QUERY).await;
-
-    let mut own = server.connect().await;
-    own.query("SET standard_conforming_strings = off; SET quote_all_identifiers = on")
-        .await
-        .expect("set");
-    own.query("BEGIN; SET search_path = shop, public").await.expect("a transaction");
-    let before = one(&mut own, SETTINGS).await;
-    assert_ne!(one(&mut own, CATALOG_QUERY).await, expected, "control");
-    own.query(PRINT_PLAINLY).await.expect("set");
-    assert_eq!(one(&mut own, CATALOG_QUERY).await, expected);
-    own.query(PRINT_AS_BEFORE).await.expect("set");
-    assert_eq!(one(&mut own, SETTINGS).await, before);
-    // What the client set for the session outlasts the transaction, as it would have.
-    own.query("COMMIT").await.expect("committed");
-    assert_eq!(one(&mut own, SETTINGS).await, before);
-    assert_eq!(before, "\"shop\", \"public\"|on|off");
-}
-
-/// An internal query in a client's transaction must release its locks, or they would block other
-/// sessions' DDL until the transaction ends.
-#[tokio::test]
-async fn a_question_in_a_transaction_leaves_nothing_behind() {
-    const LOCKED: &str = "SELECT pg_catalog.count(*)::text FROM pg_catalog.pg_locks
-        WHERE pid = pg_catalog.pg_backend_pid() AND locktype = 'relation'";
-    let server = Postgres::start();
-    let mut own = server.connect().await;
-    own.query(SHOP).await.expect("a shop");
-    own.query("SET search_path = pg_catalog").await.expect("set");
-    let expected = one(&mut own, CATALOG_QUERY).await;
-    own.query("BEGIN; SET LOCAL search_path = shop").await.expect("a transaction");
-    let before = one(&mut own, LOCKED).await;
-    // As a client may have it that tries plans out.
-    own.query("SET LOCAL enable_seqscan = off; SET LOCAL quote_all_identifiers = on")
-        .await
-        .expect("set");
-    own.query(SET_MARK).await.expect("a savepoint");
-    own.query(ASK_PLAINLY).await.expect("set");
-    assert_eq!(one(&mut own, CATALOG_QUERY).await, expected, "as it is printed elsewhere");
-    assert_eq!(one(&mut own, "SHOW enable_seqscan").await, "on");
-    for text in [NAMES_QUERY, BACK_TO_MARK, DROP_MARK] {
-        own.query(text).await.expect(text);
-    }
-    assert_eq!(one(&mut own, "SHOW enable_seqscan").await, "off");
-    assert_eq!(one(&mut own, LOCKED).await, before);
-    assert_eq!(one(&mut own, "SHOW search_path").await, "shop");
-    own.query(CATALOG_QUERY).await.expect("a catalog");
-    assert_ne!(one(&mut own, LOCKED).await, before, "control: to print a view locks what it reads");
-}
-
-/// A session that runs DDL sees its own changes, without waiting for other sessions' locks.
-#[tokio::test]
-async fn ones_own_definitions_are_told_whatever_others_lock() {
-    let server = Postgres::start();
-    let (mut own, mut other) = (server.connect().await, server.connect().await);
-    own.query(
-        "CREATE TABLE people (id int, ssn text); CREATE TABLE plain (id int, note text);
-         CREATE VIEW old AS SELECT ssn FROM people; CREATE VIEW named AS SELECT note FROM plain;
-         CREATE VIEW replaced AS SELECT id FROM plain; SET search_path = pg_catalog; SET lock_timeout = '1s'",
-    )
-    .await
-    .expect("made");
-    let before = parse_catalog(&one(&mut own, CATALOG_QUERY).await).expect("a catalog");
-    other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
-    own.query(
-        "BEGIN; CREATE OR REPLACE VIEW public.replaced AS SELECT id FROM public.plain WHERE id > 1;
-         ALTER TABLE public.plain RENAME COLUMN note TO remark",
-    )
-    .await
-    .expect("defined");
-    let told = one(&mut own, &OWN_CATALOG_QUERY).await;
-    let now = parse_catalog_after(&told, Some(&before)).expect("a catalog").catalog;
-    let view = |catalog: &Catalog, name: &str| {
-        let found = catalog.relations().iter().find(|relation| relation.name == name);
-        found.and_then(|found| found.definition.clone()).unwrap_or_default()
-    };
-    assert!(view(&now, "replaced").contains("> 1"), "{}", view(&now, "replaced"));
-    assert!(view(&now, "named").contains("remark"), "{}", view(&now, "named"));
-    assert_eq!(view(&now, "old"), view(&before, "old"));
-    own.query(CATALOG_QUERY).await.expect_err("control: the whole catalog waits");
-}
-
-/// User code attached to a temporary table runs as it does for any other table, but only the
-/// session can see the table.
-#[tokio::test]
-async fn temporary_tables_with_code_behind_them_are_told() {
-    let server = Postgres::start();
-    let mut upstream = server.connect().await;
-    upstream
-        .query(
-            "CREATE FUNCTION tells(text) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
-             CREATE FUNCTION as_mood(text) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
-             CREATE DOMAIN told AS text CHECK (tells(VALUE)); CREATE DOMAIN above AS told; CREATE DOMAIN tame AS text CHECK (VALUE <> '');
-             CREATE TYPE pair AS (a told); CREATE TYPE mood AS ENUM ('glad'); CREATE TYPE hue AS ENUM ('red');
-             CREATE FUNCTION to_hue(text) RETURNS hue LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
-             CREATE CAST (text AS hue) WITH FUNCTION to_hue(text) AS ASSIGNMENT;
-             CREATE TABLE source (a boolean DEFAULT tells('x'), b text CHECK (tells(b)));
-             CREATE TEMP TABLE plain (a int DEFAULT 1 PRIMARY KEY, b tame, c mood, d text[] CHECK (d <> '{}'));
-             CREATE INDEX ON plain (lower(b));
-             CREATE TEMP TABLE by_domain (a told); CREATE TEMP TABLE by_array (a told[]); CREATE TEMP TABLE by_above (a above);
-             CREATE TEMP TABLE by_row (a pair); CREATE TEMP TABLE by_cast (a hue);
-             CREATE TEMP TABLE by_default (LIKE source INCLUDING DEFAULTS); CREATE TEMP TABLE by_check (LIKE source INCLUDING CONSTRAINTS);
-             CREATE TEMP TABLE by_parent () INHERITS (source);
-             CREATE TEMP TABLE copied AS SELECT NULL::hue AS a",
-        )
-        .await
-        .expect("a session");
-    let mut row = names(&mut upstream).await;
-    assert!(row.temp_relations.contains(&"plain".to_owned()), "control");
-    row.temp_active.sort_unstable();
-    assert_eq!(
-        row.temp_active,
-        [
-            "by_above",
-            "by_array",
-            "by_cast",
-            "by_check",
-            "by_default",
-            "by_domain",
-            "by_parent",
-            "by_row",
-            "copied"
-        ]
-    );
 }
 
 /// Returns a classifier that tags a column `pii.email` if any value contains `@`, and records its

@@ -42,10 +42,10 @@ fn log_in(
     password: &[u8],
 ) -> Result<(), DiagnosticMessage> {
     let mut client = ScramSha256::new(password, binding);
-    let exchange = ExpectClientFirst::new(&verifier, link, NONCE);
+    let exchange = ExpectClientFirst::new(verifier, link, NONCE);
     let (exchange, answer) = exchange.first(mechanism, client.message())?;
     client.update(answer.as_bytes()).expect("an answer that a client takes");
-    let proven = exchange.last(&verifier, "robot", client.message())?;
+    let proven = exchange.last(verifier, "robot", client.message())?;
     client.finish(proven.message().as_bytes()).expect("the server proves itself too");
     Ok(())
 }
@@ -137,7 +137,7 @@ fn nobody_learns_who_exists() {
     assert_ne!(mock(1, "robot"), mock(1, "other"));
     assert_ne!(mock(1, "robot"), mock(2, "robot"), "not to be worked out without the secret");
     assert_eq!(mock(1, "robot").len(), salt(verifier()).len());
-    let refusal = |verifier, password: &[u8]| {
+    let refusal = |verifier: &ScramVerifier, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
         log_in(verifier, ChannelBindingData::Unbound, SCRAM, binding, password)
             .expect_err("refused")

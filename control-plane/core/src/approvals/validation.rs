@@ -1,0 +1,83 @@
+//! Checks the sizes and the terms of an approval request.
+
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+
+use super::approval::ApprovalRequest;
+use super::decide::{CLIENT_TEXT_BYTES_MAX, NAMES_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
+use super::pre_approval;
+use crate::decide::short;
+use crate::refusal::Refusal;
+
+/// Checks the size of every string that an edge supplies. The request is destructured, so that a
+/// new field breaks the build until it is handled here.
+pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
+    let ApprovalRequest {
+        idempotency_key,
+        principal: _,
+        on_behalf_of,
+        session: _,
+        environment: _,
+        database: _,
+        database_owner,
+        client_address,
+        application_name,
+        statement_text,
+        bind_summary,
+        kinds,
+        columns,
+        rows_estimate: _,
+        approvers,
+        quorum: _,
+        expires: _,
+        reason,
+        rules,
+        epoch: _,
+        binding_digest: _,
+        joint_digest: _,
+        ahead: change,
+    } = request;
+    change.as_deref().map_or(Ok(()), pre_approval::check)?;
+    short("the reason", reason)?;
+    short("the idempotency key", idempotency_key)?;
+    short("the database's owner", database_owner)?;
+    short("the client's address", client_address)?;
+    // C4: refuse rather than truncate, or approvers would approve SQL that they did not see.
+    at_most(SHOWN_TEXT_BYTES_MAX, "its SQL", statement_text.len())?;
+    at_most(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
+    at_most(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
+    let columns =
+        columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
+    at_most(NAMES_BYTES_MAX, "the names of its columns", columns.sum())?;
+    let people = on_behalf_of.iter().map(|id| id.to_string().len());
+    let groups = approvers.iter().map(|group| group.as_str().len());
+    let rules = rules.iter().map(|rule| rule.as_str().len());
+    let others = people.chain(groups).chain(rules).chain(kinds.iter().map(String::len));
+    at_most(NAMES_BYTES_MAX, "the names of its rules and groups", others.sum())
+}
+
+pub(super) fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    Err(Refusal::Invalid(format!(
+        "an approval request allows at most {bytes_max} bytes for {what}, not {bytes}; split the statement into smaller ones"
+    )))
+}
+
+pub(super) fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
+    check_texts(request)?;
+    let wrong = if request.idempotency_key.is_empty() {
+        Some("an idempotency key")
+    } else if request.approvers.is_empty() {
+        Some("at least one group of approvers")
+    } else if request.quorum == 0 || request.quorum > QUORUM_MAX {
+        Some("a quorum of 1 to 16")
+    } else if request.expires.0 == 0 {
+        Some("a timeout greater than zero")
+    } else if request.columns.len() > TOUCHED_COLUMNS_MAX {
+        Some("at most 10000 columns")
+    } else {
+        None
+    };
+    wrong.map_or(Ok(()), |what| Err(Refusal::Invalid(format!("an approval request needs {what}"))))
+}

@@ -1,0 +1,74 @@
+//! Errors that prevent a control-plane node from starting.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use writ_model::ids::IdError;
+use writ_node::token::TokenError;
+
+use crate::leader::SubmitError;
+use crate::pki::ca::CaError;
+use crate::pki::keys::KeysError;
+use crate::raft::StoreError;
+
+/// An error that prevents the control plane from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The port is in use, or the address does not belong to this machine.
+    #[error(
+        "cannot listen on {address}: {source}; stop what uses the port, or set another `listen`"
+    )]
+    Listen {
+        /// The configured address.
+        address: SocketAddr,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A file or directory could not be accessed.
+    #[error("{path}: {source}")]
+    File {
+        /// The file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The store could not be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A key file could not be read or written.
+    #[error(transparent)]
+    Keys(#[from] KeysError),
+    /// A certificate could not be issued.
+    #[error(transparent)]
+    Ca(#[from] CaError),
+    /// The administrator's token could not be signed.
+    #[error("the administrator's token cannot be signed: {0}")]
+    Token(#[from] TokenError),
+    /// A name in the initial state is invalid.
+    #[error(transparent)]
+    Name(#[from] IdError),
+    /// The event log could not be replayed.
+    #[error("could not replay the event log: {0}; restore it from a backup")]
+    Replay(io::Error),
+    /// The log was written by a newer version. It is intact and was not modified.
+    #[error("this version of Writ is too old for its data: {0}")]
+    TooOld(io::Error),
+    /// Raft failed to start.
+    #[error("could not start the replicated log: {0}")]
+    Raft(String),
+    /// The initial state could not be created.
+    #[error("could not create the initial state: {0}")]
+    Bootstrap(#[from] SubmitError),
+    /// The keys on disk do not match the keys recorded in the log.
+    #[error("the keys under {0} do not match the event log; restore both from the same backup")]
+    ForeignKeys(PathBuf),
+    /// The node's log is missing, and its Raft votes were lost with it.
+    #[error(
+        "the log in {0} is missing, and this node's Raft votes were lost with it; move the directory away, then restore a backup or join the control plane as a new node with `writ cluster join`"
+    )]
+    Forgetful(PathBuf),
+    /// A restore was interrupted, so data may be missing.
+    #[error("a restore into {0} did not finish; run `writ cluster restore` again before starting")]
+    Unrestored(PathBuf),
+}
