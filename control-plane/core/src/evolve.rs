@@ -28,9 +28,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::enabled(state, id),
-        Event::PrincipalGroupsSet { id, groups } => {
-            principals::groups_changed(state, at, id, groups)
-        }
+        Event::PrincipalGroupsSet { id, groups } => principals::groups_set(state, at, id, groups),
         Event::TokensEnded { id } => principals::tokens_ended(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::token_key_added(state, key),

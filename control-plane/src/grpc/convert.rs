@@ -3,14 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::databases::DatabaseCommand;
+use writ_control_core::fleet::FleetCommand;
+use writ_control_core::identity::IdentityCommand;
 
 use tonic::Status;
 use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ChainError, Command, EventEnvelope, NodeKind,
-    PendingLoginChange, RefusalKind, TouchedColumn, Vote, Waiter, approvals, databases, fleet,
-    identity, policy,
+    PendingLoginChange, RefusalKind, TouchedColumn, Vote, Waiter, policy,
 };
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
@@ -108,76 +111,62 @@ pub(crate) fn command(
     use v1::command::Command as Wire;
     Ok(match some("command", wire.command)? {
         Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
-            Command::Identity(identity::IdentityCommand::AddPrincipal {
+            Command::Identity(IdentityCommand::AddPrincipal {
                 principal: model(some("principal", principal)?)?,
             })
         }
         Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
-            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("id", &text)? })
+            Command::Identity(IdentityCommand::DisablePrincipal { id: id("id", &text)? })
         }
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
-            Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("id", &text)? })
+            Command::Identity(IdentityCommand::EnablePrincipal { id: id("id", &text)? })
         }
         Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
             let groups: BTreeSet<GroupName> = ids("groups", &groups)?;
-            Command::Identity(identity::IdentityCommand::SetGroups { id: id("id", &text)?, groups })
+            Command::Identity(IdentityCommand::SetGroups { id: id("id", &text)?, groups })
         }
         Wire::AddEnvironment(wire) => set_environment(wire)?,
         Wire::AddDatabase(v1::AddDatabase { database }) => {
-            Command::Databases(databases::DatabaseCommand::SetDatabase {
+            Command::Databases(DatabaseCommand::SetDatabase {
                 database: model(some("database", database)?)?,
             })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
-            Command::Databases(databases::DatabaseCommand::RemoveDatabase {
-                name: id("name", &name)?,
-            })
+            Command::Databases(DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
         }
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::VoteApproval(wire) => vote(wire, fresh)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
-            Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
-                id: id("id", &text)?,
-                reason,
-            })
+            Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
         }
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
-            Command::Fleet(fleet::FleetCommand::DrainEdge {
-                name: id("id", &text)?,
-                deadline,
-                reason,
-            })
+            Command::Fleet(FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
         }
         Wire::ConfirmInvitation(v1::ConfirmInvitation { invitation }) => {
-            Command::Identity(identity::IdentityCommand::ConfirmInvitation { invitation })
+            Command::Identity(IdentityCommand::ConfirmInvitation { invitation })
         }
         Wire::ConfirmLogins(v1::ConfirmLogins { change }) => {
-            Command::Databases(databases::DatabaseCommand::ConfirmLogins { change })
+            Command::Databases(DatabaseCommand::ConfirmLogins { change })
         }
         Wire::RevokeToken(v1::RevokeToken { id }) => {
-            Command::Identity(identity::IdentityCommand::RevokeToken { id })
+            Command::Identity(IdentityCommand::RevokeToken { id })
         }
         Wire::EndTokens(v1::EndTokens { principal }) => {
-            Command::Identity(identity::IdentityCommand::EndTokens {
-                id: id("principal", &principal)?,
-            })
+            Command::Identity(IdentityCommand::EndTokens { id: id("principal", &principal)? })
         }
         Wire::ReviewAccess(wire) => review(wire)?,
         Wire::ResumeEdge(v1::ResumeEdge { id: text }) => {
-            Command::Fleet(fleet::FleetCommand::ResumeEdge { name: id("id", &text)? })
+            Command::Fleet(FleetCommand::ResumeEdge { name: id("id", &text)? })
         }
         Wire::SetPassword(wire) => set_password(wire, seal)?,
         Wire::RemovePassword(v1::RemovePassword { id: text, number }) => {
-            Command::Identity(identity::IdentityCommand::RemovePassword {
-                id: id("id", &text)?,
-                number,
-            })
+            Command::Identity(IdentityCommand::RemovePassword { id: id("id", &text)?, number })
         }
         Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
-            Command::Fleet(fleet::FleetCommand::RemoveNode { name: id("id", &text)? })
+            Command::Fleet(FleetCommand::RemoveNode { name: id("id", &text)? })
         }
     })
 }
@@ -201,13 +190,13 @@ fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
         })
     };
     let accounts = wire.accounts.into_iter().map(account).collect::<Result<_, Status>>()?;
-    Ok(Command::Identity(identity::IdentityCommand::Review { accounts }))
+    Ok(Command::Identity(IdentityCommand::Review { accounts }))
 }
 
 fn vote(wire: v1::VoteApproval, follow_up: ApprovalId) -> Result<Command, Status> {
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
     let (id, sessions) = (id("id", &text)?, (sessions > 0).then_some(sessions));
-    let vote = approvals::ApprovalCommand::Vote { id, approve, sessions, reason, follow_up };
+    let vote = ApprovalCommand::Vote { id, approve, sessions, reason, follow_up };
     Ok(Command::Approvals(vote))
 }
 
@@ -217,7 +206,7 @@ fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
         client_ca::check(&certificates.ca_pem)
             .map_err(|reason| invalid(format!("invalid client CA: {reason}")))?;
     }
-    Ok(Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }))
+    Ok(Command::Databases(DatabaseCommand::SetEnvironment { environment }))
 }
 
 /// A function that encrypts the keys derived from a principal's password and a salt.
@@ -231,7 +220,7 @@ fn set_password(wire: v1::SetPassword, seal: SealPasswordFn<'_>) -> Result<Comma
     let salt = Salt(passwords::salt("salt", &salt).map_err(invalid)?);
     let keys = passwords::keys(some("keys", keys)?).map_err(invalid)?;
     let keys = seal(&id, salt, &keys)?;
-    Ok(Command::Identity(identity::IdentityCommand::SetPassword { id, salt, keys, environments }))
+    Ok(Command::Identity(IdentityCommand::SetPassword { id, salt, keys, environments }))
 }
 
 fn column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
@@ -244,7 +233,7 @@ fn column_ref(schema: String, relation: String, column: String) -> Result<Column
 fn reset_classification(wire: v1::ResetClassification) -> Result<Command, Status> {
     let v1::ResetClassification { database, schema, relation, column } = wire;
     let column = column_ref(schema, relation, column)?;
-    Ok(Command::Databases(databases::DatabaseCommand::ResetClassification {
+    Ok(Command::Databases(DatabaseCommand::ResetClassification {
         database: id("database", &database)?,
         column,
     }))
@@ -255,7 +244,7 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
         wire;
     let column = column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(id("tag", &tag)?) };
-    Ok(Command::Databases(databases::DatabaseCommand::OverrideClassification {
+    Ok(Command::Databases(DatabaseCommand::OverrideClassification {
         database: id("database", &database)?,
         column,
         tag,
@@ -284,7 +273,7 @@ pub(crate) fn report_classification(
     let v1::ReportClassificationRequest { classification } = wire;
     let v1::DatabaseClassification { database, columns } = some("classification", classification)?;
     let columns = columns.into_iter().map(model).collect::<Result<_, _>>()?;
-    Ok(Command::Databases(databases::DatabaseCommand::ReportClassification {
+    Ok(Command::Databases(DatabaseCommand::ReportClassification {
         database: id("database", &database)?,
         columns,
     }))

@@ -449,7 +449,7 @@ impl Analysis {
             if walk.too_deep {
                 return Ok(None);
             }
-            // Policy has judged the facts of the client's text. The rewrite must not add anything that it would object to.
+            // Policy saw only the original facts, so the rewrite must add no opaque part.
             let added = walk.facts.opaque.difference(&self.facts.opaque).next();
             if let Some(reason) = walk.refusal.as_ref().or(added) {
                 return Err(reason.clone());
@@ -473,19 +473,11 @@ impl Analysis {
             let written_back = std::mem::take(&mut walk.kept);
             let is_precaution =
                 !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
+            let spliced = sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree);
             let rewrite =
-                match sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
-                    Some(spliced) => Rewrite::Text(spliced),
-                    None => Rewrite::Text(syntax_tree::parse::print(tree)?),
-                };
-            let defined_over = BTreeSet::new();
-            Ok(Some(RewriteOutcome {
-                rewrite,
-                written_back,
-                defined_over,
-                is_precaution,
-                computed_on,
-            }))
+                Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
+            let empty = RewriteOutcome::default();
+            Ok(Some(RewriteOutcome { rewrite, written_back, is_precaution, computed_on, ..empty }))
         })
     }
 }

@@ -228,18 +228,13 @@ async fn a_held_statement_says_what_it_waited_for() {
     let text = format!("DELETE FROM t WHERE ssn = '{SECRET}' /*traceparent='{PARENT}'*/");
     let approval = Some("apr-9".parse().expect("id"));
     let delete = Statement { text: &text, decided: "hold", approval, ..Statement::default() };
-    // It comes and is held, is approved, waits for a connection, is recorded, and runs.
+    // The statement is held, is approved, waits for a connection, is recorded, and runs.
     let began = world.at(2_000_000);
     world.at(2_005_000);
-    trace.turn_ended(began, SessionWaits { in_line: true, held: true, connection: false });
-    trace.turn_ended(
-        world.at(3_000_000),
-        SessionWaits { in_line: true, held: true, connection: false },
-    );
-    trace.turn_ended(
-        world.at(4_000_000),
-        SessionWaits { in_line: true, held: true, connection: true },
-    );
+    let held = |connection| SessionWaits { in_line: true, held: true, connection };
+    trace.turn_ended(began, held(false));
+    trace.turn_ended(world.at(3_000_000), held(false));
+    trace.turn_ended(world.at(4_000_000), held(true));
     let looked = world.at(4_500_000);
     world.at(4_500_050);
     delete.begin(&mut trace, looked);
@@ -292,8 +287,12 @@ async fn a_held_statement_says_what_it_waited_for() {
     assert!(value(whole, "writ.on_behalf_of").is_some_and(|list| list.contains("user:dana")));
     assert_eq!((whole.status, value(whole, "error.type")), (None, None));
     assert_eq!(value(&spans[5], "db.namespace").as_deref(), Some("orders"), "its name there");
+    assert_no_secret_was_exported(&collected);
+}
+
+fn assert_no_secret_was_exported(collected: &Collected) {
     let mut requests = collected.requests.lock().clone();
-    assert!(!holds(&requests, SECRET), "texts, values and reasons stay here");
+    assert!(!holds(&requests, SECRET), "SQL, values and reasons are not exported");
     requests[0].resource_spans[0].scope_spans[0].spans[0].name.push_str(SECRET);
     assert!(holds(&requests, SECRET), "control: it would be seen");
 }

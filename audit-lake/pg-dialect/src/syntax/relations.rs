@@ -299,10 +299,8 @@ fn rows_of(name: &str, arguments: &[Expr], is_numbered: bool) -> Result<(Query, 
             "a subquery as the argument of {name} with several columns"
         )));
     }
-    Ok((
-        template(&format!("SELECT {}", items.join(", ")), &lists)?,
-        columns.into_iter().map(str::to_owned).collect(),
-    ))
+    let query = template(&format!("SELECT {}", items.join(", ")), &lists)?;
+    Ok((query, columns.into_iter().map(str::to_owned).collect()))
 }
 
 pub(super) fn is_array_of_query(expr: &Expr) -> bool {

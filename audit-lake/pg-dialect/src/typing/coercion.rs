@@ -239,21 +239,14 @@ impl ExprContext<'_> {
             ("character", _) => "char",
             (name, _) => name,
         };
-        let unknown = || {
-            fault(
-                UNDEFINED_OBJECT,
-                format!("type {} does not exist, or the lake does not have it", quoted(said)),
-            )
-        };
+        let unknown =
+            || format!("type {} does not exist, or the lake does not have it", quoted(said));
         let to = PgType::named(name)
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
-            .ok_or_else(unknown)?;
+            .ok_or_else(|| fault(UNDEFINED_OBJECT, unknown()))?;
         if name.starts_with("reg") && to == PgType::Oid {
-            let expr = if self.kind(&expr)?.is_integer() {
-                self.convert(expr, &PgType::Oid)?
-            } else {
-                expr
-            };
+            let is_integer = self.kind(&expr)?.is_integer();
+            let expr = if is_integer { self.convert(expr, &PgType::Oid)? } else { expr };
             return self.function("number as", vec![lit(name), expr]);
         }
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed

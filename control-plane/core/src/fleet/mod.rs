@@ -164,15 +164,13 @@ pub(crate) fn decide(
             certificate_expires_at,
             key,
         } => {
-            let (environment, key) = (environment.as_ref(), *key);
-            let (kind, certificate_expires_at) = (*kind, *certificate_expires_at);
             let new = EnrolmentParams {
                 name,
-                kind,
-                environment,
+                kind: *kind,
+                environment: environment.as_ref(),
                 host_names,
-                certificate_expires_at,
-                key,
+                certificate_expires_at: *certificate_expires_at,
+                key: *key,
             };
             enrolment::enroll(state, at, token_hash, &new)
         }
@@ -181,14 +179,11 @@ pub(crate) fn decide(
         }
         FleetCommand::RemoveNode { name } => {
             administers()?;
-            if !state.nodes.contains_key(name) {
-                return Err(enrolment::unknown(name));
-            }
+            state.nodes.get(name).ok_or_else(|| enrolment::unknown(name))?;
             Ok(vec![Event::NodeRemoved { name: name.clone() }])
         }
         FleetCommand::PassEpoch { held, known } => {
-            needs_node(state, actor)?;
-            Ok(pass_epoch(state, at, *held, known.as_deref()))
+            needs_node(state, actor).map(|_| pass_epoch(state, at, *held, known.as_deref()))
         }
         FleetCommand::GoOnFromCopy => {
             needs_system(actor)?;
@@ -199,10 +194,8 @@ pub(crate) fn decide(
         FleetCommand::ReportLogDiverged { source, reason } => {
             needs_system(actor)?;
             // Log each divergence once. It is detected again on every connection to the lake.
-            if state.log.diverged.as_ref() == Some(reason) {
-                return Ok(Vec::new());
-            }
-            Ok(vec![Event::RecordsDiverged { name: source.clone(), reason: reason.clone() }])
+            let event = || Event::RecordsDiverged { name: source.clone(), reason: reason.clone() };
+            Ok((state.log.diverged.as_ref() != Some(reason)).then(event).into_iter().collect())
         }
         FleetCommand::KillSession { target, reason } => {
             operations::kill(state, actor, target, reason)

@@ -197,7 +197,7 @@ pub(crate) fn enabled(state: &mut ControlState, id: &PrincipalId) {
     }
 }
 
-pub(crate) fn groups_changed(
+pub(crate) fn groups_set(
     state: &mut ControlState,
     at: Timestamp,
     id: &PrincipalId,

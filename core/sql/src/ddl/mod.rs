@@ -373,7 +373,7 @@ impl Analyzer<'_> {
                 self.made_functions.extend(parse::strings(&create.funcname).pop());
                 self.function_settings(&create.options);
                 self.made_in(&create.funcname);
-                // Its results are checked as all values of their type are.
+                // The constraints of the return type apply to its results.
                 create.return_type.iter().for_each(|name| self.see_type(name));
                 self.loose(|walk| {
                     walk.keeping(DataRetention::Rows, |walk| {
@@ -399,8 +399,7 @@ impl Analyzer<'_> {
             Some(NodeEnum::AlterDomainStmt(alter)) => {
                 self.kind(Kind::Alter);
                 self.facts.defines.insert(parse::strings(&alter.type_name).join("."));
-                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read every value of the
-                // domain.
+                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
                     self.values_of_domain(&parse::strings(&alter.type_name));
                 }

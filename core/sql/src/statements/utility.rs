@@ -39,8 +39,7 @@ impl Analyzer<'_> {
             }
             NodeEnum::ExecuteStmt(execute) => {
                 self.kind(Kind::Prepare);
-                // A statement prepared in this query string is already in the facts, but a write
-                // counts on each execution.
+                // A statement prepared here is already in the facts, but a write counts each time.
                 let is_told = self.facts.prepares.contains(&execute.name)
                     && !self.facts.kinds.iter().any(|kind| kind.changes());
                 if !is_told {

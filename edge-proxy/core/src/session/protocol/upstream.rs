@@ -47,9 +47,8 @@ impl<G: Gate> Session<G> {
     }
 
     fn on_answer(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        let mut used = 0;
-        // The start of a run of frames that are forwarded with one copy.
-        let mut from = 0;
+        // `from` is the start of a run of frames that are forwarded with one copy.
+        let (mut used, mut from) = (0, 0);
         let mut fault = None;
         while self.ended.is_none() && used < input.len() && self.passes_answer() {
             let rest = input.get(used..).unwrap_or_default();
