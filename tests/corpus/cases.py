@@ -58,7 +58,7 @@ class Case:
         self.startup = dict(pair.split("=", 1) for pair in headers["startup"].split("|")) if "startup" in headers else {}
         self.body = self.text = expand(body)
         self.whole = headers.get("send") == "whole"
-        # Whether an edge hears of a change before or after the yes to what waits is chance; what it says of it then, too.
+        # An edge may learn of a change before or after a pending statement is approved, so its message varies.
         self.asks = "\napprove" in self.text
         self.changes = any(f"\n{word} " in self.text for word in ("past", "colleague"))
 

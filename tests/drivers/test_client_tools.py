@@ -123,7 +123,7 @@ def migrate(dev, args_of):
         down = run(dev, args_of(dev.url(who), "down"))
         results.append((up.stdout, made, down.stdout))
         execute(dev, "DIRECT", "DROP SCHEMA IF EXISTS mig CASCADE")
-    for name, edge, direct in zip(["what it prints", "what it leaves", "what it prints on the way back"], *results):
+    for name, edge, direct in zip(["output of the up migration", "resulting schema and rows", "output of the down migration"], *results):
         same(name, edge, direct)
     assert "CREATE TABLE mig." in results[0][1], "nothing was made"
     return results
@@ -149,7 +149,7 @@ def test_psql(dev):
     for command in commands:
         outputs = []
         for who in ["DEVELOPER", "DIRECT"]:
-            # Who has masked columns reads the table beside an index (docs/concepts/masking.md).
+            # Index-only scans are off for a user with masked columns (docs/concepts/masking.md).
             options = "-c enable_indexonlyscan=off" if who == "DIRECT" else ""
             done = subprocess.run(["psql", dev.url(who), "-X", "-f", "-"], input=command + "\n", text=True, capture_output=True,
                                   env={**dev.env, "PSQL_EDITOR": "cat", "EDITOR": "cat", "PGOPTIONS": options}, cwd=dev.dir)

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background, pytest
 
 # The columns of `customers` that a developer sees masked.
 MASKED = {"full_name", "email", "phone", "ssn", "birth_date", "card_number", "address", "notes"}
-# Who has masked columns reads the table beside an index (docs/concepts/masking.md).
+# Index-only scans are off for a user with masked columns (docs/concepts/masking.md).
 INDEX_ONLY = "enable_indexonlyscan"
 
 # With the last two: PostGIS has operators of the same names as the server's, which must not change for it.

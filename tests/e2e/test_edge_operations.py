@@ -79,7 +79,7 @@ def test_top_shows_what_sessions_do(dev):
         waiting = next(s for s in top(dev) if s["approval"] == held.id)
         assert waiting["state"] == "held" and waiting["statement_text"] == "DELETE FROM order_items", waiting
         assert live(dev, "top-agent")["on_behalf_of"] == ["user:dana"], live(dev, "top-agent")
-        # Who may look, and is not the database's owner, sees that something runs and not what.
+        # A user who may list sessions but does not own the database sees the session without its SQL.
         assert live(dev, "top-running", "AUDITOR")["statement_text"] == ""
         shown = dev.writ("edges", "top", "edge-1", token="ADMIN").stdout
         assert held.id in shown and "agent:copilot for user:dana" in shown, shown
@@ -112,7 +112,7 @@ def test_a_killed_session_says_who_and_why(dev):
         _, err = psql.communicate(timeout=10)
     assert "57P01" in err and "ended by user:ada: it blocks the shop" in err, err
     until("the server to stop", lambda: dev.psql("DIRECT", asleep) == "0", 10.0)
-    assert dev.psql("ADMIN", read) == before, "the statement went on behind a connection that was gone"
+    assert dev.psql("ADMIN", read) == before, "the statement kept running after its connection closed"
     again = dev.writ("edges", "kill", session, "--reason", "again", token="ADMIN", check=False)
     assert again.returncode == 1 and "no session" in again.stderr, again
     rows = until("the record", lambda: dev.lake(

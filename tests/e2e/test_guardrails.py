@@ -146,7 +146,7 @@ def test_rows_that_foreign_keys_delete_along_are_counted(dev):
     held = dev.hold(delete, delete)
     dev.writ("approvals", "approve", held.id, token="DBA1")
     assert held.end()[0] == "DELETE 1"
-    # Few that go along are nobody's business.
+    # A delete that cascades to only a few rows needs no approval.
     dev.direct("INSERT INTO smoke_files (tenant) SELECT id FROM smoke_tenants, generate_series(1, 3)")
     dev.psql("DIRECT", "ANALYZE smoke_files")
     until("the new sizes", lambda: dev.psql(
@@ -212,7 +212,7 @@ def test_a_days_budget_of_one_table_runs_out(dev):
                          'permit (principal == User::"dana", action == Action::"Read", resource == Table::"shop/public/customers");\n')
 
     budget(1000000)
-    # What was taken before counts too: the budget is set by what is left.
+    # Earlier reads count too, so the budget is set from the remaining amount.
     connection, cursor = dev.connect()
     cursor.execute("SELECT id FROM customers")
     taken = len(cursor.fetchall())

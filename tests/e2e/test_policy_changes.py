@@ -67,7 +67,7 @@ def test_revoking_ends_what_runs(dev):
         print(f"{int((time.monotonic() - told) * 1000)} ms after the command returned")
     assert running.returncode != 0 and "revoked" in err, err
     until("the server to stop", lambda: dev.psql("DIRECT", asleep) == "0", 2.0)
-    assert dev.psql("ADMIN", read) == before, "the statement went on behind a connection that was gone"
+    assert dev.psql("ADMIN", read) == before, "the statement kept running after its connection closed"
     dev.writ("identities", "enable", "agent:runaway", token="ADMIN")
     fresh = runaway()
     until("the agent to be back", lambda: dev.run(["psql", fresh, "-X", "-c", "SELECT 1"], check=False).returncode == 0)

@@ -58,7 +58,7 @@ class Lab:
 
 
 class Statements:
-    """A client at each edge, whose statements go on."""
+    """One client per edge that runs statements continuously."""
 
     def __init__(self, lab):
         self.done, self.failed, self.stop = dict.fromkeys(EDGES, 0), [], threading.Event()

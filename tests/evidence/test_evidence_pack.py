@@ -39,7 +39,7 @@ def psql(service, *statements, code=0):
 
 
 def direct(sql):
-    """Goes around Writ."""
+    """Runs SQL directly on the database, bypassing Writ."""
     return run("psql", os.environ["WRIT_DIRECT_URL"], "-XqAt", "-c", sql)
 
 
@@ -58,7 +58,7 @@ def sessions(pack):
 
 
 def approved_delete():
-    """A developer deletes all rows of a table, once a DBA has said yes."""
+    """A developer deletes all rows of a table, after a DBA approves."""
     waiting = subprocess.Popen(["psql", "service=developer", "-XqAt", "-c", "DELETE FROM order_items"], stderr=subprocess.DEVNULL)
     asked = []
     while not asked:

@@ -68,5 +68,5 @@ def test_a_new_column_is_masked_until_it_is_classified(dev):
         assert "Canary" not in seen, seen
     finally:
         dev.psql("DIRECT", "ALTER TABLE customers DROP COLUMN mother_maiden_name")
-        # Made behind the edge's back: it learns of it within a second.
+        # The column was dropped directly on the database. The edge detects that within a second.
         until("the old columns", lambda: dev.psql("DEVELOPER", "SELECT * FROM customers", check=False).returncode == 0)

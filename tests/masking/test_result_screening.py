@@ -71,7 +71,7 @@ def test_free_text_is_screened_as_it_passes(dev):
     cursor.execute("SELECT code, remark FROM remarks WHERE id = 1")
     assert cursor.fetchone() == (MAIL, hidden)
     assert screened_counter(dev) - before >= 10
-    # Who may see it sees it.
+    # A user with unmasked access sees the value.
     assert CARD in dev.psql("ADMIN", shown)
     connection.close()
     dev.direct("DROP TABLE remarks")

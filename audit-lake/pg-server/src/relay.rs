@@ -288,7 +288,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_more_is_heard_once_the_right_is_lost() {
         for is_lost in [true, false] {
-            let answer = message(b'D', b"of a text that was sent in time");
+            let answer = message(b'D', b"a row of a query sent in time");
             let late = async |mut session: UnixStream| {
                 session.read_exact(&mut [0; 5]).await.expect("the start");
                 session.write_all(&answer).await.expect("said");

@@ -176,7 +176,7 @@ fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     let state = if !edge.connected {
         "away".to_owned()
     } else if !edge.diverged.is_empty() {
-        format!("does not record into the lake: {}", edge.diverged)
+        format!("cannot ship records to the lake: {}", edge.diverged)
     } else if edge.draining || !edge.drained_by.is_empty() {
         drain_state(edge)
     } else if edge.epoch_rejected > 0 {

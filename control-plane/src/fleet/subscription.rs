@@ -235,8 +235,10 @@ impl Subscription {
             return;
         }
         let node = &self.who.name;
-        let reason =
-            format!("{node} knows what this log lacks; add it again: {}", missing.join(", "));
+        let reason = format!(
+            "{node} has configuration that is missing from this log; add it again: {}",
+            missing.join(", ")
+        );
         let (source, reason) = (node.clone(), shortened(&reason));
         let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {

@@ -113,7 +113,7 @@ async fn strangers_send_small_messages_only() {
     let refused = EdgeServiceClient::new(world.channel()).enroll(request).await;
     let refused = refused.expect_err("a megabyte of names");
     assert!(refused.message().contains("too large"), "{refused}");
-    // Who has a token sends whole policy sets; who has none hears that first.
+    // A client with a token may send large policy sets. Others get an authentication error first.
     let large = || policies(&"// a policy set of a megabyte\n".repeat(40_000));
     let command = v1::Command { command: Some(large()) };
     let refused = world.nobody().submit(command).await.expect_err("no token");
@@ -192,7 +192,7 @@ async fn who_only_answers_pings_does_not_stay() {
     let stranger = tokio::spawn(looks_alive(stranger(&world).await));
     let ended = tokio::time::timeout(PATIENCE, stranger).await.expect("in time").expect("no panic");
     assert!(!matches!(ended, Ok(0)), "it looked alive: {ended:?}");
-    // Who has shown a token stays, with nothing but pings since.
+    // An authenticated client stays connected, even if it has sent only pings since.
     world.add("user:dana", &[], "").await;
     let told = async {
         while let Some(event) = following.message().await.expect("open") {

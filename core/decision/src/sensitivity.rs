@@ -526,7 +526,7 @@ mod tests {
         };
         let expected = ["again", "hash", "ssn"].map(|c| format!("{c} pii.national_id"));
         assert_eq!(tagged(&KnownColumns::new(&[], &found)), expected.into());
-        // A person's word ends it there and behind.
+        // An override clears the tag of the column and of the columns derived from it.
         let said = [entry("hash", None, ClassificationSource::Override)];
         let expected = ["ssn pii.national_id".to_owned()];
         assert_eq!(tagged(&KnownColumns::new(&said, &found)), expected.into());

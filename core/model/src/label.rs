@@ -183,6 +183,6 @@ mod tests {
         for label in LabelMode::ALL {
             assert_eq!(label.as_str().parse(), Ok(label));
         }
-        assert!("all".parse::<LabelMode>().expect_err("no such word").contains("principal"));
+        assert!("all".parse::<LabelMode>().expect_err("unknown label mode").contains("principal"));
     }
 }

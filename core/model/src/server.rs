@@ -206,6 +206,6 @@ mod tests {
         for attrs in SessionAttrs::ALL {
             assert_eq!(attrs.as_str().parse(), Ok(attrs));
         }
-        assert!("master".parse::<SessionAttrs>().expect_err("no such word").contains("read-write"));
+        assert!("master".parse::<SessionAttrs>().expect_err("invalid").contains("read-write"));
     }
 }

@@ -205,7 +205,7 @@ impl WorkerPool {
             tracing::warn!(
                 worker = url.authority(),
                 why,
-                "a worker is lost; the others do its work"
+                "a worker is unavailable; using the other workers"
             );
             ways.channels.remove(url);
             ways.lost.insert(url.clone(), Instant::now());

@@ -240,7 +240,7 @@ impl RecordsTable {
             if !matches!(finding, Finding::LogForeign { .. }) {
                 return Err(StoreError::State(finding.to_string()));
             }
-            tracing::warn!(%finding, "the table's log has a file of another program");
+            tracing::warn!(%finding, "another program wrote to the table's log");
         }
         let upgrade = if log.schema < columns::VERSION {
             Some(TableChange::Columns { metadata: actions::with_new_columns(&log.metadata)? })

@@ -40,7 +40,7 @@ pub(crate) fn decode(source: &str, frame: &ChainedRecord) -> Result<Record, Inge
         error,
     })?;
     if detachable::is_bare(&frame.bytes) {
-        let error = DecodeError::Apart("came without its texts and values");
+        let error = DecodeError::Apart("arrived without its SQL and values");
         return Err(IngestError::Malformed {
             source_name: source.to_owned(),
             seq: frame.seq,

@@ -106,7 +106,7 @@ impl fmt::Display for VerifyReport {
             )?;
         }
         if let Some(retired) = &self.retired {
-            writeln!(f, "removed by rule, with the lake's proof: {retired}")?;
+            writeln!(f, "removed by retention, with a valid proof: {retired}")?;
         }
         for order in &self.erased {
             writeln!(f, "erased, by the lake's signed order: {order}")?;
@@ -118,10 +118,10 @@ impl fmt::Display for VerifyReport {
             writeln!(f, "recorded without its content: {event}")?;
         }
         for name in &self.leftovers {
-            writeln!(f, "left over from an interrupted write, read by nobody: {name}")?;
+            writeln!(f, "ignored, left over from an interrupted write: {name}")?;
         }
         for name in &self.uncommitted {
-            writeln!(f, "not committed yet, so read by nobody: {name}")?;
+            writeln!(f, "ignored, not committed yet: {name}")?;
         }
         for finding in &self.findings {
             writeln!(f, "TAMPERED: {finding}")?;

@@ -333,7 +333,7 @@ fn an_administrator_whose_key_has_ended_counts_for_a_day() {
     assert!(matches!(world.redeem("user:ben", 2), Err(Refusal::Unconfirmed { .. })));
     world.later(1);
     world.invite("user:ada", "user:ben", 3);
-    world.redeem("user:ben", 3).expect("nobody else can log in, and nobody else could say yes");
+    world.redeem("user:ben", 3).expect("no other user can log in or approve");
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn an_invitation_from_when_she_was_alone_opens_nothing_once_she_is_not() {
         let refused = world.redeem(who, number);
         assert!(matches!(refused, Err(Refusal::Unconfirmed { .. })), "{who}: {refused:?}");
     }
-    // Who is nobody yet gets in, and is no second administrator by it.
+    // A user without privileges can log in, but does not become a second administrator that way.
     world.redeem("user:dana", 3).expect("takes one");
     let events = world.ok(person("user:admin"), set_groups("user:dana", &["admins"]));
     assert_eq!(kinds(&events), ["principal_groups_set", "tokens_ended"]);

@@ -206,7 +206,7 @@ fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
     let mut wrong = 0;
     for envelope in log {
         if let Event::PrincipalDisabled { id } = &envelope.event {
-            // A yes ends with its voter, for good.
+            // Disabling a voter permanently voids that voter's approvals.
             for entry in seen.values_mut() {
                 entry.yes.remove(&id.to_string());
             }
@@ -225,7 +225,7 @@ fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 entry.wait(&request.idempotency_key, request.binding_digest);
             }
             Event::ApprovalJoined { session, .. } => {
-                // What somebody said yes to does not grow.
+                // No session may join a request that already has an approving vote.
                 wrong += usize::from(!entry.yes.is_empty() || entry.over);
                 entry.wait(&session.idempotency_key, session.binding_digest);
             }
@@ -233,7 +233,7 @@ fn judge(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 entry.waiting.remove(key);
             }
             Event::ApprovalVoted { vote, .. } if vote.approve => {
-                // By hand: who may say yes to what, in this small company.
+                // The eligible approvers for each requester, listed by hand.
                 let may: &[&str] = match entry.requester.as_str() {
                     "user:ben" => &["user:carol"],
                     _ => &["user:ben", "user:carol"],

@@ -93,7 +93,7 @@ fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
         assert!(world.ok(node("edge-1"), again).is_empty());
     }
     world.ok(node("edge-1"), pass(old, Some(21), Some(known.clone())));
-    // Who was away for days does not bring back what was in force then.
+    // A node that was offline for days does not bring back its outdated configuration.
     world.later(25 * 3_600_000);
     assert!(world.ok(node("edge-1"), pass(old, Some(99), Some(known))).is_empty());
 }

@@ -75,7 +75,7 @@ fn few_values_say_little_of_those_to_come() {
     // Under a name for people, or for their numbers, placeholders prove nothing.
     assert_eq!([seen("full_name", 20), seen("ssn", 20)], ["pii.name", "pii.national_id"]);
     assert_eq!(seen("ssn", 100), "-");
-    // Others stay open, though nobody vouches for them: their results are looked through.
+    // Other columns stay unmasked. If their classification is uncertain, results are screened.
     for (name, count, sure) in [("code", 20, false), ("code", 100, true)] {
         let found = finding(name, count);
         assert_eq!((tag(&found), found.confidence_percent >= 70), (None, sure), "{name} {count}");

@@ -500,7 +500,7 @@ fn a_result_that_was_left_out_is_found() {
 #[test]
 fn an_event_from_before_the_period_is_not_hidden_without_a_word() {
     let (mut lake, first, last) = Lake::quarter();
-    // Who was added second stands in the pack as a hash, as statements of that time do.
+    // The event that added the second user is in the pack as a hash, like statements of that time.
     let is_event =
         |bytes: &Vec<u8>| Record::decode(bytes).is_ok_and(|r| r.body.kind() == "control_event");
     let mut events = lake.records.iter_mut().filter(|r| r.bytes.as_ref().is_some_and(is_event));

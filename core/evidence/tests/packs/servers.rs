@@ -110,7 +110,7 @@ fn a_last_reading_just_before_midnight_ends_its_day() {
 
 #[test]
 fn several_edges_read_at_times_of_their_own() {
-    // Each opens connections while the other reads; one goes around Writ on the second day.
+    // Each edge opens connections while the other reads. One connection bypasses Writ on day two.
     let mut rig = Rig::new();
     rig.read("2026-03-31T23:59", ("edge-2", Some(100), 0, 5, 5))
         .read("2026-04-01", (EDGE, Some(100), 0, 10, 10))

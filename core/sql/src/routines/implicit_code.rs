@@ -349,7 +349,7 @@ impl Analyzer<'_> {
             if let Some(column) = column {
                 let columns = [column.name.clone()];
                 self.read(source, &columns, true);
-                self.refuse_masked(source, &columns, "row security looks at masked columns");
+                self.refuse_masked(source, &columns, "row security reads masked columns");
             }
         }
     }

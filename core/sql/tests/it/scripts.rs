@@ -281,7 +281,7 @@ fn a_temporary_name_may_go_with_another() {
         assert!(!known(&format!("{first}; SELECT ssn FROM customers"), &names), "{first}");
     }
     assert!(known("SELECT 1; SELECT ssn FROM customers", &names));
-    // Nothing permanent has the name of what is left.
+    // No permanent relation has the same name as the remaining temporary table.
     names.temp_relations = vec!["b".into(), "mine".into()];
     assert!(known("DROP TABLE b; SELECT a FROM mine", &names));
 }

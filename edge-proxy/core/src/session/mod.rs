@@ -87,7 +87,7 @@ pub struct Session<G> {
     pub(crate) screening: ScreeningState,
     pub(crate) throttle: StatementThrottle,
     pub(crate) guesses: UncommittedGuesses,
-    pub(crate) overtaken: DdlRaceDetector,
+    pub(crate) ddl_race: DdlRaceDetector,
     pub(crate) apart: Box<ColdSessionData>,
     pub(crate) ended: Option<EndReason>,
 }
@@ -119,7 +119,7 @@ impl<G: Gate> Session<G> {
             screening: ScreeningState::default(),
             throttle: StatementThrottle::default(),
             guesses: UncommittedGuesses::default(),
-            overtaken: DdlRaceDetector::default(),
+            ddl_race: DdlRaceDetector::default(),
             apart: Box::default(),
             ended: None,
         };

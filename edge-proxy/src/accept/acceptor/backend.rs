@@ -50,7 +50,7 @@ pub(super) fn acts_as(
         }
         // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
         (_, Some(login)) if !is_login_of(&login.username, database_role) => {
-            Err(not_restricted(served, &format!("the session is role {database_role}")))
+            Err(not_restricted(served, &format!("the session has role {database_role}")))
         }
         _ => Ok(()),
     }

@@ -83,7 +83,7 @@ enum WatchInstruction {
 
 async fn other_than_follow(wishes: &mut watch::Receiver<WatchInstruction>) -> WatchInstruction {
     let wish = wishes.wait_for(|wish| *wish != WatchInstruction::Follow).await;
-    wish.map_or(WatchInstruction::GiveUp("given up by the session"), |wish| *wish)
+    wish.map_or(WatchInstruction::GiveUp("cancelled by the session"), |wish| *wish)
 }
 
 /// A session's handle to an open approval request. Dropping it withdraws the session from the
@@ -113,7 +113,7 @@ impl Drop for ApprovalHandle {
     fn drop(&mut self) {
         let open = |wish: &mut WatchInstruction| match wish {
             WatchInstruction::Follow => {
-                *wish = WatchInstruction::GiveUp("given up by the session");
+                *wish = WatchInstruction::GiveUp("cancelled by the session");
                 true
             }
             WatchInstruction::GiveUp(_) | WatchInstruction::Forget => false,

@@ -175,7 +175,7 @@ fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassif
         column: reference(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
         confidence_percent: 0,
-        reason: "nobody could look at it yet".to_owned(),
+        reason: "not sampled yet".to_owned(),
         source: ClassificationSource::Detected,
     }
 }

@@ -227,7 +227,7 @@ async fn findings_follow_the_tables() {
     assert_eq!(tagged(&view), ["shop.people.E mail", "shop.people.second"]);
     assert!(view.catalog.relation("shop", "people").expect("there").column("second").is_some());
     let again: Vec<String> = seen.lock().iter().map(|table| table.relation.clone()).collect();
-    assert_eq!(again, ["people"], "only what changed is looked at again");
+    assert_eq!(again, ["people"], "only the changed table is sampled again");
 
     // Without a refresh, the poll sees it.
     admin.query("DROP TABLE shop.people CASCADE").await.expect("dropped");

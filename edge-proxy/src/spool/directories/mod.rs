@@ -171,7 +171,7 @@ async fn ship_all(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
         Ok(Ok(())) => {
             tracing::info!("finished shipping the records left behind by a previous process")
         }
-        Ok(Err(error)) => tracing::error!(%error, "a spool that was shipped could not be closed"),
+        Ok(Err(error)) => tracing::error!(%error, "could not close a spool after shipping it"),
         Err(_) => {}
     }
 }

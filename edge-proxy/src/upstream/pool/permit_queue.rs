@@ -16,7 +16,7 @@ use crate::thread_number;
 
 /// Maximum number of times that a waiter is skipped in favor of one on the connection's own thread.
 /// Using another thread's connection wakes that thread twice per transaction.
-const OVERTAKEN_MAX: u64 = 16;
+const SKIPS_MAX: u64 = 16;
 /// Number of waiters that are scanned for one on the connection's own thread.
 const LOOKED_AT_MAX: usize = 64;
 /// In a pool of at least this size, one principal cannot hold the last connection. A DBA can then still work when an
@@ -108,10 +108,10 @@ impl PermitQueue {
         self.free += 1;
         held.set(held.get().saturating_sub(1));
         let first = self.waiting.iter().position(|place| self.is_free(&place.held))?;
-        let overtaken = self.left.saturating_sub(self.waiting.get(first)?.before);
+        let skips = self.left.saturating_sub(self.waiting.get(first)?.before);
         let near = |place: &Arc<PoolWaiter>| place.thread == home && self.is_free(&place.held);
         let near = self.waiting.iter().take(LOOKED_AT_MAX).position(near);
-        let at = near.filter(|_| overtaken < OVERTAKEN_MAX).unwrap_or(first);
+        let at = near.filter(|_| skips < SKIPS_MAX).unwrap_or(first);
         let next = self.waiting.remove(at)?;
         self.take(&next.held);
         self.left += 1;
@@ -241,14 +241,14 @@ mod tests {
         let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
         assert!(line.take(&held));
         let far = line.join(&held, until, there);
-        let near: Vec<_> = (0..=OVERTAKEN_MAX).map(|_| line.join(&held, until, here)).collect();
+        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.join(&held, until, here)).collect();
         let is = |served: Option<Arc<PoolWaiter>>, place| Arc::ptr_eq(&served.expect("one"), place);
         let (last, first) = near.split_last().expect("some");
         for place in first {
             assert!(is(line.give_back(&held, here), place), "in the order of one thread");
             assert_eq!((far.turn(), place.turn()), (WAITS, SERVED));
         }
-        assert!(is(line.give_back(&held, here), &far), "it was overtaken enough");
+        assert!(is(line.give_back(&held, here), &far), "the waiter reached its skip limit");
         assert!(is(line.give_back(&held, there), last), "nobody else waits");
         assert!(line.give_back(&held, here).is_none() && line.is_free(&held));
     }
@@ -260,13 +260,13 @@ mod tests {
         assert!(line.take(&held));
         let gone = line.join(&held, until, here);
         let far = line.join(&held, until, there);
-        let near: Vec<_> = (0..=OVERTAKEN_MAX).map(|_| line.join(&held, until, here)).collect();
+        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.join(&held, until, here)).collect();
         line.leave(&gone);
-        let mut overtaken = 0;
+        let mut skips = 0;
         while !Arc::ptr_eq(&line.give_back(&held, here).expect("one"), &far) {
-            overtaken += 1;
+            skips += 1;
         }
-        assert_eq!((overtaken, line.len()), (OVERTAKEN_MAX, near.len() - OVERTAKEN_MAX as usize));
+        assert_eq!((skips, line.len()), (SKIPS_MAX, near.len() - SKIPS_MAX as usize));
     }
 
     #[test]

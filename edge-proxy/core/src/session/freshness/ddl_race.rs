@@ -105,11 +105,11 @@ impl<G: Gate> Session<G> {
     /// Records that a statement message is being forwarded.
     #[inline]
     pub(crate) fn note_sent(&mut self, now: Timestamp) {
-        self.overtaken.begins = true;
+        self.ddl_race.begins = true;
         if self.replies.pending.is_empty() {
             let now = CompactTimestamp::at(now);
-            self.overtaken.good_at = now;
-            (self.overtaken.is_late, self.overtaken.refreshed) = (false, false);
+            self.ddl_race.good_at = now;
+            (self.ddl_race.is_late, self.ddl_race.refreshed) = (false, false);
             if self.replies.transaction == TransactionStatus::Idle {
                 self.freshness.begun = now;
             }
@@ -129,7 +129,7 @@ impl<G: Gate> Session<G> {
             }
         };
         if more {
-            self.overtaken.begins = true;
+            self.ddl_race.begins = true;
             let _ = self.keeps_back(&[], cx);
         }
     }
@@ -137,7 +137,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if the server's `input` must be withheld.
     #[inline]
     pub(crate) fn keeps_back(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = self.overtaken;
+        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = self.ddl_race;
         let decided = !(begins || is_late)
             || (good_at.until(cx.now) <= PROMPT
                 && !refreshed
@@ -151,29 +151,29 @@ impl<G: Gate> Session<G> {
 
     #[inline]
     fn definitions(&self) -> CatalogFreshness {
-        self.gate.definitions(self.overtaken.redefines == OwnDdlState::Ending)
+        self.gate.definitions(self.ddl_race.redefines == OwnDdlState::Ending)
     }
 
     /// Records that the catalog check failed, so the withheld result cannot be validated.
     pub(crate) fn note_unread(&mut self) {
-        self.overtaken.unread = self.overtaken.stage == ReplyHandling::Looking;
+        self.ddl_race.unread = self.ddl_race.stage == ReplyHandling::Looking;
     }
 
     /// Records that the gate has loaded a newer configuration.
     #[cold]
     pub(crate) fn note_refreshed(&mut self) {
-        self.overtaken.refreshed |= !self.replies.pending.is_empty();
+        self.ddl_race.refreshed |= !self.replies.pending.is_empty();
     }
 
     #[inline]
     fn pass_on(&mut self) {
-        self.overtaken.looked &= !self.overtaken.begins;
-        self.overtaken.begins = false;
+        self.ddl_race.looked &= !self.ddl_race.begins;
+        self.ddl_race.begins = false;
     }
 
     #[cold]
     fn looks_first(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        match self.overtaken.stage {
+        match self.ddl_race.stage {
             ReplyHandling::Dropping => return false,
             ReplyHandling::Looking => return self.is_looking(input, cx),
             ReplyHandling::Pass => {}
@@ -183,18 +183,18 @@ impl<G: Gate> Session<G> {
             _ => false,
         };
         let runs = self.replies.pending.iter().any(running);
-        let waited = self.overtaken.good_at.until(cx.now);
+        let waited = self.ddl_race.good_at.until(cx.now);
         let worth = waited > PROMPT
             && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
         // Exclude the time spent on checks, or every statement in a long series would wait for one.
-        let looks_names_up = self.overtaken.begins || self.overtaken.is_late;
-        let is_slow = looks_names_up && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
+        let looks_names_up = self.ddl_race.begins || self.ddl_race.is_late;
+        let is_slow = looks_names_up && waited.min(self.ddl_race.resumed_at.until(cx.now)) >= SLOW;
         let definitions = self.definitions();
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
-        let unsettled = self.overtaken.begins
+        let unsettled = self.ddl_race.begins
             && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let replaced = self.overtaken.refreshed || definitions == CatalogFreshness::Replaced;
+        let replaced = self.ddl_race.refreshed || definitions == CatalogFreshness::Replaced;
         if !runs || !self.gate.hides_values() {
             self.pass_on();
             return false;
@@ -214,8 +214,8 @@ impl<G: Gate> Session<G> {
     fn look(&mut self, cx: &mut StepContext<'_>) {
         // A reload that is already running may have started too early.
         if !self.freshness.stale.awaiting_database {
-            self.overtaken.stage = ReplyHandling::Looking;
-            self.overtaken.good_at = CompactTimestamp::at(cx.now);
+            self.ddl_race.stage = ReplyHandling::Looking;
+            self.ddl_race.good_at = CompactTimestamp::at(cx.now);
             self.freshness.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
@@ -227,8 +227,8 @@ impl<G: Gate> Session<G> {
         if self.freshness.stale.awaiting_database {
             return true;
         }
-        self.overtaken.stage = ReplyHandling::Pass;
-        self.overtaken.resumed_at = CompactTimestamp::at(cx.now);
+        self.ddl_race.stage = ReplyHandling::Pass;
+        self.ddl_race.resumed_at = CompactTimestamp::at(cx.now);
         self.compare(input, cx)
     }
 
@@ -236,7 +236,7 @@ impl<G: Gate> Session<G> {
     /// session has ended.
     fn compare(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         self.pass_on();
-        self.overtaken.looked = true;
+        self.ddl_race.looked = true;
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
                 Some(Arc::clone(&run.ruling))
@@ -252,7 +252,7 @@ impl<G: Gate> Session<G> {
         if !self.fresh(cx) {
             return true;
         }
-        let unread = std::mem::take(&mut self.overtaken.unread);
+        let unread = std::mem::take(&mut self.ddl_race.unread);
         let stands = match stood {
             _ if unread => false,
             // The statement's own DDL changed its dependencies, and its only output is
@@ -263,7 +263,7 @@ impl<G: Gate> Session<G> {
             Some(before) => before == self.footing_of(&running),
             None => running.iter().all(|ruling| self.would_go_on(ruling, cx)),
         };
-        self.overtaken.refreshed = false;
+        self.ddl_race.refreshed = false;
         if !stands {
             self.hide_answer(running.len() == 1, cx);
         }
@@ -308,7 +308,7 @@ impl<G: Gate> Session<G> {
             |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
         let lasts = self.replies.pending.iter().any(lasts);
         if self.usage.meter.is_some() && !lasts {
-            return self.cut_short(&CutoffReason::Overtaken, cx);
+            return self.cut_short(&CutoffReason::DdlRace, cx);
         }
         if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
@@ -325,10 +325,10 @@ impl<G: Gate> Session<G> {
             _ => None,
         });
         let Some(run) = front else { return };
-        let message = overtaken(&run.ruling, false);
+        let message = ddl_race_error(&run.ruling, false);
         message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
         run.refusal = Some(Box::new(message));
-        self.overtaken.stage = ReplyHandling::Dropping;
+        self.ddl_race.stage = ReplyHandling::Dropping;
     }
 
     /// Returns true, and starts a catalog check, if a RowDescription refers to a masked or unknown
@@ -354,7 +354,7 @@ impl<G: Gate> Session<G> {
     #[cold]
     fn describes_another(&mut self, body: &[u8], cx: &mut StepContext<'_>) -> bool {
         let defines = self.freshness.stale.catalog_in_transaction;
-        if !self.overtaken.looked
+        if !self.ddl_race.looked
             && !defines
             && self.gate.hides_values()
             && self.gate.hides_described(body)
@@ -374,26 +374,26 @@ impl<G: Gate> Session<G> {
     /// error, so the caller must not report a closed upstream connection until the check ends.
     #[must_use]
     pub fn keeps_answer(&self) -> bool {
-        self.overtaken.stage == ReplyHandling::Looking
+        self.ddl_race.stage == ReplyHandling::Looking
     }
 
     /// Returns true if replies are neither withheld nor dropped.
     #[inline]
     pub(crate) fn passes_answer(&self) -> bool {
-        self.overtaken.stage == ReplyHandling::Pass
+        self.ddl_race.stage == ReplyHandling::Pass
     }
 
     /// Returns true if replies are being dropped.
     #[inline]
     pub(crate) fn drops_answer(&self) -> bool {
-        self.overtaken.stage == ReplyHandling::Dropping
+        self.ddl_race.stage == ReplyHandling::Dropping
     }
 
     /// Returns true if a message is forwarded even while a result is dropped: a notification or
     /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
     pub(crate) fn is_told(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
         match tag {
-            b'Z' => self.overtaken.stage = ReplyHandling::Pass,
+            b'Z' => self.ddl_race.stage = ReplyHandling::Pass,
             // The server is waiting for COPY data, but the client was told that the statement
             // failed.
             b'G' => {
@@ -407,7 +407,7 @@ impl<G: Gate> Session<G> {
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
     pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
-        self.overtaken.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
+        self.ddl_race.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
     }
 
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
@@ -417,8 +417,8 @@ impl<G: Gate> Session<G> {
         ends: bool,
         cx: &mut StepContext<'_>,
     ) {
-        if self.overtaken.redefines == OwnDdlState::No && ruling.facts.redefines() {
-            self.overtaken.redefines = OwnDdlState::Open;
+        if self.ddl_race.redefines == OwnDdlState::No && ruling.facts.redefines() {
+            self.ddl_race.redefines = OwnDdlState::Open;
         }
         if ends {
             self.may_redefine(cx);
@@ -428,8 +428,8 @@ impl<G: Gate> Session<G> {
     /// Records a message that may end the transaction. If the transaction has DDL, other sessions
     /// check their results from now on.
     pub(crate) fn may_redefine(&mut self, cx: &mut StepContext<'_>) {
-        if self.overtaken.redefines == OwnDdlState::Open {
-            self.overtaken.redefines = OwnDdlState::Ending;
+        if self.ddl_race.redefines == OwnDdlState::Open {
+            self.ddl_race.redefines = OwnDdlState::Ending;
             cx.out.effects.push(Effect::Redefining);
         }
     }
@@ -437,8 +437,8 @@ impl<G: Gate> Session<G> {
     /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
     /// either committed or gone.
     pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut StepContext<'_>) {
-        if self.overtaken.redefines == OwnDdlState::Ending {
-            self.overtaken.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
+        if self.ddl_race.redefines == OwnDdlState::Ending {
+            self.ddl_race.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
             cx.out.effects.push(Effect::Redefined);
         }
     }
@@ -518,7 +518,10 @@ fn place(hash: u64) -> usize {
 
 /// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
 /// back.
-pub(in crate::session) fn overtaken(ruling: &StatementDecision, undone: bool) -> DiagnosticMessage {
+pub(in crate::session) fn ddl_race_error(
+    ruling: &StatementDecision,
+    undone: bool,
+) -> DiagnosticMessage {
     let facts = &ruling.facts;
     let changes =
         !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));

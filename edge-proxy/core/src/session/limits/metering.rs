@@ -18,7 +18,7 @@ use super::implicit_transaction::ImplicitTransaction;
 use crate::gate::{BudgetBalance, Gate, RemainingBudgets, StatementDecision};
 use crate::outbox::Effect;
 use crate::session::admission::detail;
-use crate::session::freshness::ddl_race::overtaken;
+use crate::session::freshness::ddl_race::ddl_race_error;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::running::RunningStatement;
@@ -85,14 +85,14 @@ pub(in crate::session) enum CutoffReason {
     /// The rows are fetched in batches, so the number of changed rows would arrive too late.
     Uncounted,
     /// Concurrent DDL changed the objects that the statement uses.
-    Overtaken,
+    DdlRace,
 }
 
 impl CutoffReason {
     fn message(&self, run: &RunningStatement) -> DiagnosticMessage {
         let (what, next) = match self {
-            Self::Overtaken => {
-                return overtaken(&run.ruling, !ends_transactions(&run.ruling.facts));
+            Self::DdlRace => {
+                return ddl_race_error(&run.ruling, !ends_transactions(&run.ruling.facts));
             }
             Self::Rows(max) => (
                 format!("the statement returns more than {max} rows, the limit set by policy"),

@@ -27,7 +27,7 @@ impl<G: Gate> Session<G> {
     pub fn on_upstream(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
         if self.frames.upstream_pass > 0
-            && self.overtaken.is_late()
+            && self.ddl_race.is_late()
             && let Some((rest, next @ [_, ..])) = input.split_at_checked(self.frames.upstream_pass)
         {
             let used = self.on_upstream(rest, cx);

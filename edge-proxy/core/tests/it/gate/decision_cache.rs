@@ -86,7 +86,7 @@ fn lasts(who: &str, change: impl FnOnce(&mut Next)) -> bool {
     shop.change(change);
     let after = ruled(&mut open);
     let lasts = Arc::ptr_eq(&before, &after);
-    assert_eq!(open.stamp() == stamp, lasts, "what was prepared is looked at again, or is not");
+    assert_eq!(open.stamp() == stamp, lasts, "the stamp changes only if the cached decision does");
     assert_eq!(Arc::ptr_eq(&before, &ruled(&mut shop.connect(who))), lasts, "a new session");
     let epoch = if lasts { 7 } else { 8 };
     assert_eq!(after.decision.epoch, Epoch(epoch), "it says what it was decided under");

@@ -108,7 +108,7 @@ fn a_secret_stays_out_of_the_record_whatever_was_asked_before() {
         let kept = recorded(&mut gate, &text).unwrap_or_default();
         assert!(!kept.contains("Hunter2"), "{kept}");
     }
-    // Texts that differ in integers alone are ruled on as one.
+    // Statements that differ only in integer constants share one decision.
     for number in 0..5 {
         let text = format!("SELECT upper('password=Hunter2') || {number}");
         let kept = recorded(&mut gate, &text).unwrap_or_default();

@@ -218,7 +218,7 @@ fn a_sanctioned_filter_tells_nothing_of_other_values() {
         let [one, two] = worlds.map(|world_of| world.run_between(world_of, text, ""));
         assert_eq!(one, two, "{text}");
     }
-    // They can be told apart by a value that only one of them has: that is what the filter is for.
+    // Filtering on a value that only one of the two databases has distinguishes them, as intended.
     let text = "SELECT id FROM customers WHERE ssn = 'CANARY8'";
     let [one, two] = worlds.map(|world_of| world.run_between(world_of, text, ""));
     assert_eq!((one.as_str(), two.as_str()), ("8\n", ""), "control");

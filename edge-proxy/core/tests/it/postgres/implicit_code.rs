@@ -403,7 +403,7 @@ const CASES: &[(&str, &str)] = &[
     ("ALTER TABLE orders ALTER note TYPE varchar(90)", "known"),
     ("COMMENT ON TABLE indexed IS 'x'", "known"),
     ("REINDEX TABLE orders", "known"),
-    // What a foreign key takes along.
+    // Foreign key checks and cascades.
     ("INSERT INTO target VALUES (1)", "known"),
     // Partitions, domains and composites look at rows that are there.
     (
@@ -445,11 +445,11 @@ const CASES: &[(&str, &str)] = &[
     ("DELETE FROM ruled WHERE id = 1", "opaque triggers of public.ruled"),
     ("SELECT a FROM tenants", "known"),
     ("SELECT id FROM spied", "opaque public.leak"),
-    ("SELECT id FROM mine", "refused public.customers: row security looks at masked columns"),
+    ("SELECT id FROM mine", "refused public.customers: row security reads masked columns"),
     ("LOCK TABLE mine IN ACCESS SHARE MODE", "known"),
     (
         "LOCK TABLE mine; SELECT id FROM mine",
-        "refused public.customers: row security looks at masked columns",
+        "refused public.customers: row security reads masked columns",
     ),
 ];
 

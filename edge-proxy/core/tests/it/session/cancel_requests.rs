@@ -39,7 +39,7 @@ fn a_question_that_was_cancelled_is_asked_again() {
     }
     rig.server(&[closed, answer(&NAMES)].concat());
     rig.server(&ready(b'I'));
-    assert_eq!(rig.to_server(), query("select 1"), "and the statement goes on");
+    assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
 
     let mut rig = stale();
     for _ in 0..3 {
@@ -87,7 +87,7 @@ fn a_question_that_was_disturbed_in_a_block_is_undone_and_asked_again() {
         assert_eq!(rig.to_client(), b"");
         let (mut other, _) = asking_in_a_block();
         rig.server(&[first, answer_in_block(&[&[b"x"], &[b"{}"]])].concat());
-        assert_eq!(rig.to_server(), query("select 1"), "and the statement goes on");
+        assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
         // Control: without its savepoint nothing can be undone, and other errors are no disturbance.
         other.server(&error(code));
         assert!(other.session.ended().is_some(), "{code}");

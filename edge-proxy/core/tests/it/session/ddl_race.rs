@@ -120,7 +120,7 @@ fn what_somebody_is_changing_is_looked_at_however_fast_the_answer_is() {
     rig.server_part(&answer_of(2));
     read(&mut rig, true);
     assert_eq!(tags(&rig.to_client()), "EZ");
-    // A large result is looked at once.
+    // A large result is checked only once.
     rig.client(&query("mask it"));
     rig.server_part(&answer_of(2)[..40]);
     read(&mut rig, false);

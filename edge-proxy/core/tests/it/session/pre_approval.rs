@@ -62,7 +62,7 @@ fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
     let ask = asked(&mut rig);
     assert_eq!(ahead(&ask).statements.0.len(), 1);
     pending(&mut rig, ask.number);
-    assert_eq!(rig.to_server(), b"", "a yes that comes at once is taken");
+    assert_eq!(rig.to_server(), b"", "the session waits for an immediate approval");
     is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
     assert_eq!(rig.to_server(), query("writ_refused"), "the transaction ends");
     rig.server(&[error("42601"), ready(b'E')].concat());
@@ -71,7 +71,7 @@ fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
     assert_eq!(field(&seen, b'C').as_deref(), Some("42501"));
     assert!(field(&seen, b'D').is_some_and(|detail| detail.contains("request=apr-1")));
     assert!(rig.effects().iter().all(|e| !matches!(e, Effect::CancelApproval { .. })));
-    // Somebody says yes at once.
+    // The request is approved immediately.
     let mut rig = with_locks();
     rig.client(&query("DROP TABLE a"));
     let ask = asked(&mut rig);

@@ -237,7 +237,7 @@ fn a_person_and_its_agents_have_one_budget() {
     assert_eq!(left(&copilot, NOW), Some(0));
     let later = Timestamp(NOW.0 + 3_700_000_000);
     assert_eq!(left(&dana, later), Some(BITS_PER_HOUR_MAX));
-    // Who sees the column guesses nothing.
+    // A user who sees the column unmasked is charged no guesses.
     assert_eq!(ada.rule(change, NOW).guesses, 0);
     assert_eq!(dana.rule(b"UPDATE orders SET status = 'x' WHERE id = 1", NOW).guesses, 0);
 }

@@ -363,7 +363,7 @@ fn a_text_that_ends_a_transaction_of_definitions_uses_no_names() {
         assert_eq!(
             rig.to_server(),
             query("writ_refused"),
-            "E2: what it undoes was looked at as if it stayed"
+            "E2: names were resolved against definitions that the query rolls back"
         );
     }
 }

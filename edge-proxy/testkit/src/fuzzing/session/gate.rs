@@ -168,7 +168,7 @@ impl Gate for FuzzGate {
     ) -> Arc<StatementDecision> {
         let ruling = self.words.rule_execute(outer, prepared, now);
         let mut ruling = Arc::into_inner(ruling).expect("just made");
-        // A text that holds or refuses by itself is no better for what it executes.
+        // If the outer statement is held or refused, that verdict applies whatever it executes.
         if !matches!(outer.decision.verdict, Verdict::Allow) {
             ruling.decision = Arc::clone(&outer.decision);
         }
