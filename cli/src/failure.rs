@@ -56,9 +56,11 @@ impl From<tonic::Status> for Failure {
         let message = status.message();
         match status.code() {
             tonic::Code::InvalidArgument => Self::usage(message),
-            tonic::Code::Unauthenticated => Self::no(format!(
-                "the control plane does not accept this token: {message}; get a new one and run `writ login`"
-            )),
+            tonic::Code::Unauthenticated => {
+                let has_advice = message.contains("get a new one");
+                let advice = if has_advice { "" } else { "; get a new one with `writ login`" };
+                Self::no(format!("the control plane does not accept this token: {message}{advice}"))
+            }
             tonic::Code::Unavailable => Self::no(format!(
                 "the control plane cannot be reached: {}; check WRIT_CONTROL_PLANE and that the control plane is running",
                 chain(&status)
