@@ -25,6 +25,9 @@ const DORMANT_DAYS: u32 = 90;
 const LEAVER_HOURS: u32 = 24;
 const REVIEW_DAYS: u32 = 92;
 
+const FORMAT_1_REFUSAL: &str = "This is a format 1 pack, and this command cannot verify its reports. \
+    Run verify-evidence.py to verify the whole pack, or pass --records-only to verify the rest.";
+
 /// Runs a subcommand.
 pub(crate) async fn run(
     settings: &ClientSettings,
@@ -32,7 +35,9 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         args::Evidence::Export(export) => self::export(settings, &export).await,
-        args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
+        args::Evidence::Verify { dir, records_only, trusted } => {
+            verify(settings, &dir, records_only, &trusted)
+        }
         args::Evidence::Anchor { lake } => {
             let anchor =
                 lake::LakeReader::connect(settings, &lake, "anchor").await?.anchor().await?;
@@ -179,10 +184,15 @@ fn checked(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
 fn verify(
     settings: &ClientSettings,
     dir: &Path,
+    records_only: bool,
     trusted: &args::Trusted,
 ) -> Result<CommandOutcome> {
     let verdict = checked(dir, trusted)?;
-    let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
+    let mut findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
+    // A forger chooses the format, so unverified documents must fail by default.
+    if !records_only && !verdict.unverified_files.is_empty() {
+        findings.push(FORMAT_1_REFUSAL.to_owned());
+    }
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
         Some(evidence) if is_intact => {
@@ -205,7 +215,7 @@ fn verify(
 fn verified_text(evidence: &Evidence, unverified_files: &[String], has_key: bool) -> String {
     let last = &evidence.seals.last;
     let mut lines = vec![format!(
-        "Verified {} records against checkpoint {} of {} (key {}). The populations and test results match the records.",
+        "Verified {} records against checkpoint {} of {} (key {}). The populations and the exceptions found match the records.",
         last.content.tree_size, last.content.number, last.content.lake, last.key
     )];
     lines.push(if unverified_files.is_empty() {
