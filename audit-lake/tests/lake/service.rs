@@ -242,7 +242,7 @@ async fn a_source_ships_is_acknowledged_and_resumes() {
     let (acks, error) = ship(&mut client, vec![batch("edge-1", &edge.statements(1))]).await;
     let error = error.expect("a hole");
     assert_eq!((acks.len(), error.code()), (0, Code::FailedPrecondition));
-    assert!(error.message().contains("ship from 7 on"), "{error}");
+    assert!(error.message().contains("resume shipping from 7"), "{error}");
     drop(client);
     let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
     service.running.shutdown().await.expect("stopped");
@@ -456,7 +456,7 @@ async fn only_who_has_something_to_read_gets_in() {
         ("billing", service.authority.token("service:billing", 60), "is in none of the groups"),
         ("copilot", service.authority.token("agent:copilot", 60), "is in none of the groups"),
         ("erin", service.authority.token("user:erin", -60), "expired"),
-        ("root", service.authority.token("user:erin", 60), "this token is user:erin's"),
+        ("root", service.authority.token("user:erin", 60), "this token belongs to user:erin;"),
         (
             "erin",
             service.authority.token_for("user:erin", 60, Audience::ControlPlane),

@@ -54,6 +54,7 @@ fn mentions(text: &str, is_page: bool) -> Vec<String> {
         found.extend(named.map(str::to_owned));
     }
     if is_page {
+        let text = text.replace("\\\n", " ");
         let example = |line: &&str| line.starts_with("    ") || !line.starts_with(' ');
         let started =
             text.lines().filter(example).filter_map(|line| line.trim().strip_prefix("writ "));

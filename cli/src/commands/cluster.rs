@@ -105,11 +105,9 @@ fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     match newer {
         _ if newer == 0 || status.members.len() == 1 => "",
         _ if newer == status.members.len() => {
-            "all nodes support a higher level than the log uses; `writ cluster finalize` enables the new features irreversibly"
+            "all nodes are upgraded; `writ cluster finalize` enables the new features irreversibly"
         }
-        _ => {
-            "some nodes support a higher level than the log uses; upgrade the other nodes, or downgrade these"
-        }
+        _ => "only some nodes run the newer version; upgrade the rest, or downgrade the newer ones",
     }
 }
 

@@ -41,7 +41,7 @@ fn leave_free(bytes: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn spills_give_way_to_records() {
     if std::env::var_os(OWN_DISK_VARIABLE).is_none() {
-        return on_its_own_disk("disk::spills_give_way_to_records");
+        return on_its_own_disk("sql::disk::spills_give_way_to_records");
     }
     let service = filled().await;
     let (first, second) = (erin(&service).await, erin(&service).await);

@@ -21,7 +21,7 @@ pub async fn with_process() -> Service {
 /// Returns a `SqlHost` that runs this test binary again as the SQL process.
 pub fn own_process() -> SqlHost {
     let program = std::env::current_exe().expect("this program");
-    let test = "sql_port::the_process_for_sql".to_owned();
+    let test = "sql::sql_port::the_process_for_sql".to_owned();
     let arguments = vec!["--exact".to_owned(), "--nocapture".to_owned(), test];
     SqlHost::Process(SqlProgram { program, arguments })
 }

@@ -106,7 +106,7 @@ pub(crate) fn confirm(
         list: "writ environments list",
     })?;
     if waiting.by == *actor {
-        let needs = format!("{GROUP_ADMINS}, as someone other than {actor}");
+        let needs = format!("{GROUP_ADMINS}, and someone other than {actor} must do it");
         return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
     }
     // Otherwise the change would rest on only one current administrator.

@@ -175,7 +175,7 @@ pub(crate) fn confirm(
         return Ok(Vec::new());
     }
     if by == actor {
-        let needs = format!("{GROUP_ADMINS}, as someone other than {by}");
+        let needs = format!("{GROUP_ADMINS}, and someone other than {by} must do it");
         return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
     }
     Ok(vec![Event::InvitationConfirmed { hash: *hash }])

@@ -59,7 +59,7 @@ pub(crate) fn review(
         if signs.involves(id) || is_own {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),
-                needs: format!("{GROUP_ADMINS}, as someone other than {id} or whom it acts for"),
+                needs: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),
             });
         }
         if !seen.insert(id) {

@@ -14,7 +14,7 @@ pub(super) const SCHEMES: [IdentityScheme; 8] = [
     IdentityScheme::grouped("Ukrainian tax number", 10, ukrainian),
 ];
 
-/// Returns true if `text` is a valid number with its separators in the standard positions.
+/// Returns true if `text` is a valid Brazilian CPF, written as `000.000.000-00`.
 pub(super) fn in_text(text: &str) -> bool {
     let sign_at = |place: usize| text.as_bytes().get(place).copied();
     text.len() == 14

@@ -32,7 +32,7 @@ const NOTE_BYTES: usize = 96;
 /// The maximum number of scopes per state: principals × roles × search paths.
 const SCOPES_MAX: usize = 4_096;
 
-/// One database under one epoch and one catalog.
+/// The policies, catalog and classifications of one database, at one configuration version.
 pub struct DatabaseState {
     /// The epoch's configuration.
     pub config: Arc<EdgeConfig>,
