@@ -251,7 +251,7 @@ impl<'a> CallArgs<'a> {
 
     fn too_long(&self) -> DataFusionError {
         let text = format!(
-            "{} produces strings or arrays that exceed the memory limit for a batch of rows; use shorter values, or fewer of them in one statement",
+            "{} produces strings or arrays that exceed the memory limit per batch of rows; use shorter values, or fewer of them in one statement",
             self.name()
         );
         fault(OUT_OF_MEMORY, text)

@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn each_function_is_held_against_postgresql() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/lake/answers");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/lake/answers");
         let files = std::fs::read_dir(directory).expect("the cases");
         let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
         let cases =

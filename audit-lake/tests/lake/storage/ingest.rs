@@ -31,7 +31,7 @@ async fn a_restart_goes_on_where_it_was_and_shipping_again_changes_nothing() {
     assert_eq!(lake.status().duplicates, 13);
     // What was there before the start is in files, and nobody waits until one is read: the source asks where the lake is.
     let refused = append(&lake, "edge-1", first[..3].to_vec()).await.expect_err("long ago");
-    assert!(refused.to_string().ends_with("ship from 9 on"), "{refused}");
+    assert!(refused.to_string().ends_with("resume shipping from 9"), "{refused}");
     lake.close().await.expect("closed");
     let report = verify::verify(&files.lake(), &[files.public()]).expect("verified");
     assert!(report.is_intact(), "{report}");

@@ -306,7 +306,10 @@ fn an_hour_is_shared_by_all_statements() {
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     rig.server(&[error("57014"), ready(b'I')].concat());
     let seen = rig.to_client();
-    assert!(field(&seen, b'M').expect("message").contains("in an hour"), "{seen:?}");
+    assert!(
+        field(&seen, b'M').expect("message").contains("budget of rows for an hour is used up"),
+        "{seen:?}"
+    );
 }
 
 #[test]
