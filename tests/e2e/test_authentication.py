@@ -194,7 +194,7 @@ def test_a_client_logs_in_by_its_certificate(dev):
             (theirs.issue("foreign", uri), "is not from a CA that this environment trusts"),
             (ours.issue("server", uri, usage="serverAuth"), "is not valid for client authentication"),
             (ours.issue("nobody", "https://example.org"), "names no principal"),
-            (ours.issue("other", "writ://principal/user:dana"), "is user:dana's, not"),
+            (ours.issue("other", "writ://principal/user:dana"), "belongs to user:dana, not to"),
         ]
         for certificate, reason in refusals:
             got = answer(dev, "certified", None, **certificate)

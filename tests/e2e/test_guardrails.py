@@ -226,7 +226,7 @@ def test_a_days_budget_of_one_table_runs_out(dev):
             (cursor if n % 2 else second).execute("SELECT id FROM customers LIMIT 50")
             got += 50
         except psycopg2.Error as error:
-            assert error.pgcode == "54000" and "in a day" in str(error), error
+            assert error.pgcode == "54000" and "for a day is used up" in str(error), error
             break
     assert got == 150, got
     # Other tables are another matter.

@@ -18,13 +18,14 @@ const READ: [&str; 10] = [
     "edge-proxy",
     "audit-lake",
     "proto",
+    "node",
     "deploy",
 ];
 
-/// Collects the Rust and Markdown files under `path`, except tests.
+/// Collects the Rust and Markdown files under `path`, except tests and the generated CLI reference.
 fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    if ["tests", "tests.rs", "mentions.rs"].contains(&name.as_str()) {
+    if ["tests", "tests.rs", "mentions.rs", "cli.md"].contains(&name.as_str()) {
         return;
     }
     match fs::read_dir(&path) {
