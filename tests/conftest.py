@@ -117,6 +117,17 @@ def pytest_runtest_setup(item):
         os.nice(max(0, BACKGROUND_NICENESS - os.nice(0)))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item, nextitem):
+    """Stops the shared instance after its last test. Its lake would otherwise take CPU time from the background tests."""
+    try:
+        return (yield)
+    finally:
+        if "shared_dev" in item.fixturenames and not (nextitem and "shared_dev" in nextitem.fixturenames):
+            for shared in item.config.stash[INSTANCES]["shared"]:
+                shared.stop(check=False)
+
+
 # ---- failures ------------------------------------------------------------------------------------------------------
 
 def pytest_timeout_set_timer(item, settings):
