@@ -37,6 +37,10 @@ const LONG_SUITES: &[&str] = &[
     "cargo deny check",
 ];
 
+/// The end-to-end tests run in these groups, one after another. CPU-bound tests would starve beside
+/// the others. The lake runs SQL at low priority, so its tests would also starve beside the edge's.
+const PHASES: [&str; 3] = ["not background", "background and not lake", "background and lake"];
+
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -96,7 +100,12 @@ fn run_lanes(lanes: &BTreeSet<Lane>, markers: &str) -> Outcome {
         // The end-to-end tests mostly wait, and an instruction count does not depend on load.
         let count = || run("nice -n 19 loadtest/instructions");
         let instructions = lanes.contains(&Lane::Edge).then(|| scope.spawn(count));
-        run(&format!("tests/run -m '({}) and {markers}'", names.join(" or ")))?;
+        for (index, phase) in PHASES.iter().enumerate() {
+            let selected = format!("({}) and {markers} and {phase}", names.join(" or "));
+            // Status 5 means that no test was selected. Every lane has tests in the first phase.
+            let allow_none = if index > 0 { " || test $? = 5" } else { "" };
+            run(&format!("tests/run -m '{selected}'{allow_none}"))?;
+        }
         instructions.map_or(Ok(()), |thread| thread.join().expect("the thread does not panic"))
     })?;
     if lanes.contains(&Lane::Control) {
