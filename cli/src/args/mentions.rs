@@ -8,7 +8,7 @@ use clap::{ArgAction, Command, CommandFactory};
 use super::Cli;
 
 /// The files and directories to scan, relative to the repository root.
-const READ: [&str; 10] = [
+const READ: [&str; 11] = [
     "README.md",
     "SECURITY.md",
     "docs",
