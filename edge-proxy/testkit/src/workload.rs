@@ -77,6 +77,7 @@ pub struct Hot<J = Encoding> {
     number: u32,
 }
 
+#[inline]
 fn frame(tag: u8, body: &[u8], out: &mut Vec<u8>) {
     out.push(tag);
     let length = u32::try_from(body.len() + 4).expect("a length");
@@ -203,6 +204,7 @@ impl<J: Journal> Hot<J> {
     }
 }
 
+#[inline]
 fn answer(mode: Mode) -> &'static [u8] {
     static SIMPLE: std::sync::LazyLock<Vec<u8>> =
         std::sync::LazyLock::new(|| [DESCRIBED, ROW].concat());
