@@ -119,7 +119,7 @@ class WritDev:
         self.read_env()
 
     def recover(self):
-        """Restarts the processes that a failed test may have killed, and resumes a drained edge."""
+        """Restarts the processes that a failed test may have killed, resumes a drained edge, and removes its policy."""
         def is_ready():
             for plane in ("control-plane", "lake", "edge"):
                 self.writ("dev", "start", plane, "--data-dir", self.dir, check=False)
@@ -130,6 +130,7 @@ class WritDev:
         if self.collector and self.collector.process.poll() is not None:
             self.collector.start()
         until("the instance to recover", is_ready, RECOVERY_SECONDS_MAX)
+        self.apply_policy("")
 
     def spare_port(self, number):
         """Returns one of ten reserved ports (0 to 9) that `writ dev` does not use."""
