@@ -31,15 +31,19 @@ const LONG_SUITES: &[&str] = &[
     "WRIT_FUZZ_STATEMENTS=100000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
      WRIT_TEST_PG_BIN=$(tests/testkit/postgres-build 18) \
      cargo test -p writ-edge-core --test it -- --nocapture oracle::",
+    "if command -v cargo-nextest >/dev/null; then cargo nextest run --workspace --profile long; fi",
     "tests/run -m long",
     "fuzz/run 300",
     "command -v cargo-deny >/dev/null || cargo install --locked cargo-deny",
     "cargo deny check",
 ];
 
-/// The end-to-end tests run in these groups, one after another. CPU-bound tests would starve beside
-/// the others. The lake runs SQL at low priority, so its tests would also starve beside the edge's.
-const PHASES: [&str; 3] = ["not background", "background and not lake", "background and lake"];
+/// The end-to-end tests run in these phases, one after another: a marker expression, and pytest's
+/// options. Tests with deadlines run one at a time, because a second instance of Writ makes them
+/// miss their deadlines on two cores. The lake runs SQL at low priority, so its CPU-bound tests
+/// would starve beside the edge's.
+const PHASES: [(&str, &str); 3] =
+    [("not background", "-n0"), ("background and not lake", ""), ("background and lake", "")];
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -90,26 +94,29 @@ fn ci(lanes: &BTreeSet<Lane>) -> Outcome {
     lanes::record_green()
 }
 
-/// Runs the checks of `lanes`. `markers` is a pytest expression that narrows their tests.
+/// Runs the checks of `lanes`, and reports every step that fails. `markers` is a pytest expression
+/// that narrows their tests.
 fn run_lanes(lanes: &BTreeSet<Lane>, markers: &str) -> Outcome {
     if lanes.is_empty() {
         return Ok(());
     }
     let names: Vec<&str> = lanes.iter().map(|lane| lane.name()).collect();
+    let mut outcomes = Vec::new();
     std::thread::scope(|scope| {
         // The end-to-end tests mostly wait, and an instruction count does not depend on load.
         let count = || run("nice -n 19 loadtest/instructions");
         let instructions = lanes.contains(&Lane::Edge).then(|| scope.spawn(count));
-        for (index, phase) in PHASES.iter().enumerate() {
+        for (index, (phase, options)) in PHASES.iter().enumerate() {
             let selected = format!("({}) and {markers} and {phase}", names.join(" or "));
             // Status 5 means that no test was selected. Every lane has tests in the first phase.
             let allow_none = if index > 0 { " || test $? = 5" } else { "" };
-            run(&format!("tests/run -m '{selected}'{allow_none}"))?;
+            outcomes.push(run(&format!("tests/run -m '{selected}' {options}{allow_none}")));
         }
-        instructions.map_or(Ok(()), |thread| thread.join().expect("the thread does not panic"))
-    })?;
+        outcomes.extend(instructions.map(|thread| thread.join().expect("it does not panic")));
+    });
     if lanes.contains(&Lane::Control) {
-        run("loadtest/faults 7")?;
+        outcomes.push(run("loadtest/faults 7"));
     }
-    Ok(())
+    let failures: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\nxtask: ")) }
 }
