@@ -6,6 +6,7 @@ mod client;
 mod commands;
 mod dev;
 mod failure;
+mod federated_login;
 mod logging;
 mod login_key;
 mod output;
@@ -96,12 +97,15 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::auth::login(&settings, &login).await,
         Command::Whoami => commands::auth::whoami(&settings).await,
-        Command::Connect(connect) => commands::auth::connect(&settings, &connect).await,
+        Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
         Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => commands::edges::join_token(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
         Command::Policy { command } => commands::policy::run(&settings, command).await,
         Command::Identities { command } => commands::identities::run(&settings, command).await,
+        Command::IdentityProviders { command } => {
+            commands::identity_providers::run(&settings, command).await
+        }
         Command::Environments { command } => commands::environments::run(&settings, command).await,
         Command::Databases { command } => commands::databases::run(&settings, command).await,
         Command::Edges { command } => commands::edges::run(&settings, command).await,

@@ -119,6 +119,19 @@ pub(crate) async fn connect(target: &PgTarget, role: PeerRole) -> Result<tokio_p
     Ok(client)
 }
 
+/// Runs the TLS handshake with a plane that has accepted an `SSLRequest`.
+pub(crate) async fn start_tls(
+    stream: tokio::net::TcpStream,
+    host: &str,
+    ca: &Path,
+    role: PeerRole,
+) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
+    let failed = |error: &dyn std::error::Error| Failure::no(format!("{host}: {}", chain(error)));
+    let name = ServerName::try_from(host.to_owned()).map_err(|error| failed(&error))?;
+    let connector = TlsConnector::from(RustlsConnector::new(ca, role)?.0);
+    connector.connect(name, stream).await.map_err(|error| failed(&error))
+}
+
 /// Connects without TLS, for a database on this machine.
 pub(crate) async fn plain(target: &PgTarget) -> Result<tokio_postgres::Client> {
     let connected = config(target).connect(tokio_postgres::NoTls).await;

@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base64::Engine;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use writ_node::token::Audience;
 
 use crate::args::GlobalOptions;
 use crate::failure::{Failure, Result, file};
+use crate::federated_login::{self, WorkloadToken};
 use crate::login_key;
 use crate::login_key::LoginKey;
 use crate::output::{OutputFormat, now_micros};
@@ -27,16 +29,22 @@ pub(crate) struct SavedLogin {
     pub(crate) ca: Option<PathBuf>,
     /// The token; the file is readable by its owner alone.
     pub(crate) token: Option<String>,
-    /// The principal that `key` logs in.
+    /// The principal that `key` or `refresh_token` logs in.
     pub(crate) principal: Option<String>,
     pub(crate) key: Option<String>,
+    /// Renews the token of a single sign-on login.
+    pub(crate) refresh_token: Option<String>,
 }
 
 impl SavedLogin {
+    /// Reads the saved login. It is empty if there is none.
+    pub(crate) fn load() -> Result<Self> {
+        stored_path().map_or_else(|| Ok(Self::default()), |path| load(&path))
+    }
+
     /// Saves the login atomically, because another `writ` process may be reading it.
     pub(crate) fn keep(&self) -> Result<()> {
-        let path =
-            stored_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
+        let path = private_path("login.toml")?;
         let text = toml::to_string(self).map_err(|error| Failure::no(error.to_string()))?;
         let fresh = path.with_extension(std::process::id().to_string());
         write_private(&fresh, &text)?;
@@ -54,6 +62,9 @@ pub(crate) struct ClientSettings {
     /// The file that the token came from. Long-running commands reread it to pick up a rotated
     /// token.
     token_file: Option<PathBuf>,
+    workload: Option<WorkloadToken>,
+    /// The token from the last workload login of this process.
+    workload_session: Arc<tokio::sync::Mutex<Option<String>>>,
     stored: SavedLogin,
     /// Table or JSON.
     pub(crate) format: OutputFormat,
@@ -67,6 +78,13 @@ pub(crate) fn stored_path() -> Option<PathBuf> {
         .filter(|base| base.is_absolute())
         .or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config")))?;
     Some(base.join("writ/login.toml"))
+}
+
+/// Returns the path of a file beside the saved login.
+pub(crate) fn private_path(name: &str) -> Result<PathBuf> {
+    let login =
+        stored_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
+    Ok(login.with_file_name(name))
 }
 
 /// Writes `text` to a file that only its owner can read.
@@ -85,10 +103,20 @@ pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
     write().map_err(|error| file(path, error))
 }
 
+/// Reads the password in `path`, or creates the file with a random password.
+pub(crate) fn secret_file(path: &Path) -> Result<String> {
+    if let Ok(text) = std::fs::read_to_string(path) {
+        return Ok(text.trim().to_owned());
+    }
+    let secret = hex::encode(rand::random::<[u8; 16]>());
+    write_private(path, &secret)?;
+    Ok(secret)
+}
+
 impl ClientSettings {
     /// Resolves the settings from flags, variables (which clap reads) and the saved login.
     pub(crate) fn resolve(connection: &GlobalOptions) -> Result<Self> {
-        let stored = stored_path().map_or_else(|| Ok(SavedLogin::default()), |path| load(&path))?;
+        let stored = SavedLogin::load()?;
         let given = given_token(connection);
         let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
@@ -96,6 +124,8 @@ impl ClientSettings {
             ca: connection.ca.clone().or(stored.ca.clone()),
             token: token_file.as_deref().map(private_text).transpose()?.or(given),
             token_file,
+            workload: WorkloadToken::from_environment(),
+            workload_session: Arc::default(),
             stored,
             format: if connection.json { OutputFormat::Json } else { OutputFormat::Table },
         })
@@ -108,6 +138,8 @@ impl ClientSettings {
             ca: Some(ca),
             token: Some(token),
             token_file: None,
+            workload: None,
+            workload_session: Arc::default(),
             stored: SavedLogin::default(),
             format: OutputFormat::Table,
         }
@@ -138,7 +170,13 @@ impl ClientSettings {
     /// Returns true if a control plane and credentials for it are configured.
     pub(crate) fn has_login(&self) -> bool {
         let has_token = self.token.is_some() || self.stored.token.is_some();
-        self.control_plane.is_some() && (has_token || self.login().is_some())
+        self.control_plane.is_some() && (has_token || self.login().is_some() || self.is_federated())
+    }
+
+    /// Returns true if tokens come from single sign-on or workload identity, and so last only
+    /// minutes.
+    pub(crate) fn is_federated(&self) -> bool {
+        self.token.is_none() && (self.workload.is_some() || self.stored.refresh_token.is_some())
     }
 
     /// Returns the principal and the login key of the saved login.
@@ -146,13 +184,24 @@ impl ClientSettings {
         self.stored.principal.as_deref().zip(self.stored.key.as_deref())
     }
 
-    /// Returns the given token, or else the saved one. If the saved token is about to expire and
-    /// this machine has a login key, logs in again first.
+    /// Returns the given token, or else the workload's, or else the saved one. A token that is about
+    /// to expire is renewed first, if that is possible.
     pub(crate) async fn session(&self) -> Result<String> {
         if let Some(token) = &self.token {
             // A pipe can be read only once.
             let file = self.token_file.as_deref().filter(|path| path.is_file());
             return file.map_or_else(|| Ok(token.clone()), private_text);
+        }
+        if let Some(workload) = &self.workload {
+            let mut session = self.workload_session.lock().await;
+            session.take_if(|token| !claims(token).is_some_and(|claims| claims.is_fresh()));
+            return match &*session {
+                Some(token) => Ok(token.clone()),
+                None => Ok(session.insert(workload.log_in(self).await?).clone()),
+            };
+        }
+        if self.stored.refresh_token.is_some() {
+            return federated_login::current_token(self, &self.stored).await;
         }
         let kept = self.stored.token.as_ref();
         let Some((principal, key)) = self.login() else {
@@ -218,6 +267,21 @@ pub(crate) struct UnverifiedClaims {
     pub(crate) aud: Audience,
     /// The expiry time, in seconds since the Unix epoch.
     exp: i64,
+    /// The issue time, in seconds since the Unix epoch.
+    #[serde(default)]
+    iat: i64,
+}
+
+impl UnverifiedClaims {
+    /// Returns true if the token is in the first half of its lifetime.
+    pub(crate) fn is_fresh(&self) -> bool {
+        now_micros() / 1_000_000 < self.iat.midpoint(self.exp)
+    }
+
+    /// Returns true if the token stays valid for at least another second.
+    pub(crate) fn is_valid(&self) -> bool {
+        now_micros() / 1_000_000 + 1 < self.exp
+    }
 }
 
 /// Decodes a token's claims without verifying them. Only servers make decisions based on claims.
@@ -235,7 +299,8 @@ mod tests {
     fn claims_are_read_from_the_middle_part() {
         let body = r#"{"sub":"user:dana","aud":"lake","exp":7}"#;
         let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);
-        let claimed = UnverifiedClaims { sub: "user:dana".to_owned(), aud: Audience::Lake, exp: 7 };
+        let claimed =
+            UnverifiedClaims { sub: "user:dana".to_owned(), aud: Audience::Lake, exp: 7, iat: 0 };
         assert_eq!(claims(&format!("h.{body}.s")), Some(claimed));
         assert_eq!(claims("hunter2"), None);
         assert_eq!(claims("a.%%%.c"), None);
@@ -262,5 +327,12 @@ mod tests {
         let mode = std::fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(load(&path).expect("read").token.as_deref(), Some("x"));
+    }
+
+    #[test]
+    fn a_secret_is_made_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("s");
+        assert_eq!(secret_file(&path).expect("made"), secret_file(&path).expect("read"));
     }
 }

@@ -16,14 +16,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
-use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, EventSeq, Principal, PrincipalId, Timestamp};
-use writ_node::token::Audience;
+use writ_model::{DurationMs, EventSeq, Timestamp};
 use writ_node::{Clock, private_directory};
 
 use crate::approval_expiry::expire;
+pub use crate::bootstrap::FirstLogin;
+use crate::bootstrap::bootstrap;
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
+use crate::federation::LoginService;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
 use crate::grpc::admin_service::AdminHandler;
@@ -31,7 +32,6 @@ use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::LeaderForwarder;
 pub use crate::grpc::tokens::TOKEN_VALID_MAX;
-use crate::grpc::tokens::sign;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{listener, message_size};
 use crate::leader::{LeaderHandle, PolicyPort};
@@ -39,8 +39,8 @@ use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
 use crate::pki::ca::{CertificateSubject, ServerCertificateResolver};
+use crate::pki::keys::ControlPlaneKeys;
 pub use crate::pki::keys::KeysError;
-use crate::pki::keys::{ControlPlaneKeys, write_private};
 use crate::push::ConfigPublisher;
 use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler};
 pub use crate::start_error::StartError;
@@ -48,6 +48,8 @@ use crate::{backup, raft};
 
 /// Default lifetime of a token.
 pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+/// Default lifetime of a token from single sign-on or workload identity.
+pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
 /// Interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time that open streams are given to finish during shutdown.
@@ -58,7 +60,6 @@ const OWN_CERTIFICATE_EVERY: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 /// Interval at which the clock is polled for a due renewal. One long timer would not do: after the
 /// machine resumes from suspend, it would still be pending although the certificate has expired.
 const OWN_CERTIFICATE_LOOK: Duration = Duration::from_secs(10);
-const ADMIN: &str = "user:admin";
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
@@ -78,6 +79,10 @@ pub struct ControlPlaneConfig {
     pub lake_ingest: Option<String>,
     /// Default lifetime of a token, in milliseconds.
     pub token_valid: DurationMs,
+    /// Lifetime of a token from single sign-on or workload identity, in milliseconds.
+    pub federated_token_valid: DurationMs,
+    /// The identity provider and the first administrator of a new cluster.
+    pub first_login: Option<FirstLogin>,
 }
 
 impl ControlPlaneConfig {
@@ -98,6 +103,8 @@ impl ControlPlaneConfig {
             host_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
             lake_ingest: None,
             token_valid: TOKEN_VALID,
+            federated_token_valid: FEDERATED_TOKEN_VALID,
+            first_login: None,
         }
     }
 }
@@ -179,7 +186,7 @@ pub struct RunningControlPlane {
     pub address: SocketAddr,
     /// The file with the CA certificate, in PEM format.
     pub ca_file: PathBuf,
-    /// The file with a token for `user:admin`, written at the first start.
+    /// The file with a token for the first administrator, written at the first start.
     pub admin_token_file: PathBuf,
     raft: Raft,
     closed: watch::Receiver<()>,
@@ -225,55 +232,6 @@ impl RunningControlPlane {
         let closed = async { while closed.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, closed).await;
     }
-}
-
-/// Creates the initial state if there is none, and writes `ca.pem` and the first administrator's
-/// token. Returns the paths of both files.
-async fn bootstrap(
-    config: &ControlPlaneConfig,
-    keys: &ControlPlaneKeys,
-    ids: &IdGenerator,
-    leader: &LeaderHandle,
-) -> Result<(PathBuf, PathBuf), StartError> {
-    let admin: PrincipalId = ADMIN.parse()?;
-    let first = leader.state().last.0 == 0 && leader.standing().borrow().is_alone();
-    if first {
-        let group = GROUP_ADMINS.parse()?;
-        let principal = Principal {
-            id: admin.clone(),
-            display_name: "Administrator".to_owned(),
-            groups: [group].into(),
-            on_behalf_of: None,
-            disabled: false,
-            token_generation: 0,
-        };
-        let command = Command::Bootstrap {
-            cluster: ids.fresh("writ", leader.now()),
-            admin: principal,
-            token_key: keys.token.token_key(),
-        };
-        leader.submit(ActorName::System, command).await?;
-    }
-    // A node that has just joined has no log yet.
-    let state = leader.state();
-    if state.last.0 > 0 && !state.token_keys.contains(&keys.token.token_key()) {
-        return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
-    }
-    let admin_token_file = config.data_dir.join("admin.token");
-    // C6: the first administrator's credential. Later administrators are invited, which the log
-    // records.
-    if first && let Ok(admin) = leader.state().actor(&admin) {
-        let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_VALID_MAX)));
-        let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
-        write_private(&admin_token_file, token.as_bytes())?;
-    }
-    let ca_file = config.data_dir.join("ca.pem");
-    // Rewritten only if it differs: a client could read it while it is truncated.
-    if !std::fs::read_to_string(&ca_file).is_ok_and(|there| there == keys.ca.pem()) {
-        std::fs::write(&ca_file, keys.ca.pem())
-            .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
-    }
-    Ok((ca_file, admin_token_file))
 }
 
 /// Starts the control plane and returns once it serves requests.
@@ -381,6 +339,12 @@ impl AppComponents {
             store: Arc::clone(&self.store),
             ids: self.ids.clone(),
             token_valid: self.config.token_valid,
+            logins: LoginService::new(
+                Arc::clone(&self.leader),
+                Arc::clone(&self.keys),
+                self.ids.clone(),
+                self.config.federated_token_valid.min(TOKEN_VALID_MAX),
+            ),
             visible: DatabaseVisibility::default(),
             recording: self.recording.subscribe(),
             readers: Arc::default(),

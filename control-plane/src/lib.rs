@@ -4,7 +4,9 @@
 pub mod app;
 mod approval_expiry;
 pub mod backup;
+mod bootstrap;
 mod event_shipper;
+mod federation;
 mod fleet;
 mod grpc;
 pub mod leader;

@@ -200,6 +200,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     };
     let control = PendingControlSocket::new(&config.data_dir)
         .map_err(|e| control_error(&config.data_dir, e))?;
+    let port = listener.local_addr().map_err(|e| listen_error(config.listen, e))?.port();
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let mask_key =
@@ -248,7 +249,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let followed = follow(
         node,
         identity,
-        follow_ports(&ports, &databases, &sessions, &metrics, &spool, &drain, &status_seen),
+        follow_ports((&ports, port), &databases, &sessions, &metrics, &spool, &drain, &status_seen),
     )?;
     let config_seen = followed.config.clone();
     databases.heard(*followed.last_heard.borrow());
@@ -459,7 +460,7 @@ fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
 }
 
 fn follow_ports(
-    ports: &EdgePorts,
+    (ports, port): (&EdgePorts, u16),
     databases: &Arc<DatabaseRegistry>,
     sessions: &Arc<SessionRegistry>,
     metrics: &Arc<EdgeMetrics>,
@@ -491,6 +492,7 @@ fn follow_ports(
                 behind_pooler: behind_pooler(&served, &unreached),
                 unreached,
                 grounds: sessions.grounds(),
+                port: port.into(),
             }
         }),
     }

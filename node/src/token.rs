@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_model::config::{ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor};
-use writ_model::{Actor, EnvironmentName, PrincipalId, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, EnvironmentName, PrincipalId, Timestamp};
 
 /// The longest token accepted, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
@@ -86,7 +86,7 @@ pub struct TokenClaims {
     pub iat: i64,
     /// The expiry time, in seconds since the Unix epoch.
     pub exp: i64,
-    /// The token's own id.
+    /// The token's id. All tokens of one federated login share an id, so they are revoked together.
     pub jti: String,
     /// The principal that requested the token, if it is not the subject. Revoking that principal's
     /// tokens also revokes this one.
@@ -95,6 +95,9 @@ pub struct TokenClaims {
     /// The number of times that these principals' tokens had been revoked when this token was
     /// issued.
     pub generation: u64,
+    /// Present if the token comes from a federated login: single sign-on or workload identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authentication: Option<AuthenticationFacts>,
 }
 
 impl TokenClaims {
@@ -117,6 +120,7 @@ impl TokenClaims {
             jti: token_id,
             by: by.map(|by| by.principal.id.clone()),
             generation: generation(actor, by),
+            authentication: None,
         }
     }
 
@@ -224,6 +228,12 @@ impl VerifiedToken {
     #[must_use]
     pub fn issued_by(&self) -> Option<&PrincipalId> {
         self.claims.by.as_ref()
+    }
+
+    /// Returns the facts of the login, if the token comes from a federated login.
+    #[must_use]
+    pub fn authentication(&self) -> Option<&AuthenticationFacts> {
+        self.claims.authentication.as_ref()
     }
 
     /// Returns the token's principal.

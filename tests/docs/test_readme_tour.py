@@ -14,6 +14,7 @@ import textwrap
 
 import pytest
 
+from testkit import browser, tools
 from testkit.dev import until
 from testkit.paths import README, REGIONS_SCRIPT
 from testkit.ports import reserve_ports
@@ -89,7 +90,8 @@ class Terminal:
         self.regions.write_text(f'#!/bin/sh\nexec {shlex.quote(str(REGIONS_SCRIPT))} --port-base {reserve_ports()} "$@"\n')
         self.regions.chmod(0o755)
         self.env = {**dev.env, "PATH": f"{os.path.dirname(dev.binary)}:{dev.env['PATH']}", "WRIT_BINARY": dev.binary,
-                    "WRIT_REGIONS_DIR": str(self.cwd / ".writ-regions")}
+                    "WRIT_REGIONS_DIR": str(self.cwd / ".writ-regions"), "XDG_CONFIG_HOME": str(self.cwd / "config"),
+                    "BROWSER": browser.__file__}
 
     def start(self, line):
         self.count += 1
@@ -119,7 +121,8 @@ class Terminal:
 
 @pytest.fixture
 def terminal(new_dev):
-    terminal = Terminal(new_dev().start())
+    tools.nodejs()
+    terminal = Terminal(new_dev().start("--oidc"))
     yield terminal
     subprocess.run([terminal.regions, "stop"], env=terminal.env, capture_output=True, timeout=COMMAND_SECONDS_MAX)
 

@@ -50,6 +50,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("core/evidence/", &[Lane::Evidence]),
     ("deploy/verify-evidence.py", &[Lane::Evidence]),
     ("tests/evidence/", &[Lane::Evidence]),
+    ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
     // Tests run the commands on these pages.
     ("README.md", &[Lane::Edge]),

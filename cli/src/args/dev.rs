@@ -17,7 +17,7 @@ pub(crate) struct DevArgs {
 pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
-    /// First of six consecutive ports to use [default: same as the last run, or 7400]
+    /// First of six consecutive ports, or seven with --oidc [default: same as the last run, or 7400]
     #[arg(long, value_name = "N")]
     pub(crate) port_base: Option<u16>,
     /// Use this PostgreSQL database instead of the sample database
@@ -26,6 +26,9 @@ pub(crate) struct DevStartArgs {
     /// Run the control plane, the edge and the lake as separate processes
     #[arg(long)]
     pub(crate) separate: bool,
+    /// Also run a local identity provider with sample users (needs Node.js and npm)
+    #[arg(long)]
+    pub(crate) oidc: bool,
     /// Run in the background, and return when everything is ready
     #[arg(long)]
     pub(crate) detach: bool,

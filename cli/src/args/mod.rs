@@ -12,6 +12,7 @@ mod edges;
 mod environments;
 mod evidence;
 mod identities;
+mod identity_providers;
 mod lake;
 #[cfg(test)]
 mod mentions;
@@ -32,6 +33,9 @@ pub(crate) use edges::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
 pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
 pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
+pub(crate) use identity_providers::{
+    AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup,
+};
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use policy::PolicyCommand;
 pub(crate) use tokens::TokenCommand;
@@ -82,15 +86,17 @@ pub(crate) enum Command {
     LakeSql(LakeSqlArgs),
     /// Run all of Writ locally with a sample database
     Dev(DevArgs),
-    /// Log in with an invitation or a token
+    /// Log in with single sign-on, an invitation or a token
     ///
-    /// An invitation registers a key on this machine, which then renews your token automatically.
+    /// By default, this opens your identity provider's login page in a browser. Your token is then
+    /// renewed automatically.
     ///
-    /// Without an invitation or a key, the given token is checked and saved.
+    /// An invitation registers a key on this machine, which also renews your token. A token in
+    /// WRIT_TOKEN is checked and saved.
     Login(LoginArgs),
     /// Show the principal that you are logged in as
     Whoami,
-    /// Connect to a database with psql through an edge
+    /// Connect to a database with psql, or open a local port for other tools
     Connect(ConnectArgs),
     /// Issue, list and revoke tokens
     #[command(subcommand)]
@@ -111,6 +117,11 @@ pub(crate) enum Command {
     Identities {
         #[command(subcommand)]
         command: IdentitiesCommand,
+    },
+    /// Manage single sign-on and workload identity
+    IdentityProviders {
+        #[command(subcommand)]
+        command: IdentityProvidersCommand,
     },
     /// Manage environments
     Environments {
@@ -209,6 +220,15 @@ pub(crate) struct LoginArgs {
     /// Redeem an invitation; omit the value to read it from standard input
     #[arg(long, value_name = "INVITATION", num_args = 0..=1, default_missing_value = "")]
     pub(crate) invitation: Option<String>,
+    /// Identity provider to use [default: the only one]
+    #[arg(long, value_name = "NAME", conflicts_with = "invitation")]
+    pub(crate) provider: Option<String>,
+    /// Show a code to confirm on another device, instead of opening a browser
+    #[arg(long, conflicts_with = "invitation")]
+    pub(crate) device: bool,
+    /// Authenticate again, even if you are still signed in at the provider
+    #[arg(long, conflicts_with_all = ["invitation", "device"])]
+    pub(crate) fresh: bool,
     /// Log out: delete the saved token and this machine's login key
     #[arg(long)]
     pub(crate) forget: bool,
@@ -218,9 +238,15 @@ pub(crate) struct LoginArgs {
 pub(crate) struct ConnectArgs {
     /// Name of the database
     pub(crate) database: String,
-    /// Address of an edge that serves the database
+    /// Address of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
-    pub(crate) edge: String,
+    pub(crate) edge: Option<String>,
+    /// Accept connections on this local port instead of running psql
+    ///
+    /// Tools connect to 127.0.0.1 with a local password that does not change. Writ logs them in
+    /// with your current token.
+    #[arg(long, value_name = "PORT", conflicts_with = "psql")]
+    pub(crate) listen: Option<u16>,
     /// Arguments to pass to psql, after `--`
     #[arg(last = true)]
     pub(crate) psql: Vec<String>,

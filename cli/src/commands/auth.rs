@@ -1,24 +1,24 @@
-//! `writ login`, `writ whoami`, `writ connect` and `writ token`.
+//! `writ login`, `writ whoami` and `writ token`.
 
 use std::io::IsTerminal;
-use std::os::unix::process::CommandExt;
 
 use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::databases::done;
-use crate::args::{ConnectArgs, LoginArgs, TokenCommand};
+use crate::args::{LoginArgs, TokenCommand};
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::login_key::LoginKey;
 use crate::output::{OutputFormat, distance, moment, now_micros, object, rows, sentence};
 use crate::settings::{ClientSettings, SavedLogin, stored_path};
-use crate::{client, login_key, token_exchange};
+use crate::{client, federated_login, login_key};
 
-/// Logs in with an invitation, with this machine's login key, or with a token that the control
-/// plane accepts, and saves the result.
+/// Logs in, and saves the result. Without options, uses the first of these that exists: a given
+/// token, this machine's login key, the identity provider, a pasted token.
 pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Result<CommandOutcome> {
     if login.forget {
+        let _lock = federated_login::lock_saved_login().await?;
         return forget();
     }
     let ca = settings.ca()?;
@@ -26,6 +26,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     let control_plane = settings.control_plane()?.to_owned();
     let place =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
+    let is_default = !federated_login::is_requested(login);
     let (stored, name, ends) = if let Some(invitation) = &login.invitation {
         let invitation = match invitation.as_str() {
             "" => paste("invitation")?,
@@ -34,22 +35,50 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         let key = LoginKey::fresh()?;
         let reply = login_key::redeem(settings, &invitation, &key).await?;
         by_key(place, key.text(), reply)
-    } else if let (None, Some((principal, key))) = (settings.given_token(), settings.login()) {
+    } else if is_default && let Some(token) = settings.given_token() {
+        by_token(settings, place, token.to_owned()).await?
+    } else if is_default && let Some((principal, key)) = settings.login() {
         let reply = login_key::log_in(settings, principal, &LoginKey::read(key)?).await?;
         by_key(place, key.to_owned(), reply)
+    } else if let Some(reply) = federated_login::log_in(settings, login).await? {
+        by_provider(place, reply)
     } else {
-        let token = match settings.given_token() {
-            Some(token) => token.to_owned(),
-            None => paste("token")?,
-        };
-        let mut admin = client::connect(&settings.with_token(token.clone())).await?;
-        let me = admin.who_am_i(v1::Empty {}).await?.into_inner();
-        let name = me.principal.map(|p| p.id).unwrap_or_default();
-        (SavedLogin { token: Some(token), ..place }, name, me.token_expires_at_micros)
+        by_token(settings, place, paste("token")?).await?
     };
+    let _lock = federated_login::lock_saved_login().await?;
     stored.keep()?;
-    crate::output::say!("You are {name}. The token is valid until {}.", moment(ends));
+    match stored.refresh_token {
+        Some(_) => crate::output::say!("You are {name}."),
+        None => crate::output::say!("You are {name}. The token is valid until {}.", moment(ends)),
+    }
     Ok(CommandOutcome::Done)
+}
+
+async fn by_token(
+    settings: &ClientSettings,
+    place: SavedLogin,
+    token: String,
+) -> Result<(SavedLogin, String, i64)> {
+    let mut admin = client::connect(&settings.with_token(token.clone())).await?;
+    let me = admin.who_am_i(v1::Empty {}).await?.into_inner();
+    let name = me.principal.map(|p| p.id).unwrap_or_default();
+    Ok((SavedLogin { token: Some(token), ..place }, name, me.token_expires_at_micros))
+}
+
+fn by_provider(place: SavedLogin, reply: v1::FederatedLoginReply) -> (SavedLogin, String, i64) {
+    let v1::FederatedLoginReply { principal, token, expires_at_micros, refresh_token, .. } = reply;
+    if refresh_token.is_empty() {
+        crate::output::note(
+            "The identity provider issued no refresh token, so this login cannot be renewed. An administrator can enable refresh tokens there.",
+        );
+    }
+    let stored = SavedLogin {
+        token: Some(token),
+        principal: Some(principal.clone()),
+        refresh_token: Some(refresh_token).filter(|token| !token.is_empty()),
+        ..place
+    };
+    (stored, principal, expires_at_micros)
 }
 
 fn by_key(place: SavedLogin, key: String, reply: v1::LogInReply) -> (SavedLogin, String, i64) {
@@ -108,26 +137,6 @@ pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> 
     ];
     object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
-}
-
-/// Replaces this process with psql, connected through the edge.
-pub(crate) async fn connect(
-    settings: &ClientSettings,
-    connect: &ConnectArgs,
-) -> Result<CommandOutcome> {
-    let (host, port) = edge_address(&connect.edge)?;
-    let password = token_exchange::for_database(settings, &connect.database).await?;
-    let error = std::process::Command::new("psql")
-        .env("PGHOST", host)
-        .env("PGPORT", port.to_string())
-        .env("PGUSER", name(&password.principal))
-        .env("PGDATABASE", &connect.database)
-        .env("PGPASSWORD", &password.token)
-        .env("PGSSLMODE", "verify-full")
-        .env("PGSSLROOTCERT", settings.ca()?)
-        .args(&connect.psql)
-        .exec();
-    Err(Failure::no(format!("could not run psql: {error}; install it (Debian: postgresql-client)")))
 }
 
 /// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.

@@ -108,6 +108,7 @@ impl VisibilityEvaluator {
             now: Timestamp(now_micros()),
             client_address: None,
             application_name: String::new(),
+            authentication: None,
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,

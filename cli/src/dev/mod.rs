@@ -4,6 +4,7 @@
 mod bootstrap;
 mod env;
 mod launch;
+mod oidc;
 mod postgres;
 mod process;
 mod ready;

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::progress;
-use super::state_files::{DevSettings, SECRETS, check_port, secret};
+use super::state_files::{DevSettings, SECRETS, check_port};
 use crate::failure::{Failure, Result, file};
 use crate::pg_client;
 use crate::pg_client::PgTarget;
+use crate::settings::secret_file;
 
 /// The database's superuser.
 const SUPERUSER: &str = "postgres";
@@ -152,14 +153,14 @@ impl<'a> PrivatePostgres<'a> {
     /// Applies the script of `writ databases harden`, and sets the restricted role's password.
     pub(super) async fn harden(&self, script: &str) -> Result<()> {
         let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
-        let password = secret(&self.restricted_password_file())?;
+        let password = secret_file(&self.restricted_password_file())?;
         let script = format!("{script} ALTER ROLE {RESTRICTED_ROLE} PASSWORD '{password}'");
         shop.batch_execute(&script).await.map_err(|e| sql(&e))
     }
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
     pub(super) fn direct(&self) -> Result<PgTarget> {
-        self.target(APP_ROLE, &secret(&self.password_file())?, SHOP)
+        self.target(APP_ROLE, &secret_file(&self.password_file())?, SHOP)
     }
 
     fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
@@ -175,7 +176,11 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     fn superuser(&self, dbname: &str) -> Result<PgTarget> {
-        self.target(SUPERUSER, &secret(&self.dir.join(SECRETS).join("postgres.password"))?, dbname)
+        self.target(
+            SUPERUSER,
+            &secret_file(&self.dir.join(SECRETS).join("postgres.password"))?,
+            dbname,
+        )
     }
 
     /// Initializes the server, starts it and loads the sample data, skipping steps that are already
@@ -201,7 +206,7 @@ impl<'a> PrivatePostgres<'a> {
         let _ = std::fs::remove_dir_all(&fresh);
         std::fs::create_dir_all(&fresh).map_err(|error| file(&fresh, error))?;
         let password = home.join("initial.password");
-        let text = secret(&self.dir.join(SECRETS).join("postgres.password"))?;
+        let text = secret_file(&self.dir.join(SECRETS).join("postgres.password"))?;
         crate::settings::write_private(&password, &text)?;
         for path in [home, &fresh, &password] {
             if let Some(account) = account()? {
@@ -280,7 +285,7 @@ impl<'a> PrivatePostgres<'a> {
             let root = &root;
             async move { root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sql(&e)) }
         };
-        let password = secret(&self.password_file())?;
+        let password = secret_file(&self.password_file())?;
         if count("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? == 0 {
             let create = format!(
                 "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \

@@ -36,7 +36,7 @@ pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
 }
 
 /// Logs in as `id`, and returns the client and its token.
-async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
+pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, DevComponent::ControlPlane))?;
     let machine = planes::on_its_machine(&config, id)?;
     let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));

@@ -1,7 +1,7 @@
 //! Starts the components of `writ dev` in order, writes `dev.env`, and prints a short guide.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
@@ -12,7 +12,7 @@ use super::launch::{self, StartedPlanes, config_path};
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
 use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS, choose};
-use super::{process, progress, ready, sample_logins, state_files};
+use super::{oidc, process, progress, ready, sample_logins, state_files};
 use crate::args::{DevComponent, DevStartArgs};
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
@@ -44,8 +44,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
             dir.display()
         )));
     }
-    let choices = choose(&dir, args.port_base, args.database_url.as_deref())?;
-    choices.check_ports()?;
+    let choices = prepare(&dir, args)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     if args.detach && !args.separate {
         return detach(&dir).await;
@@ -54,12 +53,16 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let _held_open = std::fs::File::open(&dir).map_err(|error| file(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
     let mut planes = StartedPlanes::new(args.separate);
+    let mut provider = choices.oidc.then(|| oidc::spawn(&dir, &choices)).transpose()?;
+    let provider_pid = provider.as_ref().map(Child::id);
+    let stop_provider = || provider_pid.into_iter().for_each(|pid| process::end(pid, &dir));
     let up = tokio::select! {
-        up = bring_up(&mut planes, &dir, &choices, args.detach) => up,
+        up = bring_up(&mut planes, provider.as_mut(), &dir, &choices, args.detach) => up,
         ended = planes::asked_to_end() => ended.and(Err(Failure::no("interrupted before everything was ready"))),
     };
     if let Err(failure) = up {
         planes.stop(&dir).await;
+        stop_provider();
         let _ = PrivatePostgres::new(&dir, &choices).stop();
         return Err(failure);
     }
@@ -71,10 +74,23 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     planes::asked_to_end().await?;
     eprintln!("\nStopping");
     planes.stop(&dir).await;
+    stop_provider();
     PrivatePostgres::new(&dir, &choices).stop()?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     Ok(CommandOutcome::Done)
+}
+
+/// Chooses the settings of this run, and checks or installs what they need.
+fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
+    let mut choices = choose(dir, args.port_base, args.database_url.as_deref())?;
+    choices.oidc |= args.oidc;
+    choices.check_ports()?;
+    if choices.oidc {
+        oidc::install(dir)?;
+        state_files::write(&dir.join("dev.toml"), &choices)?;
+    }
+    Ok(choices)
 }
 
 /// Runs `writ dev` again as a background process, and waits until it is ready.
@@ -107,6 +123,7 @@ async fn detach(dir: &Path) -> Result<CommandOutcome> {
 
 async fn bring_up(
     planes: &mut StartedPlanes,
+    mut provider: Option<&mut Child>,
     dir: &Path,
     choices: &DevSettings,
     detach: bool,
@@ -118,6 +135,9 @@ async fn bring_up(
     progress("control plane: adding users, environment and database");
     let database = bootstrap::run(&mut admin, dir, choices).await?;
     let tokens = sample_logins::tokens(dir).await?;
+    if let Some(provider) = &mut provider {
+        oidc::register(dir, choices, provider).await?;
+    }
 
     let lake = lake_file(dir, choices, join(&mut admin, dir, DevComponent::Lake).await?);
     state_files::write(&config_path(dir, DevComponent::Lake), &lake)?;
@@ -157,7 +177,7 @@ async fn bring_up(
     }
     let lake = || ready::answers(&auditor, PeerRole::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
-    let run = planes.run_file(detach);
+    let run = RunFile { identity_provider: provider.map(|it| it.id()), ..planes.run_file(detach) };
     run.save(dir)?;
     env::write_services(&services_file(dir), &targets.services()?)?;
     targets.env(run)?.write(dir)
@@ -187,6 +207,10 @@ async fn start_control_plane(
         host_names: host_names(),
         lake_ingest: Some(choices.lake_ingest().to_string()),
         token_valid_seconds: 12 * 3_600,
+        sso_token_valid_seconds: None,
+        oidc_issuer: None,
+        oidc_client_id: None,
+        first_admin: None,
     };
     state_files::write(&config_path(dir, DevComponent::ControlPlane), &config)?;
     planes.start(dir, DevComponent::ControlPlane).await?;
@@ -349,6 +373,10 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE_URL", self.lake("AUDITOR")?.url());
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
+        if let Some(pid) = run.identity_provider {
+            env.set("WRIT_OIDC_ISSUER", oidc::issuer(choices));
+            env.set("WRIT_PID_OIDC", pid);
+        }
         let mut run = run;
         for plane in [DevComponent::ControlPlane, DevComponent::Edge, DevComponent::Lake] {
             if let Some(pid) = *run.plane(plane) {
@@ -371,6 +399,12 @@ fn guide(dir: &Path, choices: &DevSettings) -> String {
         .iter()
         .map(|(name, address)| format!("    {name:<14} {HOST}:{}\n", address.port()))
         .collect();
+    let single_sign_on = match choices.oidc {
+        true => {
+            "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
+        }
+        false => "",
+    };
     format!(
         r#"
 Writ is ready.
@@ -379,7 +413,7 @@ In another terminal:
 
     set -a; . {at}; set +a
 
-    # A developer reads: personal data is masked.
+{single_sign_on}    # A developer reads: personal data is masked.
     psql service=developer -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
     # An administrator reads the same, unmasked.
     psql service=admin -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
@@ -415,7 +449,7 @@ mod tests {
         let targets =
             SampleTargets { dir: dir.path(), choices: &choices, database: "shop", tokens: &tokens };
         let run =
-            RunFile { supervisor: None, control_plane: Some(1), edge: Some(2), lake: Some(3) };
+            RunFile { control_plane: Some(1), edge: Some(2), lake: Some(3), ..RunFile::default() };
         targets.env(run).expect("made").write(dir.path()).expect("written");
         let text = std::fs::read_to_string(dir.path().join("dev.env")).expect("read");
         let mut names = vec![

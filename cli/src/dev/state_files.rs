@@ -16,8 +16,8 @@ use crate::settings::write_private;
 pub(super) const SECRETS: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
-/// Number of consecutive ports used.
-const PORTS: u16 = 6;
+/// Maximum number of consecutive ports used.
+const PORTS: u16 = 7;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub(super) struct DevSettings {
     pub(super) database_url: Option<String>,
     /// Where the private PostgreSQL keeps its data.
     pub(super) postgres_dir: PathBuf,
+    /// True once the directory has been started with `--oidc`.
+    #[serde(default)]
+    pub(super) oidc: bool,
 }
 
 impl DevSettings {
@@ -52,6 +55,9 @@ impl DevSettings {
     pub(super) fn edge_metrics(&self) -> SocketAddr {
         self.port(5)
     }
+    pub(super) fn identity_provider(&self) -> SocketAddr {
+        self.port(6)
+    }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports(&self) -> Result<()> {
@@ -62,7 +68,10 @@ impl DevSettings {
             self.lake_sql(),
             self.edge_metrics(),
         ];
-        planes.into_iter().try_for_each(check_port)
+        planes
+            .into_iter()
+            .chain(self.oidc.then(|| self.identity_provider()))
+            .try_for_each(check_port)
     }
 }
 
@@ -79,7 +88,7 @@ pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
 pub(super) fn check_port(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::no(format!(
-            "port {} is taken ({error}); stop the process that uses it, or choose another --port-base ({PORTS} consecutive ports are needed)",
+            "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORTS} consecutive ports are needed)",
             address.port()
         ))
     })
@@ -108,6 +117,7 @@ pub(super) fn choose(
             port_base: PORT_BASE,
             database_url: database_url.map(str::to_owned),
             postgres_dir: super::postgres::data_dir(dir)?,
+            oidc: false,
         },
     };
     choices.port_base = port_base.unwrap_or(choices.port_base);
@@ -132,6 +142,8 @@ pub(super) struct RunFile {
     pub(super) control_plane: Option<u32>,
     pub(super) edge: Option<u32>,
     pub(super) lake: Option<u32>,
+    /// With `--oidc`, the identity provider's process.
+    pub(super) identity_provider: Option<u32>,
 }
 
 impl RunFile {
@@ -151,7 +163,9 @@ impl RunFile {
     /// Returns all process IDs in shutdown order, with the edge before the planes that it depends
     /// on.
     pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
-        [self.supervisor, self.edge, self.lake, self.control_plane].into_iter().flatten()
+        [self.supervisor, self.edge, self.lake, self.control_plane, self.identity_provider]
+            .into_iter()
+            .flatten()
     }
 }
 
@@ -167,16 +181,6 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<()> {
     let text = toml::to_string(value).map_err(|error| file(path, error))?;
     write_private(path, &text)
-}
-
-/// Reads the password in `path`, or creates the file with a random password.
-pub(super) fn secret(path: &Path) -> Result<String> {
-    if let Ok(text) = std::fs::read_to_string(path) {
-        return Ok(text.trim().to_owned());
-    }
-    let secret = hex::encode(rand::random::<[u8; 16]>());
-    write_private(path, &secret)?;
-    Ok(secret)
 }
 
 #[cfg(test)]
@@ -204,12 +208,5 @@ mod tests {
         assert!(said.contains(&address.port().to_string()), "{said}");
         drop(taken);
         check_port(address).expect("free");
-    }
-
-    #[test]
-    fn a_secret_is_made_once() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("s");
-        assert_eq!(secret(&path).expect("made"), secret(&path).expect("read"));
     }
 }

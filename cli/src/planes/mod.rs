@@ -41,6 +41,18 @@ pub(crate) struct ControlPlaneFile {
     /// The default token lifetime, in seconds.
     #[serde(default = "token_valid_seconds")]
     pub(crate) token_valid_seconds: u64,
+    /// The lifetime of a token from single sign-on or workload identity, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sso_token_valid_seconds: Option<u64>,
+    /// The issuer URL of a new cluster's identity provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) oidc_issuer: Option<String>,
+    /// Writ's client ID at that provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) oidc_client_id: Option<String>,
+    /// The first administrator's user name at that provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) first_admin: Option<String>,
 }
 
 /// The contents of `edge.toml`.
@@ -256,8 +268,18 @@ pub(crate) trait ConfigFile: DeserializeOwned {
 
 impl ConfigFile for ControlPlaneFile {
     const PREFIX: &'static str = "WRIT_CONTROL_PLANE_";
-    const NAMES: &'static [&'static str] =
-        &["node_id", "data_dir", "listen", "host_names", "lake_ingest", "token_valid_seconds"];
+    const NAMES: &'static [&'static str] = &[
+        "node_id",
+        "data_dir",
+        "listen",
+        "host_names",
+        "lake_ingest",
+        "token_valid_seconds",
+        "sso_token_valid_seconds",
+        "oidc_issuer",
+        "oidc_client_id",
+        "first_admin",
+    ];
 }
 
 impl ConfigFile for EdgeFile {

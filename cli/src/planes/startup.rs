@@ -76,7 +76,20 @@ pub(super) fn now() -> Timestamp {
 /// Starts a control-plane node.
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
-    use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
+    use writ_control_plane::app::{
+        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, start,
+    };
+    let first_login = match (file.oidc_issuer, file.oidc_client_id, file.first_admin) {
+        (Some(issuer), Some(client_id), Some(admin)) => {
+            Some(FirstLogin { issuer, client_id, admin })
+        }
+        (None, None, None) => None,
+        _ => {
+            return Err(Failure::usage("set oidc_issuer, oidc_client_id and first_admin together"));
+        }
+    };
+    let federated_token_valid =
+        file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
     let config = ControlPlaneConfig {
         node_id: file.node_id,
         data_dir: file.data_dir,
@@ -84,6 +97,8 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         host_names: file.host_names,
         lake_ingest: file.lake_ingest,
         token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
+        federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_VALID),
+        first_login,
     };
     let running = start(config, ControlPlanePorts::standard())
         .await

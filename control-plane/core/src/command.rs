@@ -4,7 +4,7 @@ use writ_model::config::TokenKey;
 use writ_model::{Principal, Timestamp};
 
 use crate::event::ActorName;
-use crate::{approvals, cluster, databases, fleet, identity, policy};
+use crate::{approvals, cluster, databases, federation, fleet, identity, policy};
 
 /// A command with its actor and time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,7 @@ pub enum Command {
         token_key: TokenKey,
     },
     Identity(identity::IdentityCommand),
+    Federation(federation::FederationCommand),
     Policy(policy::PolicySetCommand),
     Databases(databases::DatabaseCommand),
     Fleet(fleet::FleetCommand),
@@ -38,6 +39,12 @@ pub enum Command {
 impl From<identity::IdentityCommand> for Command {
     fn from(command: identity::IdentityCommand) -> Self {
         Self::Identity(command)
+    }
+}
+
+impl From<federation::FederationCommand> for Command {
+    fn from(command: federation::FederationCommand) -> Self {
+        Self::Federation(command)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::identity::principals;
 use crate::policy::PolicyCheck;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{approvals, cluster, databases, fleet, identity, policy};
+use crate::{approvals, cluster, databases, federation, fleet, identity, policy};
 
 /// The maximum length of free text in a command, such as a reason or a display name, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4_096;
@@ -32,6 +32,7 @@ pub fn decide(
             principals::bootstrap(state, cluster, admin, token_key)
         }
         Command::Identity(command) => identity::decide(state, by, command),
+        Command::Federation(command) => federation::decide(state, by, command),
         Command::Policy(command) => policy::decide(state, by, command, check_policies),
         Command::Databases(command) => databases::decide(state, by, command),
         Command::Fleet(command) => fleet::decide(state, by, command),

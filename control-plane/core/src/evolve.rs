@@ -5,6 +5,7 @@ use crate::approvals::evolve as approvals;
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
+use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
 use crate::{cluster, databases, fleet, restore};
@@ -22,7 +23,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ControlNodeJoined { hash, id, .. } => cluster::joined(state, hash, *id),
         Event::ControlNodeRemoved { id } => _ = state.log.nodes.removed.insert(*id),
         // These events exist only for the audit trail.
-        Event::SessionKilled { .. } => {}
+        Event::SessionKilled { .. } | Event::LoggedIn { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
 
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
@@ -40,20 +41,19 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::InvitationUsed { .. } => invitation::used(state, envelope),
         Event::TokenIssued { token } => tokens::issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::revoked(state, at, id, *expires_at),
+        Event::TrustProposed { .. } => federation::proposed(state, envelope),
+        Event::TrustAdded { trust, proposal } => federation::added(state, at, trust, *proposal),
+        Event::TrustRemoved { removal } => federation::removed(state, removal),
+        Event::FirstAdministratorNamed { provider, id } => federation::named(state, provider, id),
+        Event::ExternalAccountSet { id, account } => federation::account_set(state, id, account),
         Event::PoliciesApplied { files } => state.policies = files.clone().into(),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
         Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
         Event::DatabaseSet { database } => databases::was_set(state, database),
         Event::DatabaseRemoved { name } => databases::removed(state, name),
-        Event::ClassificationDetected { database: of, columns, continued } => {
-            classifications::detected(state, of, columns, *continued);
-        }
-        Event::ClassificationOverridden { database: of, classification: said } => {
-            classifications::overridden(state, of, said);
-        }
-        Event::ClassificationReset { database: of, column } => {
-            classifications::was_reset(state, of, column);
-        }
+        Event::ClassificationDetected { .. }
+        | Event::ClassificationOverridden { .. }
+        | Event::ClassificationReset { .. } => classify(state, &envelope.event),
 
         Event::JoinTokenIssued { .. } => fleet::join_token_issued(state, envelope),
         Event::JoinTokenUsed { hash } => _ = state.join_tokens.remove(hash),
@@ -78,5 +78,20 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalUsed { .. } => approvals::used(state, envelope),
         Event::ApprovalFinished { id, key } => approvals::finished(state, by, id, key),
         Event::ApprovalRevoked { id, reason } => approvals::ended(state, id, Revoked, reason),
+    }
+}
+
+fn classify(state: &mut ControlState, event: &Event) {
+    match event {
+        Event::ClassificationDetected { database, columns, continued } => {
+            classifications::detected(state, database, columns, *continued);
+        }
+        Event::ClassificationOverridden { database, classification } => {
+            classifications::overridden(state, database, classification);
+        }
+        Event::ClassificationReset { database, column } => {
+            classifications::was_reset(state, database, column);
+        }
+        _ => {}
     }
 }

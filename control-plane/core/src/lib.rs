@@ -14,6 +14,7 @@ pub mod decide;
 pub mod envelope;
 pub mod event;
 mod evolve;
+pub mod federation;
 pub mod fleet;
 pub mod identity;
 pub mod persistent_map;

@@ -111,6 +111,9 @@ pub enum Refusal {
         /// The invitation's name.
         invitation: String,
     },
+    /// The claims from an identity provider or a platform do not allow a login.
+    #[error("{0}")]
+    Login(String),
     /// A malformed command.
     #[error("{0}")]
     Invalid(String),
@@ -128,6 +131,7 @@ impl Refusal {
             | Self::NotAnApprover(..)
             | Self::JoinToken(_)
             | Self::Invitation(_)
+            | Self::Login(_)
             | Self::Unconfirmed { .. } => RefusalKind::Forbidden,
             Self::NotFound { .. }
             | Self::NoColumn { .. }

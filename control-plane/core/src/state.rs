@@ -19,6 +19,7 @@ use crate::databases::login_methods::PendingLoginChange;
 use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
 use crate::event::{Event, EventHash, LEVEL};
 use crate::evolve::evolve;
+use crate::federation::Federation;
 use crate::fleet::departure::DepartedNodes;
 use crate::fleet::{FleetNode, JoinToken};
 use crate::identity::administrators::UserHistory;
@@ -72,6 +73,9 @@ pub struct ControlState {
     /// The past status of users, for the two-administrator rule.
     #[serde(default)]
     pub remembered: UserHistory,
+    /// Identity providers, workload rules and users' external accounts.
+    #[serde(default, skip_serializing_if = "Federation::is_empty")]
+    pub federation: Federation,
     /// All groups.
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,
     /// All environments.

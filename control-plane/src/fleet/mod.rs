@@ -8,7 +8,7 @@ pub(crate) mod subscription;
 use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::Mutex;
-use writ_control_core::ControlState;
+use writ_control_core::{ControlState, FleetNode};
 use writ_model::{EdgeId, EnvironmentName, Timestamp};
 use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
@@ -56,6 +56,7 @@ impl ProcessReport {
             unreached,
             behind_pooler,
             grounds: _,
+            port,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
         Self {
@@ -73,6 +74,7 @@ impl ProcessReport {
                 unreached,
                 behind_pooler,
                 grounds: Vec::new(),
+                port,
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
@@ -155,6 +157,20 @@ impl FleetTracker {
         let all = self.live.lock();
         let found = all.iter().filter(|(_, live)| has(live));
         found.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the `host:port` of each connected edge of `environment` that accepts new sessions.
+    /// The host is the first name in the edge's certificate.
+    pub(crate) fn edge_addresses(&self, state: &ControlState, environment: &str) -> Vec<String> {
+        let all = self.live.lock();
+        let address = |(name, node): (&EdgeId, &FleetNode)| {
+            node.environment.as_ref().filter(|own| own.as_str() == environment)?;
+            let live = all.get(name).filter(|live| !live.connections.is_empty())?;
+            let v1::EdgeHeartbeat { port, draining, .. } = live.said().heartbeat;
+            let is_open = port != 0 && !draining && node.drain.is_none();
+            node.host_names.first().filter(|_| is_open).map(|host| format!("{host}:{port}"))
+        };
+        state.nodes.iter().filter_map(address).collect()
     }
 
     /// Returns the status of every enrolled node.

@@ -22,6 +22,7 @@ use writ_proto::v1::admin_service_server::AdminService;
 
 use crate::app::IdGenerator;
 use crate::event_shipper::ShippingStatus;
+use crate::federation::{LoginProgress, LoginService};
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
@@ -31,8 +32,8 @@ use crate::grpc::stream_limits::EventStreamLimiter;
 use crate::grpc::tokens::Caller;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
-use crate::grpc::{convert, watch_streams};
-use crate::leader::LeaderHandle;
+use crate::grpc::{convert, federation, watch_streams};
+use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::membership::cluster_view::{ReplicationProgress, progress};
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
@@ -51,6 +52,7 @@ pub(crate) struct AdminHandler {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) ids: IdGenerator,
     pub(crate) token_valid: DurationMs,
+    pub(crate) logins: LoginService,
     pub(crate) visible: DatabaseVisibility,
     pub(crate) recording: watch::Receiver<ShippingStatus>,
     pub(crate) readers: Arc<EventStreamLimiter>,
@@ -135,6 +137,17 @@ fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
     left.collect()
 }
 
+/// Returns the reply that reports a command's events and epoch.
+pub(crate) fn submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
+    let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
+    v1::SubmitReply {
+        first_event: if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) },
+        last_event: if count == 0 { 0 } else { outcome.last.0 },
+        epoch: outcome.epoch.0,
+        ..v1::SubmitReply::default()
+    }
+}
+
 #[tonic::async_trait]
 impl AdminService for AdminHandler {
     async fn submit(
@@ -158,18 +171,13 @@ impl AdminService for AdminHandler {
             _ => (None, None),
         };
         let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
-        let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
-        let first_event = if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) };
-        let last_event = if count == 0 { 0 } else { outcome.last.0 };
         let state = self.leader.state();
         let waiting =
             environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));
         Ok(Response::new(v1::SubmitReply {
-            first_event,
-            last_event,
-            epoch: outcome.epoch.0,
             waiting: waiting.unwrap_or_default(),
             left_to_do: disabled.map(|id| passwords_left(&state, &id)).unwrap_or_default(),
+            ..submit_reply(&outcome)
         }))
     }
 
@@ -222,6 +230,66 @@ impl AdminService for AdminHandler {
         request: Request<v1::LogInRequest>,
     ) -> Result<Response<v1::LogInReply>, Status> {
         self.login(request.get_ref()).map(Response::new)
+    }
+
+    async fn start_login(
+        &self,
+        request: Request<v1::StartLoginRequest>,
+    ) -> Result<Response<v1::StartLoginReply>, Status> {
+        self.begin_login(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn finish_login(
+        &self,
+        request: Request<v1::FinishLoginRequest>,
+    ) -> Result<Response<v1::FederatedLoginReply>, Status> {
+        let v1::FinishLoginRequest { attempt, code, issuer } = request.into_inner();
+        Ok(Response::new(self.logins.finish(&attempt, code, &issuer).await?.into()))
+    }
+
+    async fn refresh_login(
+        &self,
+        request: Request<v1::RefreshLoginRequest>,
+    ) -> Result<Response<v1::FederatedLoginReply>, Status> {
+        Ok(Response::new(self.logins.refresh(&request.get_ref().refresh_token).await?.into()))
+    }
+
+    async fn log_in_workload(
+        &self,
+        request: Request<v1::LogInWorkloadRequest>,
+    ) -> Result<Response<v1::FederatedLoginReply>, Status> {
+        let token = self.logins.log_in_workload(request.get_ref().token.trim()).await?;
+        Ok(Response::new(LoginProgress::Done { token, refresh_token: None }.into()))
+    }
+
+    async fn change_trust(
+        &self,
+        request: Request<v1::ChangeTrustRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.apply_trust_change(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_trusts(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListTrustsReply>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        let (state, at) = (self.leader.state(), self.leader.log_time());
+        Ok(Response::new(federation::list_trusts(&state.federation, at)))
+    }
+
+    async fn find_edges(
+        &self,
+        request: Request<v1::FindEdgesRequest>,
+    ) -> Result<Response<v1::FindEdgesReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let (state, name) = (self.leader.state(), &request.get_ref().database);
+        let visible = self.visible.databases(&state, &caller, self.leader.now());
+        let database = visible.iter().find(|database| database.name == *name);
+        let database = database.ok_or_else(|| unknown("database", name, "writ databases list"))?;
+        let addresses = self.fleet.edge_addresses(&state, &database.environment);
+        Ok(Response::new(v1::FindEdgesReply { addresses }))
     }
 
     async fn issue_join_token(
@@ -346,7 +414,7 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ListDatabasesReply>, Status> {
         let caller = self.caller(request.metadata())?;
         let state = self.leader.state();
-        let seen = self.visible.databases(&state, caller.actor(), self.leader.now());
+        let seen = self.visible.databases(&state, &caller, self.leader.now());
         Ok(Response::new(v1::ListDatabasesReply { databases: seen }))
     }
 
@@ -359,7 +427,7 @@ impl AdminService for AdminHandler {
         let all = state.is_member(caller.id(), &APPROVAL_READERS);
         let databases = match all {
             true => Vec::new(),
-            false => self.visible.databases(&state, caller.actor(), self.leader.now()),
+            false => self.visible.databases(&state, &caller, self.leader.now()),
         };
         let seen = |environment: &&Environment| {
             let name = environment.name.as_str();

@@ -53,7 +53,7 @@ fn ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
     texts.iter().map(|text| id(field, text)).collect()
 }
 
-fn some<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
+pub(crate) fn some<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
     value.ok_or_else(|| invalid(ConvertError::Missing(field)))
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod cluster_service;
 pub(crate) mod convert;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;
+pub(crate) mod federation;
 pub(crate) mod leader_forwarding;
 pub(crate) mod listener;
 pub(crate) mod login;

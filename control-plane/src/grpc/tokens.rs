@@ -6,7 +6,7 @@ use tonic::metadata::MetadataMap;
 use writ_control_core::identity::tokens::OutstandingToken;
 use writ_control_core::{ActorName, Command, ControlState, Event, IssuedToken, identity};
 use writ_model::ids::PrincipalKind;
-use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, Timestamp};
 use writ_node::token;
 use writ_node::token::{Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
 use writ_proto::v1;
@@ -58,6 +58,11 @@ impl Caller {
 
     pub(crate) fn name(&self) -> ActorName {
         ActorName::Principal(self.id().clone())
+    }
+
+    /// Returns the facts of the caller's login, if it is a federated one.
+    pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
+        self.token.authentication()
     }
 
     pub(crate) fn token_expires_at(&self) -> Timestamp {
@@ -123,11 +128,11 @@ impl AdminHandler {
         let audience = audience_of(&state, audience)?;
         let own = target == *caller.id();
         if own {
-            may_exchange(&target, &audience)?;
+            may_exchange(caller, &audience)?;
         }
         let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
-        let lasting = target.kind() == PrincipalKind::Service;
+        let lasting = !own && target.kind() == PrincipalKind::Service;
         let end = if lasting { now.plus(TOKEN_VALID_MAX) } else { caller.token_expires_at() };
         let expires_at = match *valid_ms {
             0 => now.plus(self.token_valid).min(end),
@@ -167,16 +172,22 @@ impl AdminHandler {
         let audience: Audience = audience.parse().map_err(invalid)?;
         let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
-        let claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
+        let mut claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
+        if let Some(authentication) = caller.authentication().filter(|_| own) {
+            // The shared id lets one revocation end everything that a federated login opened.
+            caller.token.id().clone_into(&mut claims.jti);
+            claims.authentication = Some(authentication.clone());
+        }
         let token = signed(&self.keys, &claims).map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
     }
 }
 
-/// C6: a session can be exchanged only for a narrower token, and only by a user. Services and
-/// agents are issued their tokens by someone else.
-fn may_exchange(own: &PrincipalId, audience: &Audience) -> Result<(), Status> {
-    if own.kind() != PrincipalKind::User {
+/// C6: a session can be exchanged only for a narrower token, and only by a user or a workload.
+/// Other services and agents are issued their tokens by someone else.
+fn may_exchange(caller: &Caller, audience: &Audience) -> Result<(), Status> {
+    let own = caller.id();
+    if own.kind() != PrincipalKind::User && caller.authentication().is_none() {
         return Err(Status::permission_denied(format!(
             "{own} cannot issue tokens to itself; a user who is responsible for it can, with `writ token issue {own}`"
         )));

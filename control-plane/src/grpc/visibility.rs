@@ -7,9 +7,11 @@ use parking_lot::Mutex;
 use writ_control_core::persistent_map::CopyOnWrite;
 use writ_control_core::{ControlState, Event, EventEnvelope, GROUP_ADMINS};
 use writ_model::config::{Database, PolicyFile};
-use writ_model::{Actor, Timestamp, Usage, Verdict};
+use writ_model::{Timestamp, Usage, Verdict};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 use writ_proto::{redaction, v1};
+
+use crate::grpc::tokens::Caller;
 
 /// Policy files and the result of compiling them.
 type CompiledPolicies = (CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>);
@@ -21,13 +23,14 @@ pub(crate) struct DatabaseVisibility {
 }
 
 impl DatabaseVisibility {
-    /// Returns the databases that `actor` may see.
+    /// Returns the databases that `caller` may see.
     pub(crate) fn databases(
         &self,
         state: &ControlState,
-        actor: &Actor,
+        caller: &Caller,
         now: Timestamp,
     ) -> Vec<v1::Database> {
+        let actor = caller.actor();
         let all = state.databases.values();
         if state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
@@ -38,6 +41,7 @@ impl DatabaseVisibility {
             now,
             client_address: None,
             application_name: String::new(),
+            authentication: caller.authentication().cloned().map(Arc::new),
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,

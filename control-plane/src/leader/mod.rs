@@ -20,6 +20,7 @@ use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
 use writ_node::Clock;
 use writ_node::token::SignatureCache;
 
+use crate::fleet::shortened;
 use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
 use crate::leader::refusal_log::RefusalRateLimiter;
 use crate::membership::cluster_view;
@@ -276,10 +277,20 @@ impl LeaderHandle {
     /// Records in the log that `person` was not permitted to run `command`, subject to a rate
     /// limit.
     pub(crate) async fn note_refused(&self, person: &PrincipalId, command: String, reason: String) {
-        if let Some(note) = self.refused.note(person, (command, reason), self.log_time())
-            && let Err(error) = self.carry_out(ActorName::Principal(person.clone()), note).await
+        self.note(ActorName::Principal(person.clone()), &person.to_string(), command, reason).await;
+    }
+
+    /// Records in the log that a login through `via` failed, subject to a rate limit for `via`.
+    pub(crate) async fn note_failed_login(&self, via: &str, reason: &str) {
+        let command = format!("log in with {via}");
+        self.note(ActorName::System, &command, command.clone(), shortened(reason)).await;
+    }
+
+    async fn note(&self, actor: ActorName, limited_by: &str, command: String, reason: String) {
+        if let Some(note) = self.refused.note(limited_by, (command, reason), self.log_time())
+            && let Err(error) = self.carry_out(actor, note).await
         {
-            tracing::warn!(%person, %error, "could not record a refused command");
+            tracing::warn!(who = limited_by, %error, "could not record a refused command");
         }
     }
 

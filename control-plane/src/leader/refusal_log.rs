@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 
 use parking_lot::Mutex;
 use writ_control_core::{Command, identity};
-use writ_model::{DurationMs, PrincipalId, Timestamp};
+use writ_model::{DurationMs, Timestamp};
 
 /// Maximum number of refusals recorded per principal within [`WINDOW`]. The next recorded refusal
 /// counts those that were omitted.
@@ -23,9 +23,9 @@ struct RefusalWindow {
     unnamed: u64,
 }
 
-/// The rate limiter for recording refusals, by principal.
+/// The rate limiter for recording refusals, by principal or by login method.
 #[derive(Debug, Default)]
-pub(crate) struct RefusalRateLimiter(Mutex<HashMap<PrincipalId, RefusalWindow>>);
+pub(crate) struct RefusalRateLimiter(Mutex<HashMap<String, RefusalWindow>>);
 
 /// A writer that keeps only the beginning of its input.
 struct PrefixWriter(String);
@@ -59,14 +59,14 @@ impl RefusalRateLimiter {
     /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
     pub(crate) fn note(
         &self,
-        who: &PrincipalId,
+        who: &str,
         (command, reason): (String, String),
         at: Timestamp,
     ) -> Option<Command> {
         let mut all = self.0.lock();
         all.retain(|_, lately| lately.unnamed > 0 || lately.since.plus(WINDOW) > at);
         let new = || RefusalWindow { since: at, noted: 0, unnamed: 0 };
-        let lately = all.entry(who.clone()).or_insert_with(new);
+        let lately = all.entry(who.to_owned()).or_insert_with(new);
         if lately.since.plus(WINDOW) <= at {
             (lately.since, lately.noted) = (at, 0);
         }
@@ -86,12 +86,13 @@ mod tests {
 
     #[test]
     fn who_tries_all_day_is_noted_a_few_times() {
-        let dana: PrincipalId = "user:dana".parse().expect("id");
-        let groups = identity::IdentityCommand::SetGroups { id: dana.clone(), groups: [].into() };
+        let id = "user:dana".parse().expect("id");
+        let groups = identity::IdentityCommand::SetGroups { id, groups: [].into() };
         let name = name(&Command::Identity(groups));
         assert_eq!(name, "set groups");
         let refused = RefusalRateLimiter::default();
-        let note = |at: i64| refused.note(&dana, (name.clone(), "no".to_owned()), Timestamp(at));
+        let note =
+            |at: i64| refused.note("user:dana", (name.clone(), "no".to_owned()), Timestamp(at));
         assert_eq!((0..100).filter_map(note).count(), 10);
         let later = note(3_600_000_001).expect("noted");
         let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later

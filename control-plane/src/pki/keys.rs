@@ -15,6 +15,7 @@ use crate::app::{IdGenerator, RandomSource};
 use crate::leader::{REQUEST, RequestId};
 use crate::pki::ca::{CaError, CertificateAuthority};
 use crate::pki::sealing::PasswordSealer;
+use crate::pki::value_sealer::ValueSealer;
 
 const PRIVATE_FILE: u32 = 0o600;
 const PRIVATE_DIRECTORY: u32 = 0o700;
@@ -73,6 +74,8 @@ pub(crate) struct ControlPlaneKeys {
     pub(crate) token: SigningKey,
     /// Encrypts password verifiers.
     pub(crate) vault: PasswordSealer,
+    /// Encrypts client secrets and the state of federated logins.
+    pub(crate) values: ValueSealer,
 }
 
 /// Atomically writes a file that only its owner may read.
@@ -182,12 +185,14 @@ impl ControlPlaneKeys {
                 (certificate, key)
             }
         };
+        let vault_seed = seed(dir, "vault", random)?;
+        let damaged = |_| KeysError::Damaged(seed_file(dir, "vault"));
         Ok(Self {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
             config: signing_key(dir, "config", seed(dir, "config", random)?)?,
             token: signing_key(dir, "token", seed(dir, "token", random)?)?,
-            vault: PasswordSealer::new(&seed(dir, "vault", random)?)
-                .map_err(|_| KeysError::Damaged(dir.join("vault.seed")))?,
+            vault: PasswordSealer::new(&vault_seed).map_err(damaged)?,
+            values: ValueSealer::new(&vault_seed, random.clone()).map_err(damaged)?,
         })
     }
 }

@@ -6,3 +6,4 @@ pub(crate) mod client_ca;
 pub(crate) mod keys;
 pub(crate) mod log_head;
 pub(crate) mod sealing;
+pub(crate) mod value_sealer;

@@ -20,7 +20,7 @@ pub(crate) struct PasswordSealer {
     mock_salts: Secret<[u8; KEY_BYTES]>,
 }
 
-fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
+pub(super) fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose);
     let mut key = [0; KEY_BYTES];
     key.copy_from_slice(tag.as_ref());

@@ -104,6 +104,14 @@ text_id!(
     EdgeId
 );
 text_id!(
+    /// The name of an identity provider, such as `okta`.
+    ProviderName
+);
+text_id!(
+    /// The name of a rule that lets a workload log in as a service, such as `deploy-job`.
+    WorkloadName
+);
+text_id!(
     /// One policy rule: its `@id` annotation, or the name that Cedar gave it.
     RuleId
 );

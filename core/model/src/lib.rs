@@ -32,11 +32,12 @@ pub use decision::{Decision, Denial, HoldTerms, Verdict};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{
     ApprovalId, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
-    PrincipalId, PrincipalKind, RuleId, SessionId, StatementId, Tag,
+    PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId, Tag, WorkloadName,
 };
 pub use implicit_code::ImplicitCode;
 pub use limits::{Budget, BudgetWindow, LeakLimit, Limits, Usage, UsageCounter};
 pub use lineage::Lineage;
+pub use login::AuthenticationFacts;
 pub use mask::{ColumnMasks, MaskKind};
 pub use principal::{Actor, Principal};
 pub use secret::Secret;

@@ -1,7 +1,22 @@
 //! The client authentication methods that an environment can enable in addition to tokens and
-//! passwords.
+//! passwords, and the facts that an identity provider reports about a login.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+
+/// How and when a user authenticated at an identity provider. The fields are the ID token's claims
+/// of the same names (OpenID Connect Core, section 2). An absent claim is 0 or empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuthenticationFacts {
+    /// The time of the authentication, in seconds since the Unix epoch.
+    pub auth_time: i64,
+    /// The authentication context class. Each provider defines its own values.
+    pub acr: String,
+    /// The authentication methods, such as `pwd` and `mfa` (RFC 8176).
+    pub amr: BTreeSet<String>,
+}
 
 /// The names in a client certificate that can identify a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

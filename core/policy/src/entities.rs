@@ -3,13 +3,14 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use cedar_policy::{
     Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, RestrictedExpression,
 };
 use writ_model::{
-    Actor, ColumnRef, Epoch, Principal, PrincipalKind, RelationUse, StatementFacts, Tag, Timestamp,
-    Usage,
+    Actor, AuthenticationFacts, ColumnRef, Epoch, Principal, PrincipalKind, RelationUse,
+    StatementFacts, Tag, Timestamp, Usage,
 };
 
 /// The actor and the target database of a request.
@@ -32,6 +33,8 @@ pub struct RequestContext {
     pub client_address: Option<IpAddr>,
     /// The client's `application_name`. It is not authenticated.
     pub application_name: String,
+    /// The facts of the login, if the client's token comes from single sign-on.
+    pub authentication: Option<Arc<AuthenticationFacts>>,
     /// The connected principal's usage in the last hour.
     pub usage: Usage,
     /// The planner's row estimate, if it was requested.
@@ -248,6 +251,8 @@ pub(crate) fn context(
         let table = format!("{}.{}", r.schema, r.name);
         r.columns.iter().map(|c| format!("{table}.{c}")).collect::<Vec<_>>()
     };
+    let unknown = AuthenticationFacts::default();
+    let login = c.authentication.as_deref().unwrap_or(&unknown);
     let mut pairs = vec![
         ("now", RestrictedExpression::new_long(c.now.seconds())),
         ("hour", RestrictedExpression::new_long(hour(c.now))),
@@ -258,6 +263,9 @@ pub(crate) fn context(
         ("database", text(s.database.name.as_str())),
         ("application", text(&c.application_name)),
         ("delegation", delegation),
+        ("auth_time", RestrictedExpression::new_long(login.auth_time)),
+        ("acr", text(&login.acr)),
+        ("amr", texts(&login.amr)),
         ("kinds", texts(facts.kinds.iter().map(|k| k.as_str()))),
         ("statements", RestrictedExpression::new_long(i64::from(facts.statements))),
         ("bounded", RestrictedExpression::new_bool(facts.is_bounded())),

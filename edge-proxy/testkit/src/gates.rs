@@ -197,6 +197,7 @@ pub fn gate_on(
         principal: who.parse().expect("id"),
         address: None,
         application_name: "psql".into(),
+        authentication: None,
     };
     let names = SessionNames {
         role: "app".into(),

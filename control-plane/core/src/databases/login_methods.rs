@@ -9,12 +9,12 @@ use writ_model::config::Environment;
 use writ_model::login::{CertificateLogin, LoginOptions, OauthIssuer};
 use writ_model::{DurationMs, EnvironmentName, EventSeq, Timestamp};
 
+use crate::confusable_names;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::identity::administrators;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, confusable_names};
 
 /// The maximum size of an environment's client CA certificates, in bytes of PEM.
 pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
@@ -105,17 +105,8 @@ pub(crate) fn confirm(
         name: change.to_owned(),
         list: "writ environments list",
     })?;
-    if waiting.by == *actor {
-        let needs = format!("{GROUP_ADMINS}, and someone other than {actor} must do it");
-        return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
-    }
-    // Otherwise the change would rest on only one current administrator.
-    if !state.answers_for_what_it_gave(&waiting.by) {
-        return Err(Refusal::Conflict(format!(
-            "{}, who proposed this change, is no longer an administrator; propose it again with `writ environments add {}`",
-            waiting.by, environment.name
-        )));
-    }
+    let command = format!("writ environments add {}", environment.name);
+    administrators::may_confirm(state, actor, &waiting.by, &command)?;
     let environment = Environment { logins: waiting.logins.clone(), ..environment.clone() };
     Ok(vec![Event::EnvironmentSet { environment }])
 }

@@ -3,6 +3,8 @@
 //! The names and fields here are the log format. Existing ones never change (C1). A new field needs
 //! `serde(default)`, and every addition must be declared in [`Event::level`].
 
+mod properties;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -13,12 +15,15 @@ use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile
 use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
 use writ_model::{
-    ApprovalId, BindingDigest, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq,
-    GroupName, Principal, PrincipalId, SessionId, Timestamp,
+    ApprovalId, AuthenticationFacts, BindingDigest, ColumnRef, DatabaseName, EdgeId,
+    EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId, ProviderName, SessionId,
+    Timestamp,
 };
 
 use crate::approvals::approval::{ApprovalRequest, Vote};
 use crate::approvals::waiters::WaitingSession;
+use crate::federation::ExternalAccount;
+use crate::federation::trust::{Trust, TrustRemoval};
 use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
@@ -27,7 +32,7 @@ use crate::identity::review::ReviewedAccount;
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The actor that caused an event: a principal, `node:NAME` or `system`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -352,6 +357,38 @@ pub enum Event {
         id: String,
         expires_at: Timestamp,
     },
+    /// An administrator proposed a trust, which waits for a second administrator.
+    TrustProposed {
+        trust: Box<Trust>,
+        expires_at: Timestamp,
+    },
+    /// A trust took effect. `proposal` is the event that proposed it, if it needed confirmation.
+    TrustAdded {
+        trust: Box<Trust>,
+        proposal: Option<EventSeq>,
+    },
+    TrustRemoved {
+        removal: TrustRemoval,
+    },
+    /// The first login at `provider` under this name becomes the first administrator.
+    FirstAdministratorNamed {
+        provider: ProviderName,
+        id: PrincipalId,
+    },
+    /// A user's account at a provider was first seen, or the mappings that apply to it changed.
+    ExternalAccountSet {
+        id: PrincipalId,
+        account: ExternalAccount,
+    },
+    /// A principal logged in through the provider or the workload rule `via`. `login` is the id of
+    /// all tokens of this login.
+    LoggedIn {
+        id: PrincipalId,
+        via: String,
+        subject: String,
+        login: String,
+        authentication: AuthenticationFacts,
+    },
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {
         accounts: Vec<ReviewedAccount>,
@@ -384,165 +421,6 @@ fn is_none(count: &u64) -> bool {
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
 fn is_first(continued: &bool) -> bool {
     !continued
-}
-
-impl Event {
-    /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
-    #[must_use]
-    pub fn changes_configuration(&self) -> bool {
-        match self {
-            Self::PrincipalAdded { .. }
-            | Self::PrincipalDisabled { .. }
-            | Self::PrincipalEnabled { .. }
-            | Self::PrincipalGroupsSet { .. }
-            | Self::TokensEnded { .. }
-            | Self::PasswordSet { .. }
-            | Self::PasswordRemoved { .. }
-            | Self::GroupAdded { .. }
-            | Self::EnvironmentSet { .. }
-            | Self::DatabaseSet { .. }
-            | Self::DatabaseRemoved { .. }
-            | Self::ClassificationDetected { .. }
-            | Self::ClassificationOverridden { .. }
-            | Self::ClassificationReset { .. }
-            | Self::PoliciesApplied { .. }
-            | Self::TokenKeyAdded { .. }
-            | Self::TokenRevoked { .. }
-            | Self::EpochPassed { .. } => true,
-            Self::ClusterBootstrapped { .. }
-            | Self::LoginsProposed { .. }
-            | Self::JoinTokenIssued { .. }
-            | Self::JoinTokenUsed { .. }
-            | Self::NodeEnrolled { .. }
-            | Self::NodeRenewed { .. }
-            | Self::NodeRemoved { .. }
-            | Self::RecordsDiverged { .. }
-            | Self::ApprovalRequested { .. }
-            | Self::ApprovalJoined { .. }
-            | Self::ApprovalLeft { .. }
-            | Self::ApprovalMoved { .. }
-            | Self::ApprovalVoted { .. }
-            | Self::ApprovalGranted { .. }
-            | Self::ApprovalDenied { .. }
-            | Self::ApprovalExpired { .. }
-            | Self::ApprovalCancelled { .. }
-            | Self::ApprovalUsed { .. }
-            | Self::ApprovalFinished { .. }
-            | Self::ApprovalRevoked { .. }
-            | Self::EdgeDrained { .. }
-            | Self::EdgeResumed { .. }
-            | Self::SessionKilled { .. }
-            | Self::InvitationIssued { .. }
-            | Self::InvitationConfirmed { .. }
-            | Self::InvitationWithdrawn { .. }
-            | Self::InvitationUsed { .. }
-            | Self::TokenIssued { .. }
-            | Self::LogRestored {}
-            | Self::ControlNodeInvited { .. }
-            | Self::ControlNodeJoined { .. }
-            | Self::ControlNodeRemoved { .. }
-            | Self::AccessReviewed { .. }
-            | Self::CommandRefused { .. }
-            | Self::LevelRaised { .. } => false,
-        }
-    }
-
-    /// Returns the lowest log level at which this event may be written.
-    ///
-    /// An event kind added after a release needs the next level. So does a new field, whenever it
-    /// is present. The match is exhaustive, so that a new kind must be assigned a level.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::ClusterBootstrapped { .. }
-            | Self::PrincipalAdded { .. }
-            | Self::PrincipalDisabled { .. }
-            | Self::PrincipalEnabled { .. }
-            | Self::PrincipalGroupsSet { .. }
-            | Self::TokensEnded { .. }
-            | Self::PasswordSet { .. }
-            | Self::PasswordRemoved { .. }
-            | Self::GroupAdded { .. }
-            | Self::EnvironmentSet { .. }
-            | Self::LoginsProposed { .. }
-            | Self::DatabaseRemoved { .. }
-            | Self::ClassificationDetected { .. }
-            | Self::ClassificationOverridden { .. }
-            | Self::ClassificationReset { .. }
-            | Self::PoliciesApplied { .. }
-            | Self::TokenKeyAdded { .. }
-            | Self::JoinTokenIssued { .. }
-            | Self::JoinTokenUsed { .. }
-            | Self::NodeEnrolled { .. }
-            | Self::NodeRenewed { .. }
-            | Self::NodeRemoved { .. }
-            | Self::RecordsDiverged { .. }
-            | Self::ApprovalLeft { .. }
-            | Self::ApprovalMoved { .. }
-            | Self::ApprovalVoted { .. }
-            | Self::ApprovalGranted { .. }
-            | Self::ApprovalDenied { .. }
-            | Self::ApprovalExpired { .. }
-            | Self::ApprovalCancelled { .. }
-            | Self::ApprovalRevoked { .. }
-            | Self::EdgeDrained { .. }
-            | Self::EdgeResumed { .. }
-            | Self::SessionKilled { .. }
-            | Self::InvitationIssued { .. }
-            | Self::InvitationConfirmed { .. }
-            | Self::InvitationUsed { .. }
-            | Self::TokenIssued { .. }
-            | Self::LevelRaised { .. } => 0,
-            // The restricted role, and several statements of a change in one query string.
-            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
-            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
-            // Pre-approved changes.
-            Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
-            Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
-            Self::TokenRevoked { .. } => 1,
-            // Tracking of statements that still run under an approval.
-            Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
-            Self::ApprovalFinished { .. } => 2,
-            // Restore from an older backup.
-            Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
-            Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
-            // More than one node.
-            Self::ControlNodeInvited { .. }
-            | Self::ControlNodeJoined { .. }
-            | Self::ControlNodeRemoved { .. } => 3,
-            // Audit evidence.
-            Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
-        }
-    }
-
-    /// Returns the id of the approval that the event concerns, if any.
-    #[must_use]
-    pub fn approval(&self) -> Option<&ApprovalId> {
-        match self {
-            Self::ApprovalRequested { id, .. }
-            | Self::ApprovalJoined { id, .. }
-            | Self::ApprovalLeft { id, .. }
-            | Self::ApprovalMoved { id, .. }
-            | Self::ApprovalVoted { id, .. }
-            | Self::ApprovalGranted { id, .. }
-            | Self::ApprovalDenied { id, .. }
-            | Self::ApprovalExpired { id }
-            | Self::ApprovalCancelled { id, .. }
-            | Self::ApprovalUsed { id, .. }
-            | Self::ApprovalFinished { id, .. }
-            | Self::ApprovalRevoked { id, .. } => Some(id),
-            _ => None,
-        }
-    }
-
-    /// Returns the event's stable type name, as written in the log.
-    #[must_use]
-    pub fn kind(&self) -> String {
-        serde_json::to_value(self)
-            .ok()
-            .and_then(|v| v.get("type").and_then(|t| t.as_str().map(str::to_owned)))
-            .unwrap_or_default()
-    }
 }
 
 /// A SHA-256; hexadecimal in the log.

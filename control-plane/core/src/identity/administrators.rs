@@ -53,16 +53,20 @@ impl ControlState {
         self.decides(id) || self.ever_logged_in(id)
     }
 
-    fn ever_logged_in(&self, id: &PrincipalId) -> bool {
-        self.entrances.keys.contains_key(id) || self.remembered.people.contains_key(id)
+    pub(crate) fn ever_logged_in(&self, id: &PrincipalId) -> bool {
+        self.entrances.keys.contains_key(id)
+            || self.federation.accounts.contains_key(id)
+            || self.remembered.people.contains_key(id)
     }
 
-    /// Returns true if `id` is a confirmed administrator with a login key that is valid or expired
-    /// less than a day ago. Key expiry is not an event, so its grace period is applied here.
+    /// Returns true if `id` is a confirmed administrator with an account at an identity provider,
+    /// or with a login key that is valid or expired less than a day ago. Key expiry is not an
+    /// event, so its grace period is applied here.
     fn administers(&self, id: &PrincipalId, at: Timestamp) -> bool {
         let keys = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
+        let has_key = keys.iter().any(|key| is_recent(key.expires_at, at));
         self.is_member(id, &[GROUP_ADMINS])
-            && keys.iter().any(|key| is_recent(key.expires_at, at))
+            && (has_key || self.federation.accounts.contains_key(id))
             && self.confirmed(id, at).is_ok()
     }
 
@@ -82,7 +86,8 @@ impl ControlState {
         let is_other = |id: &&PrincipalId| *by != ActorName::Principal((*id).clone());
         let remembered = self.remembered.administrators.iter();
         let remembered = remembered.filter(|(_, since)| is_recent(**since, at)).map(|(id, _)| id);
-        let now = self.entrances.keys.keys().filter(|id| self.administers(id, at));
+        let users = self.entrances.keys.keys().chain(self.federation.accounts.keys());
+        let now = users.filter(|id| self.administers(id, at));
         remembered.chain(now).any(|id| is_other(&id))
     }
 }
@@ -102,6 +107,27 @@ pub(crate) fn in_person<'a>(
     }
     let needs = format!("{GROUP_ADMINS} as a user, not as a service or agent");
     Err(Refusal::Forbidden { actor: actor.to_string(), needs })
+}
+
+/// Checks that the administrator `actor` may confirm a change that `proposer` made with the CLI
+/// command `command`.
+pub(crate) fn may_confirm(
+    state: &ControlState,
+    actor: &ActorName,
+    proposer: &ActorName,
+    command: &str,
+) -> Result<(), Refusal> {
+    if proposer == actor {
+        let needs = format!("{GROUP_ADMINS}, and someone other than {actor} must do it");
+        return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
+    }
+    // Otherwise the change would rest on only one current administrator.
+    if !state.answers_for_what_it_gave(proposer) {
+        return Err(Refusal::Conflict(format!(
+            "{proposer}, who proposed this change, is no longer an administrator; propose it again with `{command}`"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns true if any of `groups` is privileged.

@@ -39,7 +39,10 @@ pub(crate) fn bootstrap(
     Ok(events)
 }
 
-fn new_groups(state: &ControlState, groups: &BTreeSet<GroupName>) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn new_groups(
+    state: &ControlState,
+    groups: &BTreeSet<GroupName>,
+) -> Result<Vec<Event>, Refusal> {
     if groups.len() > GROUPS_OF_PRINCIPAL_MAX {
         return Err(Refusal::Invalid(format!(
             "a principal can be in at most {GROUPS_OF_PRINCIPAL_MAX} groups, not {}",

@@ -110,6 +110,7 @@ impl PolicyGate {
             chain: Arc::new(BasisDigest([0; 32])),
             client_address: client.address,
             application_name: client.application_name,
+            authentication: client.authentication,
             role: String::new(),
             search_path: vec![],
             missing: vec![],

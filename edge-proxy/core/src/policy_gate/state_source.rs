@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use writ_model::{DurationMs, PrincipalId, Timestamp};
+use writ_model::{AuthenticationFacts, DurationMs, PrincipalId, Timestamp};
 
 use super::state::DatabaseState;
 use crate::gate::CatalogFreshness;
@@ -61,4 +61,6 @@ pub struct ConnectingClient {
     pub address: Option<IpAddr>,
     /// The `application_name` that the client reported.
     pub application_name: String,
+    /// The facts of the login, if the client's token comes from single sign-on.
+    pub authentication: Option<Arc<AuthenticationFacts>>,
 }

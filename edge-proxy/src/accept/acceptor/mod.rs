@@ -374,6 +374,7 @@ impl ClientAcceptor {
             principal: principal.clone(),
             address: Some(address.ip()),
             application_name: application.clone(),
+            authentication: proven.authentication().cloned().map(Arc::new),
         };
         let now = (self.shared.clock)();
         let current: Arc<dyn DatabaseStateSource> =

@@ -4,7 +4,7 @@
 use rustls::pki_types::CertificateDer;
 use writ_edge_core::auth::login::LoginMethod;
 use writ_model::config::EdgeConfig;
-use writ_model::{Actor, PrincipalId, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, PrincipalId, Timestamp};
 use writ_node::token::VerifiedToken;
 
 use super::logins;
@@ -54,6 +54,14 @@ impl VerifiedIdentity {
     /// Returns the authentication method.
     pub(crate) fn method(&self) -> LoginMethod {
         self.method
+    }
+
+    /// Returns the facts of the login, if the client's token comes from single sign-on.
+    pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
+        match &self.by {
+            PresentedCredential::Token(token) => token.authentication(),
+            PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
+        }
     }
 
     /// Returns true if the client's access depends on `id`: the client is that principal, acts on

@@ -9,7 +9,8 @@ use writ_decision::restricted::{self, ColumnGrants};
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
 use writ_model::config::{Database, EdgeConfig, Environment};
 use writ_model::{
-    Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
+    Actor, AuthenticationFacts, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId,
+    StatementFacts, Timestamp, Usage,
 };
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 use writ_sql::{ShapeTemplate, StatementShape};
@@ -249,6 +250,7 @@ pub(super) struct ScopeKey {
     pub(super) chain: Arc<BasisDigest>,
     pub(super) client_address: Option<IpAddr>,
     pub(super) application_name: String,
+    pub(super) authentication: Option<Arc<AuthenticationFacts>>,
     pub(super) role: String,
     pub(super) search_path: Vec<String>,
     pub(super) missing: Vec<String>,
@@ -269,6 +271,7 @@ impl ScopeKey {
             now,
             client_address: self.client_address,
             application_name: self.application_name.clone(),
+            authentication: self.authentication.clone(),
             usage,
             rows_expected: None,
             rows_undone: None,

@@ -41,6 +41,7 @@ fn sessions() -> (PolicyGate, PolicyGate) {
             principal: who.parse().expect("id"),
             address: None,
             application_name: String::new(),
+            authentication: None,
         };
         let names = SessionNames {
             search_path: vec!["pg_catalog".into(), "public".into()],

@@ -42,6 +42,7 @@ impl Shop {
             principal: who.parse().expect("id"),
             address: None,
             application_name: "".into(),
+            authentication: None,
         };
         let names = SessionNames {
             role: "app".into(),

@@ -68,6 +68,7 @@ fn again(
         now: inputs.at.unwrap_or(NOW),
         client_address: None,
         application_name: intent.session.application_name.clone(),
+        authentication: None,
         usage: Usage {
             rows: usage(inputs.rows_last_hour),
             bytes: usage(inputs.bytes_last_hour),

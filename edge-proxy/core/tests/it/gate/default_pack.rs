@@ -318,6 +318,7 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         principal: "user:dana".parse().expect("id"),
         address: None,
         application_name: String::new(),
+        authentication: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate = PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may");
@@ -439,6 +440,7 @@ fn a_transaction_sees_what_others_change_beside_it() {
         principal: "user:dana".parse().expect("id"),
         address: None,
         application_name: String::new(),
+        authentication: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate =

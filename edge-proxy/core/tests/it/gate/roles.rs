@@ -89,6 +89,7 @@ fn client(who: &str) -> ConnectingClient {
         principal: who.parse().expect("id"),
         address: None,
         application_name: String::new(),
+        authentication: None,
     }
 }
 

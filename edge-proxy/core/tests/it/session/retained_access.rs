@@ -44,6 +44,7 @@ impl Real {
             principal: "user:ada".parse().expect("id"),
             address: None,
             application_name: String::new(),
+            authentication: None,
         };
         let names = SessionNames {
             role: "app".into(),

@@ -214,6 +214,7 @@ fn a_person_and_its_agents_have_one_budget() {
             principal: who.parse().expect("id"),
             address: None,
             application_name: String::new(),
+            authentication: None,
         };
         let names = SessionNames {
             role: "app".into(),

@@ -1,0 +1,122 @@
+//! Arguments of `writ identity-providers`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum IdentityProvidersCommand {
+    /// List providers, group mappings, workload rules and pending changes
+    List,
+    /// Add an OpenID Connect provider, or replace its settings
+    ///
+    /// At the provider, register a native application with the redirect URI
+    /// http://127.0.0.1:8765/callback.
+    Add(AddProvider),
+    /// Remove a provider, and end the sessions of its users
+    Remove {
+        /// Name of the provider
+        name: String,
+    },
+    /// Give the members of a provider's group a group in Writ
+    Map(MapGroup),
+    /// Remove a group mapping, and the memberships that it granted
+    Unmap(MapGroup),
+    /// Move an existing user to single sign-on; their login keys stop working
+    Link {
+        /// Name of the provider
+        provider: String,
+        /// User ID, such as user:dana
+        user: String,
+        /// The user's `sub` claim at the provider
+        #[arg(long)]
+        subject: String,
+    },
+    /// Let CI jobs or pods log in as a service with their platform's JWT
+    AddWorkload(AddWorkload),
+    /// Remove a workload rule, and revoke all tokens of its service
+    RemoveWorkload {
+        /// Name of the rule
+        name: String,
+    },
+    /// Confirm a change that another administrator proposed
+    Confirm {
+        /// Number of the change, as shown by `writ identity-providers list`
+        change: u64,
+    },
+    /// Discard a proposed change
+    Reject {
+        /// Number of the change, as shown by `writ identity-providers list`
+        change: u64,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IssuerArgs {
+    /// Issuer URL, exactly as in the `iss` claim
+    #[arg(long, value_name = "URL")]
+    pub(crate) issuer: String,
+    /// CA certificate of the issuer (PEM) [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) issuer_ca: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddProvider {
+    /// Name of the provider, such as okta
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) issuer: IssuerArgs,
+    /// Writ's client ID at the provider
+    #[arg(long, value_name = "ID")]
+    pub(crate) client_id: String,
+    /// Read a client secret from standard input
+    #[arg(long)]
+    pub(crate) client_secret_stdin: bool,
+    /// Additional scope to request; repeatable
+    #[arg(long = "scope", value_name = "SCOPE")]
+    pub(crate) scopes: Vec<String>,
+    /// Claim that names new users [default: a verified email, or preferred_username]
+    #[arg(long, value_name = "CLAIM")]
+    pub(crate) name_claim: Option<String>,
+    /// Claim that lists a user's groups
+    #[arg(long, value_name = "CLAIM", default_value = "groups")]
+    pub(crate) groups_claim: String,
+    /// Admit only users with this claim value; repeatable
+    #[arg(long = "require-claim", value_name = "CLAIM=VALUE", value_parser = condition)]
+    pub(crate) required_claims: Vec<(String, String)>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MapGroup {
+    /// Name of the provider
+    pub(crate) provider: String,
+    /// Group at the provider, as it appears in the groups claim
+    pub(crate) provider_group: String,
+    /// Group in Writ, such as developers
+    pub(crate) group: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddWorkload {
+    /// Name of the rule, such as deploy-job
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) issuer: IssuerArgs,
+    /// Audience that the JWT must have
+    #[arg(long)]
+    pub(crate) audience: String,
+    /// Claim value that the JWT must have; repeatable
+    ///
+    /// A value that ends in `/*` or `:*` matches by prefix.
+    #[arg(long = "claim", value_name = "CLAIM=VALUE", value_parser = condition, required = true)]
+    pub(crate) claims: Vec<(String, String)>,
+    /// Service that the workload acts as, such as service:ci
+    #[arg(long)]
+    pub(crate) service: String,
+}
+
+fn condition(text: &str) -> Result<(String, String), String> {
+    let (claim, value) = text.split_once('=').ok_or("use the form CLAIM=VALUE")?;
+    Ok((claim.to_owned(), value.to_owned()))
+}

@@ -1,0 +1,170 @@
+//! A local PostgreSQL port for tools that store a password. It checks the local password, logs in
+//! at the edge with the current token, and then copies bytes in both directions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::client::TlsStream;
+use writ_node::peer::PeerRole;
+
+use super::route::EdgeRoute;
+use crate::commands::auth::{edge_address, name};
+use crate::failure::{Failure, Result};
+use crate::pg_client;
+
+/// The request codes of startup packets, from the PostgreSQL manual's "Message Formats".
+const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
+const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
+const GSS_REQUEST: [u8; 4] = 80_877_104_u32.to_be_bytes();
+/// The body of an `AuthenticationCleartextPassword` message.
+const CLEARTEXT_PASSWORD: [u8; 4] = 3_u32.to_be_bytes();
+/// The maximum size of a message before the login is complete, in bytes.
+const MESSAGE_BYTES_MAX: u32 = 10_000;
+/// The time that a client has to log in.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after `accept` fails, which usually means that file descriptors ran out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves clients for ever, and keeps the route's token fresh.
+pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, password: String) {
+    let password: Arc<str> = password.into();
+    let accept = async {
+        loop {
+            match listener.accept().await {
+                Ok((client, _)) => {
+                    tokio::spawn(relay(client, Arc::clone(&route), Arc::clone(&password)));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    };
+    tokio::join!(accept, route.keep_token_fresh());
+}
+
+async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, password: Arc<str>) {
+    let _ = client.set_nodelay(true);
+    let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut client, &route, &password)).await;
+    match login {
+        Ok(Ok(Some(mut edge))) => {
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
+        }
+        Ok(Err(failure)) => {
+            _ = send(&mut client, b"E", &fatal("08006", &failure.to_string())).await
+        }
+        Ok(Ok(None)) | Err(_) => {}
+    }
+}
+
+/// Runs the startup exchange. Returns the connection to the edge, or `None` if the client has been
+/// refused.
+async fn log_in(
+    client: &mut TcpStream,
+    route: &EdgeRoute,
+    password: &str,
+) -> Result<Option<TlsStream<TcpStream>>> {
+    let mut startup = receive(client).await?;
+    while startup == SSL_REQUEST || startup == GSS_REQUEST {
+        client.write_u8(b'N').await.map_err(lost)?;
+        startup = receive(client).await?;
+    }
+    let mut edge = open_edge(route).await?;
+    if startup.starts_with(&CANCEL_REQUEST) {
+        return send(&mut edge, b"", &startup).await.map(|()| Some(edge));
+    }
+    send(&mut edge, b"", &with_target(&startup, name(&route.principal), &route.database)?).await?;
+    // The edge may negotiate the protocol version, or refuse, before it asks for the password.
+    loop {
+        let (tag, body) = (edge.read_u8().await.map_err(lost)?, receive(&mut edge).await?);
+        send(client, &[tag], &body).await?;
+        match tag {
+            b'R' if body == CLEARTEXT_PASSWORD => break,
+            b'v' | b'N' => {}
+            _ => return Ok(None),
+        }
+    }
+    let (tag, given) = (client.read_u8().await.map_err(lost)?, receive(client).await?);
+    let expected = [password.as_bytes(), b"\0"].concat();
+    if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
+    {
+        let error = fatal("28P01", "wrong local password; use the one that `writ connect` printed");
+        return send(client, b"E", &error).await.map(|()| None);
+    }
+    send(&mut edge, b"p", &[route.token().await?.as_bytes(), b"\0"].concat()).await?;
+    Ok(Some(edge))
+}
+
+async fn open_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {
+    let (address, mut stream) = route.connect().await?;
+    stream.set_nodelay(true).map_err(lost)?;
+    send(&mut stream, b"", &SSL_REQUEST).await?;
+    if stream.read_u8().await.map_err(lost)? != b'S' {
+        return Err(Failure::no(format!("{address} does not offer TLS, so it is not a Writ edge")));
+    }
+    let host = edge_address(&address)?.0;
+    pg_client::start_tls(stream, host, route.settings.ca()?, PeerRole::Edge).await
+}
+
+/// Returns a startup packet with `user` and `database` replaced. Fails if the client named another
+/// database, so that a tool never shows one database under the name of another.
+fn with_target(startup: &[u8], user: &str, database: &str) -> Result<Vec<u8>> {
+    let (version, parameters) = startup.split_at_checked(4).unwrap_or_default();
+    let mut packet =
+        [version, b"user\0", user.as_bytes(), b"\0database\0", database.as_bytes(), b"\0"].concat();
+    let mut fields = parameters.split(|byte| *byte == 0);
+    while let (Some(key @ [_, ..]), Some(value)) = (fields.next(), fields.next()) {
+        match key {
+            b"database" if value != database.as_bytes() => {
+                return Err(Failure::no(format!(
+                    "this port serves only the database {database}; run `writ connect` for another"
+                )));
+            }
+            b"user" | b"database" => {}
+            _ => packet.extend([key, b"\0", value, b"\0"].concat()),
+        }
+    }
+    packet.push(0);
+    Ok(packet)
+}
+
+/// Reads a length and the body that follows it.
+async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
+    let length = stream.read_u32().await.map_err(lost)?;
+    let size = length.checked_sub(4).filter(|size| *size <= MESSAGE_BYTES_MAX);
+    let mut body = vec![0; size.ok_or_else(|| Failure::no("invalid message length"))? as usize];
+    stream.read_exact(&mut body).await.map_err(lost)?;
+    Ok(body)
+}
+
+/// Writes one message. `tag` is empty for a startup packet.
+async fn send(stream: &mut (impl AsyncWrite + Unpin), tag: &[u8], body: &[u8]) -> Result<()> {
+    let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX).to_be_bytes();
+    stream.write_all(&[tag, &length, body].concat()).await.map_err(lost)?;
+    stream.flush().await.map_err(lost)
+}
+
+/// Returns the body of an `ErrorResponse`.
+fn fatal(sqlstate: &str, message: &str) -> Vec<u8> {
+    format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").into_bytes()
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn lost(error: std::io::Error) -> Failure {
+    Failure::no(format!("the connection was lost: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_startup_packet_names_the_logged_in_user_and_one_database() {
+        let sent = with_target(b"\0\x03\0\0user\0x\0options\0\0database\0shop\0\0", "dana", "shop");
+        assert_eq!(sent.expect("a packet"), b"\0\x03\0\0user\0dana\0database\0shop\0options\0\0\0");
+        let other = with_target(b"\0\x03\0\0database\0billing\0\0", "dana", "shop");
+        assert!(
+            other.expect_err("another database").to_string().contains("only the database shop")
+        );
+    }
+}

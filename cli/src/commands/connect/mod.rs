@@ -1,0 +1,98 @@
+//! `writ connect`: finds an edge, and then runs psql or opens a local port.
+
+mod local_port;
+mod route;
+
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::Arc;
+
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::route::EdgeRoute;
+use super::auth::{edge_address, name};
+use crate::args::ConnectArgs;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::sentence;
+use crate::planes;
+use crate::settings::{ClientSettings, private_path, secret_file};
+
+/// Runs `writ connect`.
+pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
+    let route = Arc::new(EdgeRoute::find(settings, &args.database, args.edge.as_deref()).await?);
+    if let Some(port) = args.listen {
+        return listen(settings, route, port).await;
+    }
+    let mut psql = Command::new("psql");
+    psql.env("PGUSER", name(&route.principal)).env("PGDATABASE", &args.database).args(&args.psql);
+    if settings.is_federated() {
+        return run_through_local_port(psql, route).await;
+    }
+    let edge = route.edge();
+    let (host, port) = edge_address(&edge)?;
+    let error = psql
+        .env("PGHOST", host)
+        .env("PGPORT", port.to_string())
+        .env("PGPASSWORD", route.token().await?)
+        .env("PGSSLMODE", "verify-full")
+        .env("PGSSLROOTCERT", settings.ca()?)
+        .exec();
+    Err(no_psql(&error))
+}
+
+fn no_psql(error: &std::io::Error) -> Failure {
+    Failure::no(format!("could not run psql: {error}; install it (Debian: postgresql-client)"))
+}
+
+async fn bind(port: u16) -> Result<(TcpListener, u16)> {
+    let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let bound = bound.and_then(|listener| listener.local_addr().map(|at| (listener, at.port())));
+    bound.map_err(|error| Failure::no(format!("cannot listen on port {port}: {error}")))
+}
+
+/// Serves a local port until the user interrupts the command.
+async fn listen(
+    settings: &ClientSettings,
+    route: Arc<EdgeRoute>,
+    port: u16,
+) -> Result<CommandOutcome> {
+    let (listener, port) = bind(port).await?;
+    let password = secret_file(&private_path("local-password")?)?;
+    let (principal, database) = (&route.principal, &route.database);
+    let user = name(principal);
+    let text = format!(
+        "Connect your tool to {database} as {principal} with these settings:\n\n    \
+         host      127.0.0.1\n    port      {port}\n    database  {database}\n    \
+         user      {user}\n    password  {password}\n    SSL       off (Writ uses TLS from here to the edge)\n\n\
+         Press Ctrl-C to stop."
+    );
+    let value = json!({
+        "host": "127.0.0.1", "port": port, "database": database, "user": user, "password": password,
+    });
+    sentence(settings.format, &text, &value);
+    let _ = std::io::stdout().flush();
+    tokio::spawn(local_port::serve(listener, route, password));
+    planes::asked_to_end().await?;
+    Ok(CommandOutcome::Done)
+}
+
+/// Runs psql against a private local port, and exits with psql's status. A federated token lasts
+/// only minutes, and psql could not reconnect with it later.
+async fn run_through_local_port(
+    mut psql: Command,
+    route: Arc<EdgeRoute>,
+) -> Result<CommandOutcome> {
+    let (listener, port) = bind(0).await?;
+    let password = hex::encode(rand::random::<[u8; 16]>());
+    psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
+    psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
+    tokio::spawn(local_port::serve(listener, route, password));
+    // Ctrl-C is for psql, which then cancels its statement through this process.
+    let _ignored = signal(SignalKind::interrupt());
+    let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
+    std::process::exit(status.code().unwrap_or(1))
+}

@@ -1,0 +1,133 @@
+//! The way to one database: an edge that serves it, and a token that is kept valid.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::net::TcpStream;
+use writ_proto::v1;
+
+use crate::commands::auth::edge_address;
+use crate::failure::{Failure, Result};
+use crate::settings::{ClientSettings, UnverifiedClaims, claims};
+use crate::{client, token_exchange};
+
+/// The timeout for connecting to an edge.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of edges that are tried at once.
+const CANDIDATES_MAX: usize = 8;
+/// The interval at which the token's age is checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The wait after a failed renewal.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The edge and the credentials for one database.
+pub(super) struct EdgeRoute {
+    pub(super) settings: ClientSettings,
+    pub(super) database: String,
+    pub(super) principal: String,
+    /// True if the user chose the edge. Otherwise another one is found when it fails.
+    is_pinned: bool,
+    edge: Mutex<String>,
+    token: Mutex<String>,
+}
+
+fn read(cell: &Mutex<String>) -> String {
+    cell.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+fn write(cell: &Mutex<String>, value: &str) {
+    value.clone_into(&mut cell.lock().unwrap_or_else(PoisonError::into_inner));
+}
+
+impl EdgeRoute {
+    /// Gets a token for `database`, and asks the control plane for an edge unless one is given.
+    pub(super) async fn find(
+        settings: &ClientSettings,
+        database: &str,
+        edge: Option<&str>,
+    ) -> Result<Self> {
+        edge.map(edge_address).transpose()?;
+        let credentials = token_exchange::for_database(settings, database).await?;
+        let address = match edge {
+            Some(edge) => edge.to_owned(),
+            None => nearest_edge(settings, database).await?,
+        };
+        Ok(Self {
+            settings: settings.clone(),
+            database: database.to_owned(),
+            principal: credentials.principal,
+            is_pinned: edge.is_some(),
+            edge: Mutex::new(address),
+            token: Mutex::new(credentials.token),
+        })
+    }
+
+    /// Returns the current edge's `host:port`.
+    pub(super) fn edge(&self) -> String {
+        read(&self.edge)
+    }
+
+    /// Connects to the current edge, or to another one if that fails. Also returns its address.
+    pub(super) async fn connect(&self) -> Result<(String, TcpStream)> {
+        match reach(self.edge()).await {
+            Err(_) if !self.is_pinned => {
+                write(&self.edge, &nearest_edge(&self.settings, &self.database).await?);
+                reach(self.edge()).await
+            }
+            connected => connected,
+        }
+    }
+
+    /// Returns a valid token. It contacts the control plane only if the current one has expired.
+    pub(super) async fn token(&self) -> Result<String> {
+        self.token_that(UnverifiedClaims::is_valid).await
+    }
+
+    async fn token_that(&self, is_enough: fn(&UnverifiedClaims) -> bool) -> Result<String> {
+        let current = read(&self.token);
+        if claims(&current).as_ref().is_some_and(is_enough) {
+            return Ok(current);
+        }
+        let renewed = token_exchange::for_database(&self.settings, &self.database).await?.token;
+        write(&self.token, &renewed);
+        Ok(renewed)
+    }
+
+    /// Renews the token in the background for ever. Errors are shown to the next client that needs
+    /// a token.
+    pub(super) async fn keep_token_fresh(&self) {
+        loop {
+            let renewed = self.token_that(UnverifiedClaims::is_fresh).await;
+            let is_fresh =
+                renewed.is_ok_and(|token| claims(&token).is_some_and(|it| it.is_fresh()));
+            tokio::time::sleep(if is_fresh { CHECK_EVERY } else { RETRY_AFTER }).await;
+        }
+    }
+}
+
+async fn reach(edge: String) -> Result<(String, TcpStream)> {
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&edge)).await;
+    match connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
+        Ok(stream) => Ok((edge, stream)),
+        Err(error) => Err(Failure::no(format!(
+            "the edge at {edge} cannot be reached: {error}; pass another address with --edge"
+        ))),
+    }
+}
+
+/// Returns the address of the edge of `database` that accepts a connection first.
+async fn nearest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
+    let request = v1::FindEdgesRequest { database: database.to_owned() };
+    let reply = client::connect(settings).await?.find_edges(request).await?;
+    let mut addresses = reply.into_inner().addresses;
+    if addresses.is_empty() {
+        return Err(Failure::no(format!(
+            "no edge of {database} is connected to the control plane; pass an address with --edge"
+        )));
+    }
+    // A random sample spreads the clients over a large fleet.
+    rand::seq::SliceRandom::shuffle(addresses.as_mut_slice(), &mut rand::rng());
+    let attempts = addresses.into_iter().take(CANDIDATES_MAX).map(|edge| reach(edge).boxed());
+    Ok(futures::future::select_ok(attempts).await?.0.0)
+}

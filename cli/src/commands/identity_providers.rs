@@ -1,0 +1,178 @@
+//! `writ identity-providers`: manages single sign-on and workload identity.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use writ_proto::v1;
+use writ_proto::v1::change_trust_request::Change;
+use writ_proto::v1::trust::Kind;
+
+use super::auth::paste;
+use super::databases::done;
+use crate::args::{AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{moment, rows, sentence};
+use crate::settings::ClientSettings;
+
+/// Runs a `writ identity-providers` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: IdentityProvidersCommand,
+) -> Result<CommandOutcome> {
+    use IdentityProvidersCommand as Subcommand;
+    let (what, change) = match command {
+        Subcommand::List => return list(settings).await,
+        Subcommand::Add(provider) => {
+            (format!("identity provider {} is added", provider.name), add_provider(provider)?)
+        }
+        Subcommand::Remove { name } => {
+            (format!("identity provider {name} is removed"), Change::RemoveProvider(name))
+        }
+        Subcommand::Map(map) => (
+            format!(
+                "members of {} get {} at their next login or refresh",
+                map.provider_group, map.group
+            ),
+            add(Kind::Mapping(mapping(map))),
+        ),
+        Subcommand::Unmap(map) => (
+            format!("{} no longer grants {}", map.provider_group, map.group),
+            Change::RemoveMapping(mapping(map)),
+        ),
+        Subcommand::Link { provider, user, subject } => (
+            format!("{user} now logs in with {provider}"),
+            add(Kind::Link(v1::AccountLink { provider, subject, user })),
+        ),
+        Subcommand::AddWorkload(rule) => {
+            (format!("workload rule {} is added", rule.name), add_workload(rule)?)
+        }
+        Subcommand::RemoveWorkload { name } => {
+            (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
+        }
+        Subcommand::Confirm { change } => {
+            (format!("change {change} is confirmed"), Change::Confirm(change))
+        }
+        Subcommand::Reject { change } => {
+            (format!("change {change} is discarded"), Change::Reject(change))
+        }
+    };
+    let reply = submit(&mut client::connect(settings).await?, change).await?;
+    let Ok(number) = reply.waiting.parse::<u64>() else { return done(settings, &what, reply) };
+    let text = format!(
+        "This change takes effect when another administrator runs `writ identity-providers confirm {number}`."
+    );
+    sentence(settings.format, &text, &json!({ "pending_change": number }));
+    Ok(CommandOutcome::Done)
+}
+
+/// Submits one change. The reply's `waiting` is its number if it needs confirmation.
+pub(crate) async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
+    Ok(admin.change_trust(v1::ChangeTrustRequest { change: Some(change) }).await?.into_inner())
+}
+
+/// Returns the change that adds a trust.
+pub(crate) fn add(kind: Kind) -> Change {
+    Change::Add(v1::Trust { kind: Some(kind) })
+}
+
+fn add_provider(args: AddProvider) -> Result<Change> {
+    let client_secret = args.client_secret_stdin.then(|| paste("client secret")).transpose()?;
+    Ok(add(Kind::Provider(v1::IdentityProvider {
+        name: args.name,
+        issuer: Some(issuer(args.issuer)?),
+        client_id: args.client_id,
+        client_secret: client_secret.unwrap_or_default(),
+        scopes: args.scopes,
+        name_claim: args.name_claim.unwrap_or_default(),
+        groups_claim: args.groups_claim,
+        required_claims: conditions(args.required_claims)?,
+    })))
+}
+
+fn add_workload(args: AddWorkload) -> Result<Change> {
+    let AddWorkload { name, issuer: platform, audience, claims, service } = args;
+    let (issuer, claims) = (Some(issuer(platform)?), conditions(claims)?);
+    Ok(add(Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service })))
+}
+
+fn mapping(MapGroup { provider, provider_group, group }: MapGroup) -> v1::GroupMapping {
+    v1::GroupMapping { provider, provider_group, group }
+}
+
+fn issuer(IssuerArgs { issuer, issuer_ca }: IssuerArgs) -> Result<v1::TokenIssuer> {
+    let read = |path: &std::path::Path| std::fs::read_to_string(path).map_err(|e| file(path, e));
+    let ca_pem = issuer_ca.as_deref().map(read).transpose()?.unwrap_or_default();
+    Ok(v1::TokenIssuer { url: issuer, ca_pem })
+}
+
+fn conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
+    let mut conditions = BTreeMap::new();
+    for (claim, value) in pairs {
+        if conditions.insert(claim.clone(), value).is_some() {
+            return Err(Failure::usage(format!("claim {claim} is given twice; give it one value")));
+        }
+    }
+    Ok(conditions)
+}
+
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
+    let reply = client::connect(settings).await?.list_trusts(v1::Empty {}).await?.into_inner();
+    let mut list: Vec<Value> = reply.trusts.into_iter().map(|it| row(it, "active")).collect();
+    for v1::TrustProposal { number, by, trust, expires_at_micros } in reply.proposals {
+        let mut row = row(trust.unwrap_or_default(), &format!("change {number}, proposed by {by}"));
+        row["pending_change"] = json!(number);
+        row["expires_at"] = json!(moment(expires_at_micros));
+        list.push(row);
+    }
+    let columns =
+        [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details"), ("STATUS", "status")];
+    let none = "no identity providers yet; add one with `writ identity-providers add`";
+    rows(settings.format, &columns, &list, none);
+    Ok(CommandOutcome::Done)
+}
+
+/// Describes a trust completely, because a second administrator confirms it from this text.
+fn row(trust: v1::Trust, status: &str) -> Value {
+    let (kind, name, details) = match trust.kind {
+        Some(Kind::Provider(provider)) => {
+            let mut details =
+                vec![describe(provider.issuer), format!("client {:?}", provider.client_id)];
+            let custom = [
+                ("groups from", provider.groups_claim, "groups"),
+                ("names from", provider.name_claim, ""),
+                ("scopes", provider.scopes.join(" "), ""),
+            ];
+            let custom = custom.into_iter().filter(|(_, value, default)| value != default);
+            details.extend(custom.map(|(label, value, _)| format!("{label} {value:?}")));
+            details.extend(required(provider.required_claims));
+            ("provider", provider.name, details.join(", "))
+        }
+        Some(Kind::Mapping(v1::GroupMapping { provider, provider_group, group })) => {
+            ("group", provider, format!("{provider_group:?} grants {group}"))
+        }
+        Some(Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service })) => {
+            let mut details = vec![service, describe(issuer), format!("audience {audience:?}")];
+            details.extend(required(claims));
+            ("workload", name, details.join(", "))
+        }
+        Some(Kind::Link(v1::AccountLink { provider, subject, user })) => {
+            ("link", provider, format!("subject {subject:?} is {user}"))
+        }
+        None => ("unknown", String::new(), "upgrade writ to see this entry".to_owned()),
+    };
+    json!({ "kind": kind, "name": name, "details": details, "status": status })
+}
+
+fn required(claims: BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    claims.into_iter().map(|(claim, value)| format!("{}={value:?}", claim.escape_debug()))
+}
+
+fn describe(issuer: Option<v1::TokenIssuer>) -> String {
+    let v1::TokenIssuer { url, ca_pem } = issuer.unwrap_or_default();
+    if ca_pem.is_empty() {
+        return url;
+    }
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, ca_pem.as_bytes());
+    format!("{url}, CA file with SHA-256 {}", hex::encode(digest))
+}

@@ -1,0 +1,112 @@
+//! `writ dev --oidc`: runs a local OpenID Connect provider (npm `oidc-provider`) with sample users,
+//! and registers it with the control plane.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use writ_proto::v1;
+use writ_proto::v1::change_trust_request::Change;
+use writ_proto::v1::trust::Kind;
+
+use super::state_files::DevSettings;
+use super::{launch, progress, ready, sample_logins};
+use crate::commands::identity_providers::{add, submit};
+use crate::failure::{Failure, Result};
+use crate::settings::write_private;
+
+/// The last major version that runs on Debian 12's Node.js.
+const PACKAGE: &str = "oidc-provider@8.8.1";
+const SCRIPT: &str = include_str!("oidc/provider.mjs");
+const USERS: &str = include_str!("oidc/users.json");
+/// The provider's name in Writ.
+const NAME: &str = "sample";
+/// The provider's groups, and the groups that they grant in Writ.
+const MAPPINGS: [(&str, &str); 5] = [
+    ("Engineering", "developers"),
+    ("Platform", "admins"),
+    ("Database Team", "dba"),
+    ("Compliance", "auditors"),
+    ("Analytics", "analysts"),
+];
+/// The administrator who confirms the registration.
+const SECOND_ADMIN: &str = "user:ada";
+
+fn home(dir: &Path) -> PathBuf {
+    dir.join("oidc")
+}
+
+/// Returns the provider's issuer URL.
+pub(super) fn issuer(choices: &DevSettings) -> String {
+    format!("http://{}", choices.identity_provider())
+}
+
+/// Installs the provider unless it is installed. An edited `users.json` is kept.
+pub(super) fn install(dir: &Path) -> Result<()> {
+    let home = home(dir);
+    write_private(&home.join("provider.mjs"), SCRIPT)?;
+    // `users.json` is written last, so it also marks a complete installation.
+    if home.join("users.json").exists() {
+        return Ok(());
+    }
+    progress(&format!("identity provider: installing {PACKAGE}"));
+    let mut npm = Command::new("npm");
+    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", PACKAGE, "--prefix"]);
+    let output = npm.arg(&home).output().map_err(|error| no_node(&error))?;
+    if !output.status.success() {
+        let reason = String::from_utf8_lossy(&output.stderr);
+        return Err(Failure::no(format!("could not install {PACKAGE}: {reason}")));
+    }
+    write_private(&home.join("users.json"), USERS)
+}
+
+fn no_node(error: &std::io::Error) -> Failure {
+    Failure::no(format!(
+        "--oidc needs Node.js and npm ({error}); on Debian, install nodejs and npm"
+    ))
+}
+
+/// Starts the provider in the background.
+pub(super) fn spawn(dir: &Path, choices: &DevSettings) -> Result<Child> {
+    progress("identity provider: starting");
+    let mut node = Command::new("node");
+    // `writ dev stop` recognizes its processes by this prefix and by a path in `dir`.
+    node.arg0("writ-dev-oidc").arg(home(dir).join("provider.mjs")).arg(issuer(choices));
+    launch::detached(&mut node, &log_path(dir))?;
+    node.spawn().map_err(|error| no_node(&error))
+}
+
+fn log_path(dir: &Path) -> PathBuf {
+    dir.join("log/oidc.log")
+}
+
+/// Waits for the provider, and adds it and its group mappings. Every step is idempotent.
+pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Child) -> Result<()> {
+    let alive = || match process.try_wait() {
+        Ok(None) => Ok(()),
+        _ => Err(launch::ended("the identity provider", &log_path(dir))),
+    };
+    let listens = || async {
+        let connected = tokio::net::TcpStream::connect(choices.identity_provider()).await;
+        connected.map_err(|error| Failure::no(error.to_string()))
+    };
+    ready::until("the identity provider", alive, listens).await?;
+    let provider = Kind::Provider(v1::IdentityProvider {
+        name: NAME.to_owned(),
+        issuer: Some(v1::TokenIssuer { url: issuer(choices), ca_pem: String::new() }),
+        client_id: "writ".to_owned(),
+        ..v1::IdentityProvider::default()
+    });
+    let mappings = MAPPINGS.map(|(provider_group, group)| {
+        let (provider_group, group) = (provider_group.to_owned(), group.to_owned());
+        Kind::Mapping(v1::GroupMapping { provider: NAME.to_owned(), provider_group, group })
+    });
+    let mut admin = sample_logins::admin(dir).await?;
+    let mut second = sample_logins::log_in(dir, SECOND_ADMIN).await?.0;
+    for trust in [provider].into_iter().chain(mappings) {
+        if let Ok(proposal) = submit(&mut admin, add(trust)).await?.waiting.parse() {
+            submit(&mut second, Change::Confirm(proposal)).await?;
+        }
+    }
+    Ok(())
+}

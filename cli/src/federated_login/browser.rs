@@ -1,0 +1,124 @@
+//! Login through a browser on this machine, which the provider redirects to a loopback port
+//! (RFC 8252).
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::process::Stdio;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Html;
+use axum::routing::get;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+use writ_proto::v1;
+
+use crate::failure::{Failure, Result};
+use crate::output::note;
+use crate::settings::ClientSettings;
+
+/// The preferred port. Some providers accept only the exact redirect URI that was registered.
+const CALLBACK_PORT: u16 = 8765;
+/// The time that the user has to log in.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The time that the browser has to receive the final page.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The parameters of a redirect, and a channel for whether the login then succeeded.
+type Redirect = (HashMap<String, String>, oneshot::Sender<bool>);
+
+/// The loopback port that receives the provider's redirect.
+pub(super) struct Callback {
+    listener: TcpListener,
+    pub(super) port: u16,
+}
+
+impl Callback {
+    /// Listens on the preferred port, or on any free port if that one is taken.
+    pub(super) async fn bind() -> Result<Self> {
+        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, CALLBACK_PORT)).await {
+            Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
+            bound => bound,
+        };
+        let bound =
+            listener.and_then(|it| Ok(Self { port: it.local_addr()?.port(), listener: it }));
+        bound.map_err(|error| {
+            Failure::no(format!("cannot open a local port: {error}; run `writ login --device`"))
+        })
+    }
+
+    /// Sends the user to the provider, waits for the redirect, and finishes the login.
+    pub(super) async fn log_in(
+        self,
+        settings: &ClientSettings,
+        start: v1::StartLoginReply,
+    ) -> Result<v1::FederatedLoginReply> {
+        let v1::StartLoginReply { attempt, url, state, .. } = start;
+        let (sender, mut redirects) = mpsc::channel(1);
+        let router = Router::new().route("/callback", get(receive)).with_state((state, sender));
+        let stop = CancellationToken::new();
+        let server = axum::serve(self.listener, router);
+        let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
+        let server = tokio::spawn(server.into_future());
+        note(&format!("Log in with your browser. If it does not open, go to:\n\n    {url}\n"));
+        note("Without a browser on this machine, press Ctrl-C and run `writ login --device`.");
+        open(&url);
+        let redirect = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await.ok().flatten();
+        let (mut parameters, succeeded) =
+            redirect.ok_or_else(|| Failure::no("the login timed out; run `writ login` again"))?;
+        let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
+        let result = match take("error").as_str() {
+            "" => {
+                let (code, issuer) = (take("code"), take("iss"));
+                super::finish(settings, v1::FinishLoginRequest { attempt, code, issuer }).await
+            }
+            error => Err(Failure::no(format!(
+                "the identity provider refused the login ({error}): {}",
+                take("error_description")
+            ))),
+        };
+        let _ = succeeded.send(result.is_ok());
+        stop.cancel();
+        let _ = tokio::time::timeout(PAGE_TIMEOUT, server).await;
+        result
+    }
+}
+
+async fn receive(
+    State((state, redirects)): State<(String, mpsc::Sender<Redirect>)>,
+    Query(parameters): Query<HashMap<String, String>>,
+) -> (StatusCode, Html<String>) {
+    // Any web page can request this port. Only the provider knows the state.
+    if parameters.get("state") != Some(&state) {
+        let advice = "Open the address that your terminal shows.";
+        return (StatusCode::BAD_REQUEST, page("This page belongs to another login", advice));
+    }
+    let (sender, succeeded) = oneshot::channel();
+    let _ = redirects.send((parameters, sender)).await;
+    match succeeded.await {
+        Ok(true) => (StatusCode::OK, page("You are logged in to Writ", "You can close this tab.")),
+        _ => (StatusCode::FORBIDDEN, page("The login failed", "Your terminal shows the reason.")),
+    }
+}
+
+/// Renders a page. The texts are constants, so nothing needs escaping.
+fn page(title: &'static str, text: &'static str) -> Html<String> {
+    Html(format!(
+        "<!doctype html><html lang=en><meta charset=utf-8><meta name=color-scheme content='light dark'>\
+         <title>{title}</title><body style='font: 1rem system-ui; margin-top: 30vh; text-align: center'>\
+         <h1 style='font-size: 1.5rem'>{title}</h1><p>{text}</p>"
+    ))
+}
+
+/// Opens `url` with `$BROWSER` or the desktop's default browser. A failure is ignored, because the
+/// URL has been printed.
+fn open(url: &str) {
+    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+    let program = std::env::var_os("BROWSER").unwrap_or_else(|| default.into());
+    let mut command = tokio::process::Command::new(program);
+    let _ =
+        command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+}

@@ -1,0 +1,109 @@
+//! The client side of single sign-on and workload identity. The CLI talks only to the control
+//! plane, which talks to the identity provider.
+
+mod browser;
+mod refresh;
+
+use std::time::Duration;
+
+pub(crate) use refresh::{current_token, lock_saved_login};
+use writ_proto::v1;
+
+use crate::args::LoginArgs;
+use crate::client;
+use crate::failure::{Failure, Result, file};
+use crate::output::note;
+use crate::settings::ClientSettings;
+
+/// The extra wait after a provider has asked for slower polling (RFC 8628, section 3.5).
+const SLOW_DOWN: Duration = Duration::from_secs(5);
+
+/// Logs the user in at the identity provider. Returns `None` if there is no provider and `args`
+/// does not ask for one.
+pub(crate) async fn log_in(
+    settings: &ClientSettings,
+    args: &LoginArgs,
+) -> Result<Option<v1::FederatedLoginReply>> {
+    let callback = if args.device { None } else { Some(browser::Callback::bind().await?) };
+    let request = v1::StartLoginRequest {
+        provider: args.provider.clone().unwrap_or_default(),
+        callback_port: callback.as_ref().map_or(0, |callback| callback.port.into()),
+        fresh: args.fresh,
+    };
+    let start = match client::anonymous(settings).await?.start_login(request).await {
+        Err(status) if status.code() == tonic::Code::FailedPrecondition && !is_requested(args) => {
+            return Ok(None);
+        }
+        started => started?.into_inner(),
+    };
+    match callback {
+        Some(callback) => callback.log_in(settings, start).await.map(Some),
+        None => with_device(settings, start).await.map(Some),
+    }
+}
+
+/// Returns true if `args` has an option that applies only to single sign-on.
+pub(crate) fn is_requested(args: &LoginArgs) -> bool {
+    args.device || args.fresh || args.provider.is_some()
+}
+
+async fn with_device(
+    settings: &ClientSettings,
+    start: v1::StartLoginReply,
+) -> Result<v1::FederatedLoginReply> {
+    let v1::StartLoginReply { attempt, url, user_code, interval_seconds, state: _ } = start;
+    note(&format!(
+        "Open this page on any device, and confirm the code {user_code}:\n\n    {url}\n"
+    ));
+    let mut interval = Duration::from_secs(interval_seconds.max(1).into());
+    // The control plane refuses the attempt once it has expired, which ends this loop.
+    loop {
+        tokio::time::sleep(interval).await;
+        let request = v1::FinishLoginRequest { attempt: attempt.clone(), ..Default::default() };
+        let reply = finish(settings, request).await?;
+        if !reply.token.is_empty() {
+            return Ok(reply);
+        }
+        interval += SLOW_DOWN * u32::from(reply.slow_down);
+    }
+}
+
+/// Opens a new connection for the call, because the control plane closes an unauthenticated
+/// connection after a few seconds.
+async fn finish(
+    settings: &ClientSettings,
+    request: v1::FinishLoginRequest,
+) -> Result<v1::FederatedLoginReply> {
+    Ok(client::anonymous(settings).await?.finish_login(request).await?.into_inner())
+}
+
+/// The place from which a workload's JWT is read.
+#[derive(Debug, Clone)]
+pub(crate) enum WorkloadToken {
+    /// `WRIT_WORKLOAD_TOKEN`.
+    Value(writ_model::Secret<String>),
+    /// `WRIT_WORKLOAD_TOKEN_FILE`. It is read for each login, because platforms replace it.
+    File(std::path::PathBuf),
+}
+
+impl WorkloadToken {
+    /// Returns the source that the environment names, if any.
+    pub(crate) fn from_environment() -> Option<Self> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let value = variable("WRIT_WORKLOAD_TOKEN").map(writ_model::Secret::new).map(Self::Value);
+        value.or_else(|| variable("WRIT_WORKLOAD_TOKEN_FILE").map(|path| Self::File(path.into())))
+    }
+
+    /// Exchanges the JWT for a control plane token.
+    pub(crate) async fn log_in(&self, settings: &ClientSettings) -> Result<String> {
+        let token = match self {
+            Self::Value(token) => token.expose().clone(),
+            Self::File(path) => std::fs::read_to_string(path).map_err(|error| file(path, error))?,
+        };
+        let mut admin = client::anonymous(settings).await?;
+        let reply = admin.log_in_workload(v1::LogInWorkloadRequest { token }).await;
+        let failed =
+            |status| Failure::no(format!("workload login failed: {}", Failure::from(status)));
+        Ok(reply.map_err(failed)?.into_inner().token)
+    }
+}

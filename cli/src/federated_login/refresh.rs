@@ -1,0 +1,78 @@
+//! Keeps the saved token of a single sign-on login valid.
+
+use std::fs::File;
+
+use writ_proto::v1;
+
+use crate::client;
+use crate::failure::{Failure, Result, file};
+use crate::settings::{ClientSettings, SavedLogin, claims, private_path};
+
+/// Locks the saved login until the result is dropped.
+///
+/// Providers treat a second use of a refresh token as theft, so only one process may refresh at a
+/// time.
+pub(crate) async fn lock_saved_login() -> Result<File> {
+    let path = private_path("login.lock")?;
+    let lock = move || {
+        let locked = || {
+            path.parent().map(std::fs::create_dir_all).transpose()?;
+            let lock = File::create(&path)?;
+            lock.lock().map(|()| lock)
+        };
+        locked().map_err(|error| file(&path, error))
+    };
+    tokio::task::spawn_blocking(lock).await.map_err(|error| Failure::no(error.to_string()))?
+}
+
+/// Returns the saved token, after refreshing it if half of its lifetime has passed. If the refresh
+/// fails for a temporary reason, the old token is used until it expires.
+///
+/// `original` is the saved login as of this command's start. The command does not follow a later
+/// login of another user.
+pub(crate) async fn current_token(
+    settings: &ClientSettings,
+    original: &SavedLogin,
+) -> Result<String> {
+    let _lock = lock_saved_login().await?;
+    let mut saved = SavedLogin::load()?;
+    let is_same =
+        (&saved.principal, &saved.control_plane) == (&original.principal, &original.control_plane);
+    let login = saved.token.clone().zip(saved.refresh_token.clone()).filter(|_| is_same);
+    let (token, refresh_token) =
+        login.ok_or_else(|| Failure::no("your login has ended; run `writ login`"))?;
+    if claims(&token).is_some_and(|claims| claims.is_fresh()) {
+        return Ok(token);
+    }
+    let problem = match refresh(settings, refresh_token).await {
+        Ok(Ok(reply)) if !reply.token.is_empty() => {
+            (saved.token, saved.refresh_token) =
+                (Some(reply.token.clone()), Some(reply.refresh_token));
+            return saved.keep().map(|()| reply.token);
+        }
+        Ok(Ok(reply)) => {
+            SavedLogin { refresh_token: Some(reply.refresh_token), ..saved }.keep()?;
+            Failure::no(reply.problem)
+        }
+        Ok(Err(refused)) if refused.code() == tonic::Code::PermissionDenied => {
+            SavedLogin { token: None, refresh_token: None, ..saved }.keep()?;
+            return Err(refused.into());
+        }
+        Ok(Err(status)) => status.into(),
+        Err(unreachable) => unreachable,
+    };
+    let still_valid = claims(&token).is_some_and(|claims| claims.is_valid()).then_some(token);
+    still_valid.ok_or_else(|| {
+        Failure::no(format!("your token has expired and cannot be renewed now: {problem}"))
+    })
+}
+
+/// Calls the control plane. The outer error means that it could not be reached.
+async fn refresh(
+    settings: &ClientSettings,
+    refresh_token: String,
+) -> Result<std::result::Result<v1::FederatedLoginReply, tonic::Status>> {
+    let mut admin = client::anonymous(settings).await?;
+    let reply = admin.refresh_login(v1::RefreshLoginRequest { refresh_token }).await;
+    Ok(reply.map(tonic::Response::into_inner))
+}

@@ -1,0 +1,177 @@
+//! The properties of each kind of event: its effect on edges, its log level and its name.
+
+use writ_model::ApprovalId;
+
+use super::Event;
+
+impl Event {
+    /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
+    #[must_use]
+    pub fn changes_configuration(&self) -> bool {
+        match self {
+            Self::PrincipalAdded { .. }
+            | Self::PrincipalDisabled { .. }
+            | Self::PrincipalEnabled { .. }
+            | Self::PrincipalGroupsSet { .. }
+            | Self::TokensEnded { .. }
+            | Self::PasswordSet { .. }
+            | Self::PasswordRemoved { .. }
+            | Self::GroupAdded { .. }
+            | Self::EnvironmentSet { .. }
+            | Self::DatabaseSet { .. }
+            | Self::DatabaseRemoved { .. }
+            | Self::ClassificationDetected { .. }
+            | Self::ClassificationOverridden { .. }
+            | Self::ClassificationReset { .. }
+            | Self::PoliciesApplied { .. }
+            | Self::TokenKeyAdded { .. }
+            | Self::TokenRevoked { .. }
+            | Self::EpochPassed { .. } => true,
+            Self::ClusterBootstrapped { .. }
+            | Self::LoginsProposed { .. }
+            | Self::JoinTokenIssued { .. }
+            | Self::JoinTokenUsed { .. }
+            | Self::NodeEnrolled { .. }
+            | Self::NodeRenewed { .. }
+            | Self::NodeRemoved { .. }
+            | Self::RecordsDiverged { .. }
+            | Self::ApprovalRequested { .. }
+            | Self::ApprovalJoined { .. }
+            | Self::ApprovalLeft { .. }
+            | Self::ApprovalMoved { .. }
+            | Self::ApprovalVoted { .. }
+            | Self::ApprovalGranted { .. }
+            | Self::ApprovalDenied { .. }
+            | Self::ApprovalExpired { .. }
+            | Self::ApprovalCancelled { .. }
+            | Self::ApprovalUsed { .. }
+            | Self::ApprovalFinished { .. }
+            | Self::ApprovalRevoked { .. }
+            | Self::EdgeDrained { .. }
+            | Self::EdgeResumed { .. }
+            | Self::SessionKilled { .. }
+            | Self::InvitationIssued { .. }
+            | Self::InvitationConfirmed { .. }
+            | Self::InvitationWithdrawn { .. }
+            | Self::InvitationUsed { .. }
+            | Self::TokenIssued { .. }
+            | Self::LogRestored {}
+            | Self::ControlNodeInvited { .. }
+            | Self::ControlNodeJoined { .. }
+            | Self::ControlNodeRemoved { .. }
+            | Self::AccessReviewed { .. }
+            | Self::CommandRefused { .. }
+            | Self::TrustProposed { .. }
+            | Self::TrustAdded { .. }
+            | Self::TrustRemoved { .. }
+            | Self::FirstAdministratorNamed { .. }
+            | Self::ExternalAccountSet { .. }
+            | Self::LoggedIn { .. }
+            | Self::LevelRaised { .. } => false,
+        }
+    }
+
+    /// Returns the lowest log level at which this event may be written.
+    ///
+    /// An event kind added after a release needs the next level. So does a new field, whenever it
+    /// is present. The match is exhaustive, so that a new kind must be assigned a level.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::ClusterBootstrapped { .. }
+            | Self::PrincipalAdded { .. }
+            | Self::PrincipalDisabled { .. }
+            | Self::PrincipalEnabled { .. }
+            | Self::PrincipalGroupsSet { .. }
+            | Self::TokensEnded { .. }
+            | Self::PasswordSet { .. }
+            | Self::PasswordRemoved { .. }
+            | Self::GroupAdded { .. }
+            | Self::EnvironmentSet { .. }
+            | Self::LoginsProposed { .. }
+            | Self::DatabaseRemoved { .. }
+            | Self::ClassificationDetected { .. }
+            | Self::ClassificationOverridden { .. }
+            | Self::ClassificationReset { .. }
+            | Self::PoliciesApplied { .. }
+            | Self::TokenKeyAdded { .. }
+            | Self::JoinTokenIssued { .. }
+            | Self::JoinTokenUsed { .. }
+            | Self::NodeEnrolled { .. }
+            | Self::NodeRenewed { .. }
+            | Self::NodeRemoved { .. }
+            | Self::RecordsDiverged { .. }
+            | Self::ApprovalLeft { .. }
+            | Self::ApprovalMoved { .. }
+            | Self::ApprovalVoted { .. }
+            | Self::ApprovalGranted { .. }
+            | Self::ApprovalDenied { .. }
+            | Self::ApprovalExpired { .. }
+            | Self::ApprovalCancelled { .. }
+            | Self::ApprovalRevoked { .. }
+            | Self::EdgeDrained { .. }
+            | Self::EdgeResumed { .. }
+            | Self::SessionKilled { .. }
+            | Self::InvitationIssued { .. }
+            | Self::InvitationConfirmed { .. }
+            | Self::InvitationUsed { .. }
+            | Self::TokenIssued { .. }
+            | Self::LevelRaised { .. } => 0,
+            // The restricted role, and several statements of a change in one query string.
+            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
+            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
+            // Pre-approved changes.
+            Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
+            Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
+            Self::TokenRevoked { .. } => 1,
+            // Tracking of statements that still run under an approval.
+            Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
+            Self::ApprovalFinished { .. } => 2,
+            // Restore from an older backup.
+            Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
+            Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
+            // More than one node.
+            Self::ControlNodeInvited { .. }
+            | Self::ControlNodeJoined { .. }
+            | Self::ControlNodeRemoved { .. } => 3,
+            // Audit evidence.
+            Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
+            // Federated login.
+            Self::TrustProposed { .. }
+            | Self::TrustAdded { .. }
+            | Self::TrustRemoved { .. }
+            | Self::FirstAdministratorNamed { .. }
+            | Self::ExternalAccountSet { .. }
+            | Self::LoggedIn { .. } => 6,
+        }
+    }
+
+    /// Returns the id of the approval that the event concerns, if any.
+    #[must_use]
+    pub fn approval(&self) -> Option<&ApprovalId> {
+        match self {
+            Self::ApprovalRequested { id, .. }
+            | Self::ApprovalJoined { id, .. }
+            | Self::ApprovalLeft { id, .. }
+            | Self::ApprovalMoved { id, .. }
+            | Self::ApprovalVoted { id, .. }
+            | Self::ApprovalGranted { id, .. }
+            | Self::ApprovalDenied { id, .. }
+            | Self::ApprovalExpired { id }
+            | Self::ApprovalCancelled { id, .. }
+            | Self::ApprovalUsed { id, .. }
+            | Self::ApprovalFinished { id, .. }
+            | Self::ApprovalRevoked { id, .. } => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the event's stable type name, as written in the log.
+    #[must_use]
+    pub fn kind(&self) -> String {
+        serde_json::to_value(self)
+            .ok()
+            .and_then(|v| v.get("type").and_then(|t| t.as_str().map(str::to_owned)))
+            .unwrap_or_default()
+    }
+}

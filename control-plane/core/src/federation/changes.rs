@@ -1,0 +1,236 @@
+//! Decides changes to the trusted issuers. An addition needs a second administrator if there is
+//! one, and a removal takes effect at once (C7).
+
+use std::collections::BTreeSet;
+
+use writ_model::{EventSeq, PrincipalId, PrincipalKind, ProviderName};
+
+use super::login::groups_with;
+use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
+use super::{ExternalAccount, Federation, not_found};
+use crate::databases::login_methods::LOGINS_WAIT_MAX;
+use crate::decide::{CommandContext, needs};
+use crate::event::Event;
+use crate::identity::{administrators, principals};
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+use crate::{GROUP_ADMINS, confusable_names};
+
+/// The maximum number of open proposals.
+const PROPOSALS_MAX: usize = 100;
+
+pub(super) fn add(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    trust: &Trust,
+) -> Result<Vec<Event>, Refusal> {
+    administrators::in_person(state, actor, at)?;
+    check(state, trust)?;
+    let federation = &state.federation;
+    if federation.has(trust) {
+        return Ok(Vec::new());
+    }
+    if !state.has_another_administrator(actor, at) {
+        return Ok(additions(state, trust, None));
+    }
+    if federation.open_proposals(at).any(|proposal| proposal.trust == *trust) {
+        return Ok(Vec::new());
+    }
+    if federation.open_proposals(at).count() >= PROPOSALS_MAX {
+        return Err(Refusal::Conflict(format!(
+            "{PROPOSALS_MAX} changes are waiting for confirmation; confirm or reject some (`writ identity-providers list`)"
+        )));
+    }
+    let expires_at = at.plus(LOGINS_WAIT_MAX);
+    Ok(vec![Event::TrustProposed { trust: Box::new(trust.clone()), expires_at }])
+}
+
+pub(super) fn confirm(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    event: EventSeq,
+) -> Result<Vec<Event>, Refusal> {
+    administrators::in_person(state, actor, at)?;
+    let found = state.federation.open_proposals(at).find(|proposal| proposal.event == event);
+    let proposal = found.ok_or_else(|| not_found("pending change", &event))?;
+    administrators::may_confirm(state, actor, &proposal.by, "writ identity-providers")?;
+    // The state may have changed since the proposal.
+    check(state, &proposal.trust)?;
+    Ok(additions(state, &proposal.trust, Some(event)))
+}
+
+pub(super) fn bootstrap(
+    state: &ControlState,
+    name: &ProviderName,
+    settings: &ProviderSettings,
+    admin: &PrincipalId,
+) -> Result<Vec<Event>, Refusal> {
+    // Otherwise a changed configuration file could hand over an administrator who is in use.
+    if state.principals.len() != 1 || state.ever_logged_in(admin) {
+        return Err(Refusal::Conflict("the cluster is already in use".to_owned()));
+    }
+    principals::principal(state, admin)?;
+    let trust = Trust::Provider { name: name.clone(), settings: settings.clone() };
+    check(state, &trust)?;
+    let mut events = additions(state, &trust, None);
+    events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
+    Ok(events)
+}
+
+impl Federation {
+    /// Returns true if `trust` is already in effect.
+    fn has(&self, trust: &Trust) -> bool {
+        let provider = |name| self.providers.get(name);
+        match trust {
+            Trust::Provider { name, settings } => {
+                provider(name).is_some_and(|known| known.settings == *settings)
+            }
+            Trust::Mapping { provider: name, mapping } => {
+                provider(name).is_some_and(|known| known.mappings.contains(mapping))
+            }
+            Trust::Workload { name, rule } => self.workloads.get(name) == Some(rule),
+            Trust::Link { provider: name, subject, user } => provider(name)
+                .is_some_and(|known| self.user(&known.settings.issuer.url, subject) == Some(user)),
+        }
+    }
+}
+
+fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
+    let federation = &state.federation;
+    match trust {
+        Trust::Provider { name, settings } => {
+            settings.check()?;
+            let names = federation.providers.keys().map(ProviderName::as_str);
+            confusable_names::is_distinct(name.as_str(), names)?;
+            // Names and issuers correspond one to one, so a mapping never moves to another issuer.
+            let clash = federation.providers.iter().find(|(other, known)| {
+                (*other == name) != (known.settings.issuer.url == settings.issuer.url)
+            });
+            clash.map_or(Ok(()), |(other, known)| {
+                Err(Refusal::Conflict(format!(
+                    "identity provider {other} already exists with issuer {}; use that name and issuer together, or remove it first",
+                    known.settings.issuer.url
+                )))
+            })
+        }
+        Trust::Mapping { provider, mapping } => {
+            federation.provider(provider)?;
+            principals::new_groups(state, &[mapping.group.clone()].into())?;
+            check_text("the provider's group", &mapping.provider_group)
+        }
+        Trust::Workload { name: _, rule } => {
+            check_kind(state, &rule.service, PrincipalKind::Service)?;
+            rule.check()
+        }
+        Trust::Link { provider, subject, user } => {
+            check_kind(state, user, PrincipalKind::User)?;
+            check_text("the subject", subject)?;
+            let issuer = &federation.provider(provider)?.settings.issuer.url;
+            match federation.user(issuer, subject).filter(|owner| *owner != user) {
+                Some(owner) => Err(Refusal::Conflict(format!(
+                    "this account at {provider} already belongs to {owner}"
+                ))),
+                None => Ok(()),
+            }
+        }
+    }
+}
+
+fn check_kind(state: &ControlState, id: &PrincipalId, kind: PrincipalKind) -> Result<(), Refusal> {
+    if id.kind() != kind {
+        return Err(Refusal::Invalid(format!("{id} is not a {}", kind.as_str())));
+    }
+    principals::principal(state, id).map(drop)
+}
+
+/// Returns the events that put a checked trust into effect.
+fn additions(state: &ControlState, trust: &Trust, proposal: Option<EventSeq>) -> Vec<Event> {
+    let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal }];
+    match trust {
+        Trust::Provider { .. } => {}
+        // Policies can name the group before its first member logs in.
+        Trust::Mapping { mapping, .. } if !state.groups.contains(&mapping.group) => {
+            events.push(Event::GroupAdded { name: mapping.group.clone() });
+        }
+        Trust::Mapping { .. } => {}
+        // The new rule may be narrower than the one that it replaces.
+        Trust::Workload { name, .. } => {
+            let replaced = state.federation.workloads.get(name);
+            events.extend(replaced.map(|rule| Event::TokensEnded { id: rule.service.clone() }));
+        }
+        // From now on, only the provider vouches for the user.
+        Trust::Link { user, .. } => events.push(Event::TokensEnded { id: user.clone() }),
+    }
+    events
+}
+
+pub(super) fn remove(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    removal: &TrustRemoval,
+) -> Result<Vec<Event>, Refusal> {
+    needs(state, actor, &[GROUP_ADMINS])?;
+    let federation = &state.federation;
+    let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
+    match removal {
+        TrustRemoval::Provider { name } => {
+            let issuer = &federation.provider(name)?.settings.issuer.url;
+            events.extend(withdraw_groups(state, issuer, |_| true)?);
+            let users = federation.accounts.iter().filter(|(_, known)| known.issuer == *issuer);
+            events.extend(users.map(|(id, _)| Event::TokensEnded { id: id.clone() }));
+        }
+        TrustRemoval::Mapping { provider, mapping } => {
+            let provider = federation.provider(provider)?;
+            if !provider.mappings.contains(mapping) {
+                let name = format!("{} to {}", mapping.provider_group, mapping.group);
+                return Err(not_found("group mapping", &name));
+            }
+            let issuer = &provider.settings.issuer.url;
+            events.extend(withdraw_groups(state, issuer, |granted| granted == mapping)?);
+        }
+        TrustRemoval::Workload { name } => {
+            let rule = federation.workloads.get(name);
+            let rule = rule.ok_or_else(|| not_found("workload rule", name))?;
+            events.push(Event::TokensEnded { id: rule.service.clone() });
+        }
+        TrustRemoval::Proposal { event } => {
+            let found = federation.open_proposals(at).find(|proposal| proposal.event == *event);
+            found.ok_or_else(|| not_found("pending change", event))?;
+        }
+    }
+    Ok(events)
+}
+
+/// Returns the events that take away the groups that users of `issuer` hold through the selected
+/// mappings. Fails if no administrator would remain.
+fn withdraw_groups(
+    state: &ControlState,
+    issuer: &str,
+    is_withdrawn: impl Fn(&GroupMapping) -> bool,
+) -> Result<Vec<Event>, Refusal> {
+    let (mut events, mut demoted) = (Vec::new(), BTreeSet::new());
+    for (id, account) in state.federation.accounts.iter() {
+        if account.issuer != issuer || !account.granted.iter().any(&is_withdrawn) {
+            continue;
+        }
+        let granted = account.granted.iter().filter(|mapping| !is_withdrawn(mapping)).cloned();
+        let account = ExternalAccount { granted: granted.collect(), ..account.clone() };
+        let groups = groups_with(state, id, &account.granted);
+        if !groups.iter().any(|group| group.as_str() == GROUP_ADMINS) {
+            demoted.insert(id);
+        }
+        events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
+        events.push(Event::ExternalAccountSet { id: id.clone(), account });
+    }
+    let remains = |id: &PrincipalId| {
+        id.kind() == PrincipalKind::User
+            && !demoted.contains(id)
+            && state.is_member(id, &[GROUP_ADMINS])
+    };
+    if events.is_empty() || state.principals.keys().any(remains) {
+        return Ok(events);
+    }
+    Err(Refusal::Conflict(format!(
+        "this would remove the last members of {GROUP_ADMINS}; add another administrator first"
+    )))
+}

@@ -1,0 +1,156 @@
+//! Reads the claims of a JWT: the subject, the user's name and groups, and the facts of the login.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use writ_model::{AuthenticationFacts, PrincipalId, PrincipalKind};
+
+use super::IdentityProvider;
+use super::trust::{GroupMapping, check_text};
+use crate::refusal::Refusal;
+
+/// The maximum length of a subject, in bytes. OpenID Connect allows 255, and the subjects of CI
+/// platforms can be longer.
+const SUBJECT_BYTES_MAX: usize = 1_024;
+/// The maximum number of conditions in a rule.
+const CONDITIONS_MAX: usize = 16;
+/// The limits on `acr` and `amr`, which are copied into every token. Longer values are dropped.
+const ACR_BYTES_MAX: usize = 256;
+const METHOD_BYTES_MAX: usize = 32;
+const METHODS_MAX: usize = 8;
+
+/// The claims of a JWT, or of a provider's UserInfo response.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+pub struct Claims(pub Map<String, Value>);
+
+/// The required value of each of some claims. A value that ends in `*` matches by prefix.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimConditions(pub BTreeMap<String, String>);
+
+impl Claims {
+    /// Returns a claim, if it is a string.
+    #[must_use]
+    pub fn text(&self, claim: &str) -> Option<&str> {
+        self.0.get(claim)?.as_str()
+    }
+
+    /// Returns the elements of a list claim, or the only value of another claim. Numbers and
+    /// booleans are converted to text.
+    #[must_use]
+    pub fn values(&self, claim: &str) -> Vec<String> {
+        let scalar = |value: &Value| match value {
+            Value::String(text) => Some(text.clone()),
+            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        };
+        match self.0.get(claim) {
+            Some(Value::Array(list)) => list.iter().filter_map(scalar).collect(),
+            other => other.and_then(scalar).into_iter().collect(),
+        }
+    }
+
+    /// Returns the `sub` claim.
+    pub fn subject(&self) -> Result<&str, Refusal> {
+        let is_valid = |subject: &&str| (1..=SUBJECT_BYTES_MAX).contains(&subject.len());
+        let subject = self.text("sub").filter(is_valid);
+        subject.ok_or_else(|| Refusal::Login("the token has no valid `sub` claim".to_owned()))
+    }
+
+    /// Returns the facts of the login that policies can use.
+    #[must_use]
+    pub fn authentication(&self) -> AuthenticationFacts {
+        let acr = self.text("acr").filter(|acr| acr.len() <= ACR_BYTES_MAX);
+        let amr = self.values("amr").into_iter().filter(|method| method.len() <= METHOD_BYTES_MAX);
+        AuthenticationFacts {
+            auth_time: self.0.get("auth_time").and_then(Value::as_i64).unwrap_or(0).max(0),
+            acr: acr.unwrap_or_default().to_owned(),
+            amr: amr.take(METHODS_MAX).collect(),
+        }
+    }
+}
+
+impl ClaimConditions {
+    /// Returns the first claim whose condition `claims` does not meet.
+    #[must_use]
+    pub fn first_unmet(&self, claims: &Claims) -> Option<&str> {
+        let is_met = |claim: &str, wanted: &str| {
+            claims.values(claim).iter().any(|value| match wanted.strip_suffix('*') {
+                Some(prefix) => value.starts_with(prefix),
+                None => value == wanted,
+            })
+        };
+        self.0.iter().find(|(claim, wanted)| !is_met(claim, wanted)).map(|(claim, _)| &**claim)
+    }
+
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        if self.0.len() > CONDITIONS_MAX {
+            return Err(Refusal::Invalid(format!("use at most {CONDITIONS_MAX} claim conditions")));
+        }
+        for (claim, wanted) in &self.0 {
+            check_text("the name of a claim", claim)?;
+            check_text("the value of a claim", wanted)?;
+            // `repo:acme*` would also match `repo:acme-evil`.
+            let prefix = wanted.strip_suffix('*');
+            let ends_well = prefix.is_none_or(|prefix| prefix.ends_with(['/', ':']));
+            if !ends_well || prefix.unwrap_or(wanted).contains('*') {
+                return Err(Refusal::Invalid(format!(
+                    "invalid condition {claim}={wanted}; `*` is allowed only at the end, after `/` or `:`"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl IdentityProvider {
+    /// Returns true if `claims` lacks a claim that a login may need. Some providers send these only
+    /// from their UserInfo endpoint.
+    #[must_use]
+    pub fn misses_claims(&self, claims: &Claims) -> bool {
+        self.user_id(claims).is_err()
+            || self.granted_mappings(claims).is_err()
+            || self.settings.required_claims.first_unmet(claims).is_some()
+    }
+
+    /// Returns the ID for a new user. The ID is only a name: it never selects an existing account.
+    pub(super) fn user_id(&self, claims: &Claims) -> Result<PrincipalId, Refusal> {
+        let verified = claims.values("email_verified");
+        let default = if verified == ["true"] { "email" } else { "preferred_username" };
+        let claim = self.settings.name_claim.as_deref().unwrap_or(default);
+        let name = claims.text(claim).ok_or_else(|| {
+            Refusal::Login(format!(
+                "the identity provider sent no `{claim}` claim to name the user; an administrator can choose another claim with --name-claim"
+            ))
+        })?;
+        if verified == ["false"] && name.contains('@') {
+            return Err(Refusal::Login(
+                "your email address is not verified; verify it at the identity provider".to_owned(),
+            ));
+        }
+        let is_kept = |letter: char| letter.is_alphanumeric() || ".-@".contains(letter);
+        let name = name.to_lowercase().replace(|letter| !is_kept(letter), "_");
+        PrincipalId::new(PrincipalKind::User, &name)
+            .map_err(|error| Refusal::Login(format!("the `{claim}` claim is not a name: {error}")))
+    }
+
+    /// Returns the mappings that apply to the user.
+    ///
+    /// A missing claim is an error, not an empty list: policies can forbid things to a group, so
+    /// dropping groups could widen access.
+    pub(super) fn granted_mappings(
+        &self,
+        claims: &Claims,
+    ) -> Result<BTreeSet<GroupMapping>, Refusal> {
+        let claim = &self.settings.groups_claim;
+        let is_sent = matches!(claims.0.get(claim), Some(Value::Array(_) | Value::String(_)));
+        if !is_sent && !self.mappings.is_empty() {
+            return Err(Refusal::Login(format!(
+                "the identity provider sent no `{claim}` claim; some providers omit it for a user with no groups or with too many. Ask an administrator to check your groups there"
+            )));
+        }
+        let groups: BTreeSet<String> = claims.values(claim).into_iter().collect();
+        let applies = |mapping: &&GroupMapping| groups.contains(&mapping.provider_group);
+        Ok(self.mappings.iter().filter(applies).cloned().collect())
+    }
+}

@@ -1,0 +1,104 @@
+//! Applies federation events to the state.
+
+use std::collections::BTreeSet;
+
+use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp};
+
+use super::trust::{Trust, TrustRemoval};
+use super::{ExternalAccount, IdentityProvider, TrustProposal, account_key};
+use crate::envelope::EventEnvelope;
+use crate::event::Event;
+use crate::identity::{administrators, invitation};
+use crate::state::ControlState;
+
+/// Applies a `TrustProposed` event.
+pub(crate) fn proposed(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::TrustProposed { trust, expires_at } = &envelope.event else { return };
+    let proposals = &mut state.federation.proposals;
+    proposals.retain(|proposal| proposal.expires_at > envelope.at);
+    proposals.push(TrustProposal {
+        event: envelope.seq,
+        by: envelope.actor.clone(),
+        trust: Trust::clone(trust),
+        expires_at: *expires_at,
+    });
+}
+
+/// Applies a `TrustAdded` event.
+pub(crate) fn added(
+    state: &mut ControlState,
+    at: Timestamp,
+    trust: &Trust,
+    proposal: Option<EventSeq>,
+) {
+    let federation = &mut state.federation;
+    federation.proposals.retain(|known| Some(known.event) != proposal);
+    match trust.clone() {
+        Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
+            Some(known) => known.settings = settings,
+            None => {
+                let mappings = BTreeSet::new();
+                let provider = IdentityProvider { settings, mappings, first_administrator: None };
+                federation.providers.insert(name, provider);
+            }
+        },
+        Trust::Mapping { provider, mapping } => {
+            if let Some(provider) = federation.providers.get_mut(&provider) {
+                provider.mappings.insert(mapping);
+            }
+        }
+        Trust::Workload { name, rule } => federation.workloads.insert(name, rule),
+        Trust::Link { provider, subject, user } => {
+            let Some(provider) = federation.providers.get(&provider) else { return };
+            let issuer = provider.settings.issuer.url.clone();
+            // The next login withdraws the groups that a previous account granted.
+            let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
+            let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
+            administrators::remember(state, at, &user, false);
+            // C6: a login key would keep working after the provider has disabled the account.
+            invitation::shut_out(state, &user);
+            account_set(state, &user, &account);
+        }
+    }
+}
+
+/// Applies a `TrustRemoved` event.
+pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
+    let federation = &mut state.federation;
+    match removal {
+        TrustRemoval::Provider { name } => {
+            federation.providers.remove(name);
+            // These proposals would otherwise apply to a later provider of the same name.
+            federation.proposals.retain(|proposal| match &proposal.trust {
+                Trust::Mapping { provider, .. } | Trust::Link { provider, .. } => provider != name,
+                Trust::Provider { .. } | Trust::Workload { .. } => true,
+            });
+        }
+        TrustRemoval::Mapping { provider, mapping } => {
+            if let Some(provider) = federation.providers.get_mut(provider) {
+                provider.mappings.remove(mapping);
+            }
+        }
+        TrustRemoval::Workload { name } => _ = federation.workloads.remove(name),
+        TrustRemoval::Proposal { event } => {
+            federation.proposals.retain(|proposal| proposal.event != *event);
+        }
+    }
+}
+
+/// Applies a `FirstAdministratorNamed` event.
+pub(crate) fn named(state: &mut ControlState, provider: &ProviderName, id: &PrincipalId) {
+    if let Some(provider) = state.federation.providers.get_mut(provider) {
+        provider.first_administrator = Some(id.clone());
+    }
+}
+
+/// Applies an `ExternalAccountSet` event.
+pub(crate) fn account_set(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
+    let federation = &mut state.federation;
+    if let Some(old) = federation.accounts.get(id) {
+        federation.users.remove(&account_key(&old.issuer, &old.subject));
+    }
+    federation.users.insert(account_key(&new.issuer, &new.subject), id.clone());
+    federation.accounts.insert(id.clone(), new.clone());
+}

@@ -1,0 +1,169 @@
+//! Decides federated logins: finds or creates the user for an issuer and a subject, applies the
+//! group mappings, and matches workloads against their rules.
+
+use std::collections::BTreeSet;
+
+use writ_model::{
+    AuthenticationFacts, DurationMs, GroupName, Principal, PrincipalId, ProviderName, Timestamp,
+    WorkloadName,
+};
+
+use super::claims::Claims;
+use super::trust::{GroupMapping, WorkloadRule};
+use super::{ExternalAccount, Federation, IdentityProvider};
+use crate::event::Event;
+use crate::identity::principals;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// How long an ended login stays on the revocation list. Its tokens expire much sooner, but an edge
+/// that was disconnected must still learn that it has to end the login's sessions.
+const ENDED_LOGIN_LISTED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+/// The maximum length of a display name from a provider, in characters.
+const DISPLAY_NAME_CHARS_MAX: usize = 200;
+
+pub(super) fn log_in_user(
+    state: &ControlState,
+    at: Timestamp,
+    name: &ProviderName,
+    claims: &Claims,
+    login: Option<&str>,
+) -> Result<Vec<Event>, Refusal> {
+    let provider = state.federation.provider(name)?;
+    let (issuer, subject) = (&provider.settings.issuer.url, claims.subject()?);
+    // The provider may have been replaced since the shell verified the claims.
+    if claims.text("iss") != Some(issuer) {
+        return Err(Refusal::Login(format!("the token was not issued by {name}")));
+    }
+    if let Some(claim) = provider.settings.required_claims.first_unmet(claims) {
+        return Err(Refusal::Login(format!(
+            "your account may not use Writ: its `{claim}` claim does not have the required value"
+        )));
+    }
+    let granted = provider.granted_mappings(claims)?;
+    let id = match state.federation.user(issuer, subject) {
+        Some(id) => id.clone(),
+        None => unclaimed_id(state, (name, provider), claims)?,
+    };
+    let groups = groups_with(state, &id, &granted);
+    let mut events = if state.principals.contains_key(&id) {
+        state.actor(&id)?;
+        principals::set_groups(state, at, &id, &groups)?
+    } else {
+        principals::add_principal(state, &new_user(&id, claims, groups))?
+    };
+    let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
+    if state.federation.accounts.get(&id) != Some(&account) {
+        events.push(Event::ExternalAccountSet { id: id.clone(), account });
+    }
+    events.extend(login.map(|login| Event::LoggedIn {
+        id,
+        via: name.to_string(),
+        subject: subject.to_owned(),
+        login: login.to_owned(),
+        authentication: claims.authentication(),
+    }));
+    Ok(events)
+}
+
+/// Returns the ID for an account that has no user yet.
+///
+/// C6: a name never selects an existing user, because users can often choose their names. The only
+/// exception is the first administrator, once.
+fn unclaimed_id(
+    state: &ControlState,
+    (name, provider): (&ProviderName, &IdentityProvider),
+    claims: &Claims,
+) -> Result<PrincipalId, Refusal> {
+    let id = provider.user_id(claims)?;
+    let is_first = provider.first_administrator.as_ref() == Some(&id) && !state.ever_logged_in(&id);
+    if is_first || !state.principals.contains_key(&id) {
+        return Ok(id);
+    }
+    let subject = claims.subject()?;
+    Err(Refusal::Login(format!(
+        "{id} already exists and is not linked to your account at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
+    )))
+}
+
+fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> Principal {
+    let name = claims.text("name").unwrap_or(id.name());
+    Principal {
+        id: id.clone(),
+        display_name: name.chars().take(DISPLAY_NAME_CHARS_MAX).collect(),
+        groups,
+        on_behalf_of: None,
+        disabled: false,
+        token_generation: 0,
+    }
+}
+
+/// Returns a user's groups after the mappings `granted` replace the previous ones. Groups that only
+/// an administrator assigned stay.
+pub(super) fn groups_with(
+    state: &ControlState,
+    id: &PrincipalId,
+    granted: &BTreeSet<GroupMapping>,
+) -> BTreeSet<GroupName> {
+    let mut groups = state.principals.get(id).map(|user| user.groups.clone()).unwrap_or_default();
+    for previous in state.federation.accounts.get(id).into_iter().flat_map(|known| &known.granted) {
+        groups.remove(&previous.group);
+    }
+    groups.extend(granted.iter().map(|mapping| mapping.group.clone()));
+    groups
+}
+
+impl WorkloadRule {
+    fn matches(&self, claims: &Claims) -> bool {
+        claims.text("iss") == Some(&self.issuer.url)
+            && claims.values("aud").contains(&self.audience)
+            && self.claims.first_unmet(claims).is_none()
+    }
+}
+
+impl Federation {
+    /// Returns the workload rule that matches `claims`. Fails if none does, or if the matching
+    /// rules name different services.
+    pub fn workload(&self, claims: &Claims) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
+        let mut matching = self.workloads.iter().filter(|(_, rule)| rule.matches(claims));
+        let first = matching.next().ok_or_else(no_workload_rule)?;
+        if matching.any(|(_, other)| other.service != first.1.service) {
+            return Err(Refusal::Login(
+                "the token matches the workload rules of several services; an administrator must narrow them".to_owned(),
+            ));
+        }
+        Ok(first)
+    }
+}
+
+fn no_workload_rule() -> Refusal {
+    Refusal::Login(
+        "no workload rule matches the token's issuer, audience and claims; an administrator can compare them with `writ identity-providers list`".to_owned(),
+    )
+}
+
+pub(super) fn log_in_workload(
+    state: &ControlState,
+    name: &WorkloadName,
+    claims: &Claims,
+    login: &str,
+) -> Result<Vec<Event>, Refusal> {
+    let rule = state.federation.workloads.get(name).filter(|rule| rule.matches(claims));
+    let service = &rule.ok_or_else(no_workload_rule)?.service;
+    state.actor(service)?;
+    Ok(vec![Event::LoggedIn {
+        id: service.clone(),
+        via: name.to_string(),
+        subject: claims.subject()?.to_owned(),
+        login: login.to_owned(),
+        authentication: AuthenticationFacts::default(),
+    }])
+}
+
+pub(super) fn end(state: &ControlState, at: Timestamp, login: &str) -> Vec<Event> {
+    let id = login.to_owned();
+    if state.entrances.tokens.revoked.contains_key(&id) {
+        return Vec::new();
+    }
+    vec![Event::TokenRevoked { id, expires_at: at.plus(ENDED_LOGIN_LISTED) }]
+}

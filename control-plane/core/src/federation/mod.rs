@@ -1,0 +1,157 @@
+//! Federated login: users log in through an OpenID Connect provider, and workloads with the JWT of
+//! their platform (C6).
+//!
+//! The shell talks to the issuers and verifies their signatures. This module decides which issuers
+//! are trusted, and which principal and groups a set of verified claims stands for.
+
+mod changes;
+pub mod claims;
+pub(crate) mod evolve;
+mod login;
+pub mod trust;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp, WorkloadName};
+
+use self::claims::Claims;
+use self::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, WorkloadRule};
+use crate::decide::{CommandContext, needs_system};
+use crate::event::{ActorName, Event};
+use crate::persistent_map::PersistentMap;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// A command that changes the trusted issuers, or that reports a federated login.
+#[allow(missing_docs)] // the fields carry the model's own names
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FederationCommand {
+    /// Adds or replaces a trust. If there is a second administrator, this only proposes it.
+    AddTrust { trust: Box<Trust> },
+    /// Confirms a proposal as the second administrator.
+    ConfirmTrust { proposal: EventSeq },
+    /// Removes a trust or a proposal at once.
+    RemoveTrust { removal: TrustRemoval },
+    /// Adds the provider from the configuration file to a new cluster.
+    BootstrapProvider { name: ProviderName, settings: Box<ProviderSettings>, admin: PrincipalId },
+    /// Creates or updates the user with these verified claims. `login` is the id of a new login, or
+    /// `None` for a refresh.
+    LogInUser { provider: ProviderName, claims: Claims, login: Option<String> },
+    /// Records the login of a workload with these verified claims.
+    LogInWorkload { rule: WorkloadName, claims: Claims, login: String },
+    /// Revokes all tokens of one login, and ends its sessions.
+    EndLogin { login: String },
+}
+
+/// An OpenID Connect provider through which users log in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentityProvider {
+    /// The issuer and the client registration.
+    pub settings: ProviderSettings,
+    /// The provider's groups that grant a group in Writ. All others are ignored.
+    pub mappings: BTreeSet<GroupMapping>,
+    /// The administrator from the configuration file, whose first login claims this ID by name.
+    pub first_administrator: Option<PrincipalId>,
+}
+
+/// A user's account at an identity provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExternalAccount {
+    /// The provider's issuer URL.
+    pub issuer: String,
+    /// The `sub` claim, which the provider never reassigns.
+    pub subject: String,
+    /// The mappings that applied at the last login or refresh.
+    pub granted: BTreeSet<GroupMapping>,
+}
+
+/// A trust that waits for a second administrator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustProposal {
+    /// The event that proposed it, which is also its name.
+    pub event: EventSeq,
+    /// The administrator who proposed it.
+    pub by: ActorName,
+    /// The proposed trust.
+    pub trust: Trust,
+    /// The deadline for confirming it.
+    pub expires_at: Timestamp,
+}
+
+/// The trusted issuers, and the users' accounts at them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Federation {
+    /// The identity providers. No two have the same issuer.
+    pub providers: PersistentMap<ProviderName, IdentityProvider>,
+    /// The workload rules.
+    pub workloads: PersistentMap<WorkloadName, WorkloadRule>,
+    /// Each user's account. Accounts outlive their provider, so that nobody else can take them.
+    pub accounts: PersistentMap<PrincipalId, ExternalAccount>,
+    /// The inverse of `accounts`, keyed by `account_key`.
+    users: PersistentMap<String, PrincipalId>,
+    /// The proposals, oldest first. Some may have expired.
+    pub proposals: Vec<TrustProposal>,
+}
+
+/// Joins an issuer and a subject. The result is unambiguous, because an issuer has no space.
+fn account_key(issuer: &str, subject: &str) -> String {
+    format!("{issuer} {subject}")
+}
+
+impl Federation {
+    /// Returns true if federation was never used.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the user who has this account.
+    #[must_use]
+    pub fn user(&self, issuer: &str, subject: &str) -> Option<&PrincipalId> {
+        self.users.get(&account_key(issuer, subject))
+    }
+
+    /// Returns the provider with this name.
+    pub fn provider(&self, name: &ProviderName) -> Result<&IdentityProvider, Refusal> {
+        self.providers.get(name).ok_or_else(|| not_found("identity provider", name))
+    }
+
+    /// Returns the proposals that can still be confirmed at `at`.
+    pub fn open_proposals(&self, at: Timestamp) -> impl Iterator<Item = &TrustProposal> {
+        self.proposals.iter().filter(move |proposal| proposal.expires_at > at)
+    }
+}
+
+fn not_found(what: &'static str, name: &impl ToString) -> Refusal {
+    Refusal::NotFound { what, name: name.to_string(), list: "writ identity-providers list" }
+}
+
+pub(crate) fn decide(
+    state: &ControlState,
+    by: CommandContext<'_>,
+    command: &FederationCommand,
+) -> Result<Vec<Event>, Refusal> {
+    let (actor, at) = by;
+    match command {
+        FederationCommand::AddTrust { trust } => changes::add(state, by, trust),
+        FederationCommand::ConfirmTrust { proposal } => changes::confirm(state, by, *proposal),
+        FederationCommand::RemoveTrust { removal } => changes::remove(state, by, removal),
+        FederationCommand::BootstrapProvider { name, settings, admin } => {
+            needs_system(actor)?;
+            changes::bootstrap(state, name, settings, admin)
+        }
+        FederationCommand::LogInUser { provider, claims, login } => {
+            needs_system(actor)?;
+            login::log_in_user(state, at, provider, claims, login.as_deref())
+        }
+        FederationCommand::LogInWorkload { rule, claims, login } => {
+            needs_system(actor)?;
+            login::log_in_workload(state, rule, claims, login)
+        }
+        FederationCommand::EndLogin { login } => {
+            needs_system(actor)?;
+            Ok(login::end(state, at, login))
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The settings that let an outside issuer vouch for a principal or a group, and their validation.
+//!
+//! These types are stored in events, so their names and fields never change (C1).
+
+use serde::{Deserialize, Serialize};
+use writ_model::{EventSeq, GroupName, PrincipalId, ProviderName, WorkloadName};
+
+use super::claims::ClaimConditions;
+use crate::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
+use crate::decide::short;
+use crate::refusal::Refusal;
+
+/// The hosts that may be reached without TLS.
+const LOOPBACK_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
+/// Anyone can create an account at this issuer.
+const GOOGLE: &str = "https://accounts.google.com";
+
+/// A setting that lets someone outside Writ act as a principal or hold a group. Adding one needs
+/// two administrators (C7).
+#[allow(missing_docs)] // the fields carry the model's own names
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Trust {
+    /// An identity provider.
+    Provider { name: ProviderName, settings: ProviderSettings },
+    /// A group mapping of a provider.
+    Mapping { provider: ProviderName, mapping: GroupMapping },
+    /// A workload rule.
+    Workload { name: WorkloadName, rule: WorkloadRule },
+    /// A link between an existing user and an account at a provider.
+    Link { provider: ProviderName, subject: String, user: PrincipalId },
+}
+
+/// Names the trust or the proposal to remove.
+#[allow(missing_docs)] // the fields carry the model's own names
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub enum TrustRemoval {
+    Provider { name: ProviderName },
+    Mapping { provider: ProviderName, mapping: GroupMapping },
+    Workload { name: WorkloadName },
+    Proposal { event: EventSeq },
+}
+
+/// An issuer of JWTs that publishes an OpenID Connect discovery document.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TokenIssuer {
+    /// The issuer URL, exactly as in the `iss` claim.
+    pub url: String,
+    /// The CA certificates to trust instead of the system's, in PEM format.
+    pub ca_pem: Option<String>,
+}
+
+/// The settings of an identity provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderSettings {
+    /// The issuer.
+    pub issuer: TokenIssuer,
+    /// Writ's client ID at the provider.
+    pub client_id: String,
+    /// The client secret, encrypted. `None` for a public client.
+    pub sealed_client_secret: Option<String>,
+    /// Scopes to request in addition to the standard ones.
+    pub scopes: Vec<String>,
+    /// The claim from which a new user's name is taken. `None` selects a verified `email`, or else
+    /// `preferred_username`.
+    pub name_claim: Option<String>,
+    /// The claim that lists the user's groups.
+    pub groups_claim: String,
+    /// The conditions that every user must meet.
+    pub required_claims: ClaimConditions,
+}
+
+/// A rule that gives the members of a provider's group a group in Writ.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GroupMapping {
+    /// A value of the provider's groups claim.
+    pub provider_group: String,
+    /// The group in Writ.
+    pub group: GroupName,
+}
+
+/// A rule that lets the holder of a matching JWT log in as a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadRule {
+    /// The platform that issues the JWT.
+    pub issuer: TokenIssuer,
+    /// The value that the `aud` claim must contain.
+    pub audience: String,
+    /// The conditions on the other claims. There is at least one.
+    pub claims: ClaimConditions,
+    /// The service that the workload acts as.
+    pub service: PrincipalId,
+}
+
+/// Returns true if `url` is an `http://` URL on this machine.
+#[must_use]
+pub fn is_loopback_url(url: &str) -> bool {
+    let authority = url.strip_prefix("http://").and_then(|rest| rest.split('/').next());
+    authority.is_some_and(|authority| {
+        let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
+        LOOPBACK_HOSTS.contains(&host) && port.parse::<u16>().is_ok()
+    })
+}
+
+/// Checks that a setting is neither empty nor too long.
+pub(super) fn check_text(what: &str, text: &str) -> Result<(), Refusal> {
+    if text.is_empty() {
+        return Err(Refusal::Invalid(format!("{what} must not be empty")));
+    }
+    short(what, text)
+}
+
+impl TokenIssuer {
+    /// Checks the form of the URL and the size of the certificates.
+    pub fn check(&self) -> Result<(), Refusal> {
+        let Self { url, ca_pem } = self;
+        let has_tls = url.strip_prefix("https://").is_some_and(|host| !host.is_empty());
+        let is_plain = url.bytes().all(|b| b.is_ascii_graphic() && !b"?#@\"\\<>".contains(&b));
+        if !(has_tls || is_loopback_url(url)) || !is_plain || url.len() > ISSUER_BYTES_MAX {
+            return Err(Refusal::Invalid(format!(
+                "invalid issuer URL {url:?}; use https://HOST and an optional path, without a query"
+            )));
+        }
+        if ca_pem.as_ref().is_some_and(|pem| pem.len() > CLIENT_CA_BYTES_MAX) {
+            return Err(Refusal::Invalid(format!(
+                "the CA certificates exceed {CLIENT_CA_BYTES_MAX} bytes; remove some"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl ProviderSettings {
+    /// Returns the default settings for a public client.
+    #[must_use]
+    pub fn new(issuer: String, client_id: String) -> Self {
+        Self {
+            issuer: TokenIssuer { url: issuer, ca_pem: None },
+            client_id,
+            sealed_client_secret: None,
+            scopes: Vec::new(),
+            name_claim: None,
+            groups_claim: "groups".to_owned(),
+            required_claims: ClaimConditions::default(),
+        }
+    }
+
+    /// Checks the settings without contacting the provider.
+    pub fn check(&self) -> Result<(), Refusal> {
+        self.issuer.check()?;
+        check_text("the client ID", &self.client_id)?;
+        check_text("the groups claim", &self.groups_claim)?;
+        short("the client secret", self.sealed_client_secret.as_deref().unwrap_or_default())?;
+        short("the list of scopes", &self.scopes.join(" "))?;
+        self.name_claim.iter().try_for_each(|claim| check_text("the name claim", claim))?;
+        if self.issuer.url == GOOGLE && self.required_claims.0.is_empty() {
+            return Err(Refusal::Invalid(
+                "anyone with a Google account could log in; add --require-claim hd=YOUR_DOMAIN"
+                    .to_owned(),
+            ));
+        }
+        self.required_claims.check()
+    }
+}
+
+impl WorkloadRule {
+    /// Checks the rule without contacting the issuer.
+    pub fn check(&self) -> Result<(), Refusal> {
+        self.issuer.check()?;
+        check_text("the audience", &self.audience)?;
+        // On a shared platform, any customer can get a token with this issuer and audience.
+        if self.claims.0.keys().all(|claim| claim == "iss" || claim == "aud") {
+            return Err(Refusal::Invalid(
+                "the rule would accept every workload of the issuer; add a condition such as --claim sub=VALUE"
+                    .to_owned(),
+            ));
+        }
+        self.claims.check()
+    }
+}

@@ -1,0 +1,97 @@
+//! The first start of a cluster: its initial state and its first administrator.
+
+use std::path::PathBuf;
+
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::federation::trust::ProviderSettings;
+use writ_control_core::{ActorName, Command, GROUP_ADMINS};
+use writ_model::{Principal, PrincipalId, PrincipalKind};
+use writ_node::token::Audience;
+
+use crate::app::{ControlPlaneConfig, IdGenerator, StartError, TOKEN_VALID_MAX};
+use crate::grpc::tokens::sign;
+use crate::leader::{LeaderHandle, SubmitError};
+use crate::pki::keys::{ControlPlaneKeys, write_private};
+
+/// The first administrator's name, unless the configuration names one.
+const ADMIN: &str = "admin";
+/// The name of the identity provider from the configuration.
+const PROVIDER: &str = "sso";
+
+/// The identity provider and the first administrator of a new cluster. It is ignored once the
+/// cluster exists.
+#[derive(Debug, Clone)]
+pub struct FirstLogin {
+    /// The provider's issuer URL.
+    pub issuer: String,
+    /// Writ's client ID at the provider.
+    pub client_id: String,
+    /// The administrator's user name at the provider, such as `ada@example.com`.
+    pub admin: String,
+}
+
+/// Returns the first administrator, and the command that adds their identity provider.
+fn first_administrator(
+    login: Option<&FirstLogin>,
+) -> Result<(PrincipalId, Option<FederationCommand>), StartError> {
+    let name = login.map_or(ADMIN, |login| &login.admin).to_lowercase();
+    let admin = PrincipalId::new(PrincipalKind::User, &name)?;
+    let Some(login) = login else { return Ok((admin, None)) };
+    let settings = Box::new(ProviderSettings::new(login.issuer.clone(), login.client_id.clone()));
+    // Fail before the cluster exists, while the configuration can still be corrected.
+    settings.check().map_err(SubmitError::from)?;
+    let name = PROVIDER.parse()?;
+    Ok((admin.clone(), Some(FederationCommand::BootstrapProvider { name, settings, admin })))
+}
+
+/// Creates the initial state if there is none, and writes `ca.pem` and the first administrator's
+/// token. Returns the paths of both files.
+pub(crate) async fn bootstrap(
+    config: &ControlPlaneConfig,
+    keys: &ControlPlaneKeys,
+    ids: &IdGenerator,
+    leader: &LeaderHandle,
+) -> Result<(PathBuf, PathBuf), StartError> {
+    let first = leader.state().last.0 == 0 && leader.standing().borrow().is_alone();
+    let (admin, provider) = first_administrator(config.first_login.as_ref().filter(|_| first))?;
+    if first {
+        let group = GROUP_ADMINS.parse()?;
+        let principal = Principal {
+            id: admin.clone(),
+            display_name: "Administrator".to_owned(),
+            groups: [group].into(),
+            on_behalf_of: None,
+            disabled: false,
+            token_generation: 0,
+        };
+        let command = Command::Bootstrap {
+            cluster: ids.fresh("writ", leader.now()),
+            admin: principal,
+            token_key: keys.token.token_key(),
+        };
+        leader.submit(ActorName::System, command).await?;
+    }
+    if let Some(command) = provider {
+        leader.submit(ActorName::System, command.into()).await?;
+    }
+    // A node that has just joined has no log yet.
+    let state = leader.state();
+    if state.last.0 > 0 && !state.token_keys.contains(&keys.token.token_key()) {
+        return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
+    }
+    let admin_token_file = config.data_dir.join("admin.token");
+    // C6: the first administrator's credential. Later administrators are invited, which the log
+    // records.
+    if first && let Ok(admin) = leader.state().actor(&admin) {
+        let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_VALID_MAX)));
+        let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
+        write_private(&admin_token_file, token.as_bytes())?;
+    }
+    let ca_file = config.data_dir.join("ca.pem");
+    // Rewritten only if it differs: a client could read it while it is truncated.
+    if !std::fs::read_to_string(&ca_file).is_ok_and(|there| there == keys.ca.pem()) {
+        std::fs::write(&ca_file, keys.ca.pem())
+            .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
+    }
+    Ok((ca_file, admin_token_file))
+}

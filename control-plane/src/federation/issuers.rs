@@ -1,0 +1,248 @@
+//! The HTTP connections to token issuers, and the cache of their discovery documents and keys.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jsonwebtoken::jwk::Jwk;
+use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use url::Url;
+use writ_control_core::federation::claims::Claims;
+use writ_control_core::federation::trust::{TokenIssuer, is_loopback_url};
+use writ_model::Timestamp;
+
+use super::LoginError;
+use super::jwt::{self, ExpectedToken, JwtError};
+
+/// The timeout of one request to an issuer, including the wait for a turn.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent requests to one issuer.
+const REQUESTS_MAX: usize = 32;
+/// The maximum size of a response, in bytes.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// How long keys are cached. A key that the issuer withdraws is accepted for at most this long.
+const KEYS_CACHED: Duration = Duration::from_secs(5 * 60);
+/// The minimum time between two downloads, so that forged tokens cannot flood the issuer.
+const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The maximum number of cached issuers. The cache is cleared when it is full.
+const ISSUERS_MAX: usize = 256;
+
+/// The used parts of a discovery document (OpenID Connect Discovery, section 3).
+#[derive(Debug, Deserialize)]
+pub(crate) struct Discovery {
+    issuer: String,
+    jwks_uri: Url,
+    pub(crate) authorization_endpoint: Option<Url>,
+    pub(crate) token_endpoint: Option<Url>,
+    pub(crate) device_authorization_endpoint: Option<Url>,
+    pub(crate) userinfo_endpoint: Option<Url>,
+    pub(crate) scopes_supported: Option<Vec<String>>,
+    #[serde(default)]
+    pub(crate) token_endpoint_auth_methods_supported: Vec<String>,
+}
+
+/// An issuer's discovery document and keys.
+#[derive(Debug)]
+pub(crate) struct IssuerMetadata {
+    pub(crate) discovery: Discovery,
+    keys: Vec<Jwk>,
+    downloaded_at: Instant,
+}
+
+/// The clients of the issuers that are in use.
+#[derive(Default)]
+pub(crate) struct IssuerClients(Mutex<HashMap<TokenIssuer, Arc<IssuerClient>>>);
+
+impl IssuerClients {
+    /// Returns the client for `issuer`, and creates it if needed.
+    pub(crate) fn get(&self, issuer: &TokenIssuer) -> Result<Arc<IssuerClient>, LoginError> {
+        let mut clients = self.0.lock();
+        if let Some(client) = clients.get(issuer) {
+            return Ok(Arc::clone(client));
+        }
+        if clients.len() >= ISSUERS_MAX {
+            clients.clear();
+        }
+        let client = Arc::new(IssuerClient::new(issuer)?);
+        clients.insert(issuer.clone(), Arc::clone(&client));
+        Ok(client)
+    }
+}
+
+/// The time and the result of a download of an issuer's metadata.
+type Download = (Instant, Result<Arc<IssuerMetadata>, LoginError>);
+
+/// An HTTP client for one issuer.
+pub(crate) struct IssuerClient {
+    url: String,
+    http: reqwest::Client,
+    turns: Semaphore,
+    cached: Mutex<Option<Arc<IssuerMetadata>>>,
+    /// The last download. The lock is held during the next one, so that callers share it.
+    last_download: tokio::sync::Mutex<Option<Download>>,
+}
+
+impl IssuerClient {
+    fn new(issuer: &TokenIssuer) -> Result<Self, LoginError> {
+        let failed = |error: reqwest::Error| unavailable(&issuer.url, &causes(&error));
+        let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        if is_loopback_url(&issuer.url) {
+            builder = builder.no_proxy().tls_built_in_root_certs(false);
+        }
+        if let Some(pem) = &issuer.ca_pem {
+            let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes()).map_err(failed)?;
+            let without_system_roots = builder.tls_built_in_root_certs(false);
+            builder =
+                roots.into_iter().fold(without_system_roots, |b, c| b.add_root_certificate(c));
+        }
+        Ok(Self {
+            url: issuer.url.clone(),
+            http: builder.user_agent("writ").build().map_err(failed)?,
+            turns: Semaphore::new(REQUESTS_MAX),
+            cached: Mutex::default(),
+            last_download: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Returns the error for an issuer that does not answer as expected.
+    pub(crate) fn unavailable(&self, reason: &str) -> LoginError {
+        unavailable(&self.url, reason)
+    }
+
+    /// Checks that `url` is safe for secrets: it uses TLS, or it and the issuer are on this machine.
+    pub(crate) fn check_endpoint(&self, url: &Url) -> Result<(), LoginError> {
+        if url.scheme() == "https" || (is_loopback_url(&self.url) && is_loopback_url(url.as_str()))
+        {
+            return Ok(());
+        }
+        Err(self.unavailable(&format!("its endpoint {url} does not use https")))
+    }
+
+    async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, LoginError> {
+        self.check_endpoint(request.url())?;
+        let failed = |error: reqwest::Error| self.unavailable(&causes(&error));
+        let exchange = async {
+            let _turn = self.turns.acquire().await;
+            let mut response = self.http.execute(request).await.map_err(failed)?;
+            let mut reply = HttpResponse::new(Vec::new());
+            (*reply.status_mut(), *reply.headers_mut()) =
+                (response.status(), response.headers().clone());
+            while let Some(chunk) = response.chunk().await.map_err(failed)? {
+                if reply.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
+                    return Err(self.unavailable("its response is larger than 1 MiB"));
+                }
+                reply.body_mut().extend_from_slice(&chunk);
+            }
+            Ok(reply)
+        };
+        let late = |_| self.unavailable(&format!("no response within {REQUEST_TIMEOUT:?}"));
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.map_err(late)?
+    }
+
+    /// Downloads a JSON document, optionally with a bearer token.
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        bearer: Option<&str>,
+    ) -> Result<T, LoginError> {
+        let request = bearer.into_iter().fold(self.http.get(url), |get, it| get.bearer_auth(it));
+        let request = request.build().map_err(|error| self.unavailable(&causes(&error)))?;
+        let response = self.send(request).await?;
+        if !response.status().is_success() {
+            return Err(self.unavailable(&format!("{url} returned {}", response.status())));
+        }
+        let unexpected = |_| self.unavailable(&format!("{url} returned an unexpected document"));
+        serde_json::from_slice(response.body()).map_err(unexpected)
+    }
+
+    /// Returns the issuer's metadata, from the cache if it is recent.
+    pub(crate) async fn metadata(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
+        let cached = self.cached.lock().clone();
+        match cached.filter(|cached| cached.downloaded_at.elapsed() < KEYS_CACHED) {
+            Some(cached) => Ok(cached),
+            None => self.reload().await,
+        }
+    }
+
+    /// Returns the result of a download that finishes after this call began.
+    async fn reload(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
+        let asked_at = Instant::now();
+        let mut last = self.last_download.lock().await;
+        match &*last {
+            Some((finished_at, result)) if *finished_at > asked_at => return result.clone(),
+            Some((finished_at, _)) => {
+                tokio::time::sleep_until(*finished_at + DOWNLOAD_INTERVAL_MIN).await;
+            }
+            None => {}
+        }
+        let result = self.download().await.map(Arc::new);
+        if let Ok(metadata) = &result {
+            *self.cached.lock() = Some(Arc::clone(metadata));
+        }
+        *last = Some((Instant::now(), result.clone()));
+        result
+    }
+
+    async fn download(&self) -> Result<IssuerMetadata, LoginError> {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<serde_json::Value>,
+        }
+        let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
+        let discovery: Discovery = self.get(&url, None).await?;
+        if discovery.issuer != self.url {
+            let reason =
+                format!("its issuer URL is {:?}; configure exactly that", discovery.issuer);
+            return Err(self.unavailable(&reason));
+        }
+        let KeySet { keys } = self.get(discovery.jwks_uri.as_str(), None).await?;
+        // A key of an unknown type must not make the others unusable.
+        let keys = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect();
+        Ok(IssuerMetadata { discovery, keys, downloaded_at: Instant::now() })
+    }
+
+    /// Verifies a token of this issuer for `audience`, and returns its claims.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        audience: &str,
+        now: Timestamp,
+    ) -> Result<Claims, LoginError> {
+        let expected = ExpectedToken { issuer: &self.url, audience };
+        let mut verified = jwt::verify(token, &self.metadata().await?.keys, expected, now);
+        // The issuer may have rotated its key.
+        if verified == Err(JwtError::Signature) {
+            verified = jwt::verify(token, &self.reload().await?.keys, expected, now);
+        }
+        Ok(verified?)
+    }
+}
+
+impl<'c> AsyncHttpClient<'c> for IssuerClient {
+    type Error = LoginError;
+    type Future = Pin<Box<dyn Future<Output = Result<HttpResponse, LoginError>> + Send + 'c>>;
+
+    fn call(&'c self, request: HttpRequest) -> Self::Future {
+        Box::pin(async move {
+            let request = request.try_into().map_err(|error| self.unavailable(&causes(&error)))?;
+            self.send(request).await
+        })
+    }
+}
+
+fn unavailable(issuer: &str, reason: &str) -> LoginError {
+    LoginError::IssuerUnavailable(format!("the issuer {issuer} cannot be used: {reason}"))
+}
+
+/// Formats an error with its sources, which name the actual cause.
+fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let all = std::iter::successors(Some(error), |error| error.source());
+    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}

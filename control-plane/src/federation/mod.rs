@@ -1,0 +1,204 @@
+//! The service behind single sign-on and workload identity. It has no gRPC types, so that other
+//! front ends can use it.
+//!
+//! The control plane is the OpenID Connect client. It receives ID tokens only from the provider's
+//! token endpoint, so a caller cannot replay one. It stores nothing about a login in progress: the
+//! caller holds that state in encrypted form, and any node can continue from it.
+
+mod issuers;
+mod jwt;
+mod oidc;
+mod refresh;
+mod user_login;
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::federation::trust::{ProviderSettings, Trust};
+use writ_control_core::{ActorName, Refusal};
+use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
+use writ_node::token::{self, Audience, TokenClaims};
+
+use self::issuers::IssuerClients;
+use self::oidc::OidcClient;
+pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
+use crate::app::IdGenerator;
+use crate::leader::{LeaderHandle, SubmitError};
+use crate::pki::keys::ControlPlaneKeys;
+
+/// The reason that a federated login failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LoginError {
+    /// The login is refused. Repeating the request does not help.
+    #[error("{0}")]
+    Refused(String),
+    /// No identity provider is configured.
+    #[error(
+        "single sign-on is not set up; ask an administrator for an invitation, and run `writ login --invitation`"
+    )]
+    NoProvider,
+    /// The issuer is down, slow or misconfigured.
+    #[error("{0}")]
+    IssuerUnavailable(String),
+    /// The control plane could not complete the login.
+    #[error("{0}")]
+    Internal(String),
+}
+
+impl From<Refusal> for LoginError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
+    }
+}
+
+impl From<jwt::JwtError> for LoginError {
+    fn from(error: jwt::JwtError) -> Self {
+        Self::Refused(format!("the issuer's token is not valid: {error}"))
+    }
+}
+
+impl From<SubmitError> for LoginError {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Refused(refusal) => refusal.into(),
+            other => Self::Internal(other.to_string()),
+        }
+    }
+}
+
+/// A token for the control plane, from a federated login.
+pub(crate) struct LoginToken {
+    pub(crate) principal: PrincipalId,
+    pub(crate) token: String,
+    pub(crate) expires_at: Timestamp,
+}
+
+/// Logs users and workloads in.
+pub(crate) struct LoginService {
+    leader: Arc<LeaderHandle>,
+    keys: Arc<ControlPlaneKeys>,
+    ids: IdGenerator,
+    /// The lifetime of the tokens that this service issues.
+    token_valid: DurationMs,
+    issuers: IssuerClients,
+}
+
+/// Returns the purpose under which a client secret is sealed. A secret cannot be moved to another
+/// issuer.
+fn secret_purpose(settings: &ProviderSettings) -> String {
+    format!("client secret {} {}", settings.issuer.url, settings.client_id)
+}
+
+impl LoginService {
+    pub(crate) fn new(
+        leader: Arc<LeaderHandle>,
+        keys: Arc<ControlPlaneKeys>,
+        ids: IdGenerator,
+        token_valid: DurationMs,
+    ) -> Self {
+        Self { leader, keys, ids, token_valid, issuers: IssuerClients::default() }
+    }
+
+    /// Encrypts the client secret for a provider's settings.
+    pub(crate) fn seal_client_secret(
+        &self,
+        settings: &ProviderSettings,
+        secret: &str,
+    ) -> Result<String, LoginError> {
+        self.seal(&secret_purpose(settings), &secret)
+    }
+
+    /// Downloads the metadata of a new trust's issuer, so that a mistyped URL is reported at once.
+    /// Call this only for an administrator.
+    pub(crate) async fn check_issuer(&self, trust: &Trust) -> Result<(), LoginError> {
+        let issuer = match trust {
+            Trust::Provider { settings, .. } => &settings.issuer,
+            Trust::Workload { rule, .. } => &rule.issuer,
+            Trust::Mapping { .. } | Trust::Link { .. } => return Ok(()),
+        };
+        self.issuers.get(issuer)?.metadata().await.map(drop)
+    }
+
+    /// Exchanges a platform's JWT for a token of the service that its workload rule names.
+    pub(crate) async fn log_in_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
+        self.recording_refusal("workload identity", self.verify_workload(jwt).await).await
+    }
+
+    async fn verify_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
+        let state = self.leader.state();
+        // Only the issuer of a matching rule is contacted, never a URL from the token.
+        let (name, rule) = state.federation.workload(&jwt::unverified_claims(jwt)?)?;
+        let issuer = self.issuers.get(&rule.issuer)?;
+        let claims = issuer.verify(jwt, &rule.audience, self.leader.now()).await?;
+        let login = self.new_login_id();
+        let rule_name = name.clone();
+        let command =
+            FederationCommand::LogInWorkload { rule: rule_name, claims, login: login.clone() };
+        self.submit(command).await?;
+        // The earlier state's token generation makes the token invalid if the rule has changed.
+        let actor = state.actor(&rule.service).map_err(Refusal::from)?;
+        self.sign(&actor, login, AuthenticationFacts::default())
+    }
+
+    async fn client(&self, name: &ProviderName) -> Result<OidcClient, LoginError> {
+        let provider = self.leader.state().federation.provider(name)?.clone();
+        let settings = &provider.settings;
+        let open = |sealed: &String| {
+            self.keys.values.open(&secret_purpose(settings), sealed).ok_or_else(|| {
+                LoginError::Internal(format!(
+                    "the client secret of {name} cannot be decrypted; add the provider again"
+                ))
+            })
+        };
+        let secret = settings.sealed_client_secret.as_ref().map(open).transpose()?;
+        let issuer = self.issuers.get(&settings.issuer)?;
+        OidcClient::discover(provider, issuer, secret).await
+    }
+
+    /// Returns an id that is the same for each attempt of a retried request.
+    fn new_login_id(&self) -> String {
+        self.keys.secret("login", &self.ids).chars().take("login-".len() + 26).collect()
+    }
+
+    async fn submit(&self, command: FederationCommand) -> Result<(), LoginError> {
+        self.leader.submit(ActorName::System, command.into()).await?;
+        Ok(())
+    }
+
+    fn seal(&self, purpose: &str, value: &impl Serialize) -> Result<String, LoginError> {
+        let failed = |_| LoginError::Internal("could not encrypt a secret".to_owned());
+        self.keys.values.seal(purpose, value).map_err(failed)
+    }
+
+    fn sign(
+        &self,
+        actor: &Actor,
+        login: String,
+        authentication: AuthenticationFacts,
+    ) -> Result<LoginToken, LoginError> {
+        let now = self.leader.now();
+        let expires_at = now.plus(self.token_valid);
+        let claims = TokenClaims {
+            authentication: Some(authentication),
+            ..TokenClaims::new(actor, None, Audience::ControlPlane, (now, expires_at), login)
+        };
+        let token = token::issue(&claims, &self.keys.token.id, self.keys.token.pkcs8.expose())
+            .map_err(|error| LoginError::Internal(error.to_string()))?;
+        Ok(LoginToken { principal: claims.sub, token, expires_at })
+    }
+
+    /// Logs a failed login, and passes the result on. `via` must not be chosen by the caller,
+    /// because each value has its own rate limit.
+    async fn recording_refusal<T>(
+        &self,
+        via: &str,
+        result: Result<T, LoginError>,
+    ) -> Result<T, LoginError> {
+        if let Err(error) = &result {
+            tracing::warn!(via, %error, "a login failed");
+            self.leader.note_failed_login(via, &error.to_string()).await;
+        }
+        result
+    }
+}

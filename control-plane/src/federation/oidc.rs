@@ -1,0 +1,247 @@
+//! The OpenID Connect flows with one provider: authorization code with PKCE, device code and
+//! refresh.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use oauth2::basic::{
+    BasicErrorResponse, BasicErrorResponseType, BasicRevocationErrorResponse,
+    BasicTokenIntrospectionResponse, BasicTokenType,
+};
+use oauth2::{
+    AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
+    DeviceAuthorizationUrl, EndpointMaybeSet, EndpointNotSet, EndpointSet, ErrorResponse,
+    ExtraTokenFields, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RefreshToken,
+    RequestTokenError, Scope, StandardDeviceAuthorizationResponse, StandardRevocableToken,
+    StandardTokenResponse, TokenResponse, TokenUrl,
+};
+use serde::{Deserialize, Serialize};
+use writ_control_core::federation::IdentityProvider;
+use writ_control_core::federation::claims::Claims;
+use writ_model::Timestamp;
+
+use super::LoginError;
+use super::issuers::{IssuerClient, IssuerMetadata};
+
+/// The scopes that are requested if the provider lists them.
+const USUAL_SCOPES: [&str; 4] = ["email", "profile", "offline_access", "groups"];
+
+/// The field that OpenID Connect adds to an OAuth token response.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct IdTokenField {
+    id_token: Option<String>,
+}
+
+impl ExtraTokenFields for IdTokenField {}
+
+/// A provider's token response.
+pub(crate) type ProviderTokens = StandardTokenResponse<IdTokenField, BasicTokenType>;
+
+type OauthClient = oauth2::Client<
+    BasicErrorResponse,
+    ProviderTokens,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+    EndpointSet,
+    EndpointMaybeSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointSet,
+>;
+
+/// The secrets that tie an authorization code to the login that requested it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BrowserFlow {
+    redirect: RedirectUrl,
+    verifier: PkceCodeVerifier,
+    pub(crate) nonce: String,
+}
+
+/// The result of polling a device flow.
+pub(crate) enum DevicePoll {
+    Done(Box<ProviderTokens>),
+    Pending { slow_down: bool },
+}
+
+/// Writ's client at one provider.
+pub(crate) struct OidcClient {
+    provider: IdentityProvider,
+    issuer: Arc<IssuerClient>,
+    metadata: Arc<IssuerMetadata>,
+    oauth: OauthClient,
+}
+
+impl OidcClient {
+    /// Discovers the provider's endpoints. `secret` is the decrypted client secret.
+    pub(crate) async fn discover(
+        provider: IdentityProvider,
+        issuer: Arc<IssuerClient>,
+        secret: Option<String>,
+    ) -> Result<Self, LoginError> {
+        let metadata = issuer.metadata().await?;
+        let found = &metadata.discovery;
+        let endpoints = found.authorization_endpoint.clone().zip(found.token_endpoint.clone());
+        let (authorize, token) =
+            endpoints.ok_or_else(|| issuer.unavailable("it has no login for users"))?;
+        issuer.check_endpoint(&authorize)?;
+        let device = found.device_authorization_endpoint.clone();
+        let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
+            .set_auth_uri(AuthUrl::from_url(authorize))
+            .set_token_uri(TokenUrl::from_url(token))
+            .set_device_authorization_url_option(device.map(DeviceAuthorizationUrl::from_url));
+        if let Some(secret) = secret {
+            let methods = &found.token_endpoint_auth_methods_supported;
+            let has_basic =
+                methods.is_empty() || methods.iter().any(|m| m == "client_secret_basic");
+            let method = if has_basic { AuthType::BasicAuth } else { AuthType::RequestBody };
+            oauth = oauth.set_client_secret(ClientSecret::new(secret)).set_auth_type(method);
+        }
+        Ok(Self { provider, issuer, metadata, oauth })
+    }
+
+    fn scopes(&self) -> Vec<Scope> {
+        let is_offered = |scope: &&str| match &self.metadata.discovery.scopes_supported {
+            Some(offered) => offered.iter().any(|offered| offered == scope),
+            None => *scope != "groups",
+        };
+        let usual = USUAL_SCOPES.into_iter().filter(is_offered);
+        let extra = self.provider.settings.scopes.iter().map(String::as_str);
+        ["openid"].into_iter().chain(usual).chain(extra).map(|s| Scope::new(s.to_owned())).collect()
+    }
+
+    /// Returns the URL of the provider's login page. `secret` generates the flow's random values.
+    pub(crate) fn start_browser_flow(
+        &self,
+        redirect: RedirectUrl,
+        state: String,
+        fresh: bool,
+        secret: impl Fn() -> String,
+    ) -> (String, BrowserFlow) {
+        let flow =
+            BrowserFlow { redirect, verifier: PkceCodeVerifier::new(secret()), nonce: secret() };
+        let mut request = self
+            .oauth
+            .authorize_url(|| CsrfToken::new(state))
+            .add_scopes(self.scopes())
+            .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&flow.verifier))
+            .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect.clone()))
+            .add_extra_param("nonce", flow.nonce.clone());
+        if fresh {
+            request = request.add_extra_param("prompt", "login").add_extra_param("max_age", "0");
+        }
+        (request.url().0.into(), flow)
+    }
+
+    /// Exchanges an authorization code for tokens.
+    pub(crate) async fn redeem_code(
+        &self,
+        flow: BrowserFlow,
+        code: String,
+    ) -> Result<ProviderTokens, LoginError> {
+        let request = self
+            .oauth
+            .exchange_code(AuthorizationCode::new(code))
+            .set_pkce_verifier(flow.verifier)
+            .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect));
+        request.request_async(&*self.issuer).await.map_err(|error| self.failure(error))
+    }
+
+    /// Asks the provider for a device code.
+    pub(crate) async fn start_device_flow(
+        &self,
+    ) -> Result<StandardDeviceAuthorizationResponse, LoginError> {
+        let request = self.oauth.exchange_device_code().map_err(|_| {
+            self.issuer.unavailable("it has no device flow; run `writ login` without --device")
+        })?;
+        let response = request.add_scopes(self.scopes()).request_async(&*self.issuer).await;
+        response.map_err(|error| self.failure(error))
+    }
+
+    /// Asks once whether the user has approved a device code. The CLI repeats the call, so that any
+    /// control plane node can answer.
+    pub(crate) async fn poll_device_flow(
+        &self,
+        flow: &StandardDeviceAuthorizationResponse,
+    ) -> Result<DevicePoll, LoginError> {
+        // The library calls `sleep` when the provider wants another request later.
+        let (waits, mut waited) = tokio::sync::mpsc::unbounded_channel();
+        let sleep = move |interval: Duration| {
+            let _ = waits.send(interval);
+            std::future::pending()
+        };
+        let request = self.oauth.exchange_device_access_token(flow);
+        tokio::select! {
+            biased;
+            done = request.request_async(&*self.issuer, sleep, None) => {
+                done.map(|tokens| DevicePoll::Done(Box::new(tokens))).map_err(|e| self.failure(e))
+            }
+            wait = waited.recv() => {
+                Ok(DevicePoll::Pending { slow_down: wait > Some(flow.interval()) })
+            }
+        }
+    }
+
+    /// Exchanges a refresh token for new tokens.
+    pub(crate) async fn refresh(&self, token: &RefreshToken) -> Result<ProviderTokens, LoginError> {
+        let response = self.oauth.exchange_refresh_token(token).request_async(&*self.issuer).await;
+        response.map_err(|error| match error {
+            // Only `invalid_grant` is about this user. A rate limit or a wrong client secret must
+            // not end everyone's sessions.
+            RequestTokenError::ServerResponse(said)
+                if *said.error() != BasicErrorResponseType::InvalidGrant =>
+            {
+                self.issuer.unavailable(&said.to_string())
+            }
+            other => self.failure(other),
+        })
+    }
+
+    fn failure<T: ErrorResponse>(&self, error: RequestTokenError<LoginError, T>) -> LoginError {
+        match error {
+            RequestTokenError::ServerResponse(said) => LoginError::Refused(format!(
+                "the identity provider refused the login ({said}); run `writ login` again"
+            )),
+            RequestTokenError::Request(error) => error,
+            // The body may contain tokens, so it is not shown.
+            RequestTokenError::Parse(..) => self.issuer.unavailable("its response is not valid"),
+            RequestTokenError::Other(reason) => self.issuer.unavailable(&reason),
+        }
+    }
+
+    /// Verifies the ID token in `tokens` and returns its claims, or `None` if there is none.
+    pub(crate) async fn id_claims(
+        &self,
+        tokens: &ProviderTokens,
+        now: Timestamp,
+    ) -> Result<Option<Claims>, LoginError> {
+        let Some(token) = &tokens.extra_fields().id_token else { return Ok(None) };
+        let client_id = &self.provider.settings.client_id;
+        let claims = self.issuer.verify(token, client_id, now).await?;
+        if claims.text("azp").is_some_and(|party| party != client_id) {
+            return Err(super::jwt::JwtError::Audience.into());
+        }
+        Ok(Some(claims))
+    }
+
+    /// Adds the claims from the UserInfo endpoint, if `claims` lacks any that a login needs.
+    pub(crate) async fn complete(
+        &self,
+        claims: Claims,
+        tokens: &ProviderTokens,
+    ) -> Result<Claims, LoginError> {
+        let endpoint = self.metadata.discovery.userinfo_endpoint.as_ref();
+        let Some(url) = endpoint.filter(|_| self.provider.misses_claims(&claims)) else {
+            return Ok(claims);
+        };
+        let bearer = Some(tokens.access_token().secret().as_str());
+        let mut all: Claims = self.issuer.get(url.as_str(), bearer).await?;
+        if all.subject()? != claims.subject()? {
+            return Err(self.issuer.unavailable("its UserInfo endpoint described another user"));
+        }
+        // Only the signed ID token may say how the user authenticated.
+        all.0.retain(|claim, _| !["auth_time", "acr", "amr"].contains(&claim.as_str()));
+        all.0.extend(claims.0);
+        Ok(all)
+    }
+}

@@ -1,0 +1,144 @@
+//! Refreshes a user's login. Each refresh asks the provider, so that its decisions about the user
+//! reach Writ within one token lifetime.
+
+use oauth2::{RefreshToken, TokenResponse};
+use serde::{Deserialize, Serialize};
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::federation::claims::Claims;
+use writ_model::config::PrincipalLookup;
+use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
+
+use super::oidc::{OidcClient, ProviderTokens};
+use super::{LoginError, LoginProgress, LoginService, LoginToken};
+
+/// The purpose under which a [`RefreshGrant`] is sealed.
+const GRANT: &str = "refresh token";
+/// The maximum lifetime of a login, however long the provider would allow.
+const LOGIN_VALID_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+
+/// The contents of Writ's refresh token. The provider's own refresh token never leaves the control
+/// plane unencrypted.
+#[derive(Serialize, Deserialize)]
+struct RefreshGrant {
+    provider: ProviderName,
+    issuer: String,
+    subject: String,
+    principal: PrincipalId,
+    /// The user's token generation at the login. Revoking all tokens also ends this grant (C6).
+    generation: u64,
+    login: String,
+    /// The facts of the original login. A refresh is not an authentication.
+    authentication: AuthenticationFacts,
+    expires_at: Timestamp,
+    provider_token: RefreshToken,
+    /// The expiry time of the newest token of this login.
+    token_expires_at: Timestamp,
+    /// True if a refresh has failed for a temporary reason since that token was issued.
+    was_interrupted: bool,
+}
+
+impl RefreshGrant {
+    /// Returns true if a refusal at `now` ends the login.
+    ///
+    /// A slow provider may have used up its refresh token in a request that timed out, and then
+    /// refuses the next one. That must not end sessions before their token expires.
+    fn ends_on_refusal(&self, now: Timestamp) -> bool {
+        !self.was_interrupted || self.token_expires_at <= now
+    }
+}
+
+fn ended() -> LoginError {
+    LoginError::Refused("your login has ended or was revoked; run `writ login`".to_owned())
+}
+
+impl LoginService {
+    /// Returns the refresh token for a new login, or `None` if the provider issued none.
+    pub(super) fn first_refresh_token(
+        &self,
+        (provider, issuer, subject): (ProviderName, String, String),
+        actor: &Actor,
+        (login, authentication): (&str, &AuthenticationFacts),
+        tokens: &ProviderTokens,
+    ) -> Result<Option<String>, LoginError> {
+        let Some(provider_token) = tokens.refresh_token().cloned() else { return Ok(None) };
+        let grant = RefreshGrant {
+            provider,
+            issuer,
+            subject,
+            principal: actor.principal.id.clone(),
+            generation: actor.token_generation(),
+            login: login.to_owned(),
+            authentication: authentication.clone(),
+            expires_at: self.leader.now().plus(LOGIN_VALID_MAX),
+            provider_token,
+            token_expires_at: self.leader.now().plus(self.token_valid),
+            was_interrupted: false,
+        };
+        self.seal(GRANT, &grant).map(Some)
+    }
+
+    /// Issues a new token for a login. If the provider refuses, all tokens of the login are revoked
+    /// and its sessions end. If the provider is only unavailable, nothing ends.
+    pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
+        let mut grant: RefreshGrant =
+            self.keys.values.open(GRANT, refresh_token).ok_or_else(ended)?;
+        let state = self.leader.state();
+        let via = format!("{} as {}", grant.provider, grant.principal);
+        let generation = state.actor(&grant.principal).map(|actor| actor.token_generation());
+        if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
+            return self.recording_refusal(&via, Err(ended())).await;
+        }
+        let renewed = self.renew(&mut grant).await;
+        match self.recording_refusal(&via, renewed).await {
+            Ok(token) => {
+                (grant.token_expires_at, grant.was_interrupted) = (token.expires_at, false);
+                Ok(LoginProgress::Done { token, refresh_token: Some(self.seal(GRANT, &grant)?) })
+            }
+            Err(refused @ LoginError::Refused(_)) if grant.ends_on_refusal(self.leader.now()) => {
+                self.submit(FederationCommand::EndLogin { login: grant.login }).await?;
+                Err(refused)
+            }
+            Err(temporary) => {
+                grant.was_interrupted = true;
+                // The provider may have replaced its refresh token before a later step failed.
+                let refresh_token = self.seal(GRANT, &grant)?;
+                Ok(LoginProgress::Interrupted { refresh_token, problem: temporary.to_string() })
+            }
+        }
+    }
+
+    async fn renew(&self, grant: &mut RefreshGrant) -> Result<LoginToken, LoginError> {
+        if grant.expires_at <= self.leader.now() {
+            return Err(ended());
+        }
+        let client = self.client_at(&grant.provider, &grant.issuer).await?;
+        let tokens = client.refresh(&grant.provider_token).await?;
+        if let Some(rotated) = tokens.refresh_token() {
+            grant.provider_token = rotated.clone();
+        }
+        let claims = self.refreshed_claims(&client, grant, &tokens).await?;
+        let actor = self.admit((&grant.provider, &client), claims, &tokens, None).await?;
+        if actor.principal.id != grant.principal || actor.token_generation() != grant.generation {
+            return Err(ended());
+        }
+        self.sign(&actor, grant.login.clone(), grant.authentication.clone())
+    }
+
+    async fn refreshed_claims(
+        &self,
+        client: &OidcClient,
+        grant: &RefreshGrant,
+        tokens: &ProviderTokens,
+    ) -> Result<Claims, LoginError> {
+        match client.id_claims(tokens, self.leader.now()).await? {
+            Some(claims) if claims.subject()? == grant.subject => Ok(claims),
+            Some(_) => Err(LoginError::Refused("the new ID token is for another user".to_owned())),
+            // A refresh need not return an ID token. The other claims then come from UserInfo.
+            None => {
+                let known = [("iss", &grant.issuer), ("sub", &grant.subject)];
+                let known = known.map(|(claim, value)| (claim.to_owned(), value.clone().into()));
+                Ok(Claims(known.into_iter().collect()))
+            }
+        }
+    }
+}

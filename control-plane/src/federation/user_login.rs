@@ -1,0 +1,219 @@
+//! A user's login through the browser or the device flow.
+
+use oauth2::{RedirectUrl, StandardDeviceAuthorizationResponse};
+use serde::{Deserialize, Serialize};
+use writ_control_core::Refusal;
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::federation::claims::Claims;
+use writ_model::{Actor, DurationMs, ProviderName, Timestamp};
+
+use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
+use super::{LoginError, LoginService, LoginToken};
+
+/// The purpose under which a [`LoginAttempt`] is sealed.
+const ATTEMPT: &str = "login attempt";
+/// The time that a user has to complete a login.
+const ATTEMPT_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
+
+/// The way in which a user authenticates at the provider.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LoginFlow {
+    /// A browser on the caller's machine, which is then redirected to this loopback port. With
+    /// `fresh`, the provider authenticates the user again.
+    Browser { callback_port: u16, fresh: bool },
+    /// A browser on any device.
+    Device,
+}
+
+/// The instructions for a user who has started a login.
+#[derive(Default)]
+pub(crate) struct LoginStart {
+    /// The encrypted state to pass to [`LoginService::finish`].
+    pub(crate) attempt: String,
+    /// The page to open.
+    pub(crate) url: String,
+    /// The `state` parameter that the redirect must have. Empty for the device flow.
+    pub(crate) state: String,
+    /// The code to confirm on that page. Empty for the browser flow.
+    pub(crate) user_code: String,
+    /// The time between polls of the device flow, in seconds.
+    pub(crate) interval_seconds: u32,
+}
+
+/// The result of finishing or refreshing a login.
+pub(crate) enum LoginProgress {
+    /// The user is logged in. There is no refresh token if the provider issued none.
+    Done { token: LoginToken, refresh_token: Option<String> },
+    /// The user has not approved the device code yet.
+    Pending { slow_down: bool },
+    /// A refresh failed for a temporary reason. The provider may have replaced the refresh token.
+    Interrupted { refresh_token: String, problem: String },
+}
+
+/// A login in progress.
+#[derive(Serialize, Deserialize)]
+struct LoginAttempt {
+    provider: ProviderName,
+    /// The provider's issuer when the login began. Its secrets are never sent to another one.
+    issuer: String,
+    expires_at: Timestamp,
+    flow: FlowState,
+}
+
+#[derive(Serialize, Deserialize)]
+enum FlowState {
+    Browser(BrowserFlow),
+    Device(StandardDeviceAuthorizationResponse),
+}
+
+impl LoginService {
+    /// Starts a login at `provider`, or at the only provider if it is `None`.
+    pub(crate) async fn start(
+        &self,
+        provider: Option<ProviderName>,
+        flow: LoginFlow,
+    ) -> Result<LoginStart, LoginError> {
+        let (provider, issuer) = self.choose_provider(provider)?;
+        let started = self.recording_refusal(provider.as_str(), self.begin(&provider, flow).await);
+        let (start, flow) = started.await?;
+        let expires_at = self.leader.now().plus(ATTEMPT_VALID);
+        let attempt = self.seal(ATTEMPT, &LoginAttempt { provider, issuer, expires_at, flow })?;
+        Ok(LoginStart { attempt, ..start })
+    }
+
+    /// Returns the name and the issuer of the provider to log in with.
+    fn choose_provider(
+        &self,
+        wanted: Option<ProviderName>,
+    ) -> Result<(ProviderName, String), LoginError> {
+        let state = self.leader.state();
+        let providers = &state.federation.providers;
+        let only = || providers.keys().next().filter(|_| providers.len() == 1).cloned();
+        if let Some(name) = wanted.or_else(only)
+            && let Some(provider) = providers.get(&name)
+        {
+            return Ok((name, provider.settings.issuer.url.clone()));
+        }
+        let names: Vec<&str> = providers.keys().map(ProviderName::as_str).collect();
+        if names.is_empty() {
+            return Err(LoginError::NoProvider);
+        }
+        let names = names.join(", ");
+        Err(LoginError::Refused(format!("choose an identity provider with --provider: {names}")))
+    }
+
+    async fn begin(
+        &self,
+        provider: &ProviderName,
+        flow: LoginFlow,
+    ) -> Result<(LoginStart, FlowState), LoginError> {
+        let client = self.client(provider).await?;
+        let LoginFlow::Browser { callback_port, fresh } = flow else {
+            let device = client.start_device_flow().await?;
+            let complete = device.verification_uri_complete().map(|url| url.secret().clone());
+            let start = LoginStart {
+                url: complete.unwrap_or_else(|| device.verification_uri().to_string()),
+                user_code: device.user_code().secret().clone(),
+                interval_seconds: u32::try_from(device.interval().as_secs()).unwrap_or(u32::MAX),
+                ..LoginStart::default()
+            };
+            return Ok((start, FlowState::Device(device)));
+        };
+        // The caller chooses only the port, so the code cannot be sent to another machine.
+        let redirect = RedirectUrl::new(format!("http://127.0.0.1:{callback_port}/callback"))
+            .map_err(|error| LoginError::Internal(error.to_string()))?;
+        let secret = || self.ids.secret("writ");
+        let state = secret();
+        let (url, flow) = client.start_browser_flow(redirect, state.clone(), fresh, secret);
+        Ok((LoginStart { url, state, ..LoginStart::default() }, FlowState::Browser(flow)))
+    }
+
+    /// Finishes a login. `code` and `issuer` are the parameters of the browser's redirect, and may
+    /// be empty.
+    pub(crate) async fn finish(
+        &self,
+        attempt: &str,
+        code: String,
+        issuer: &str,
+    ) -> Result<LoginProgress, LoginError> {
+        let attempt = self.keys.values.open::<LoginAttempt>(ATTEMPT, attempt);
+        let attempt = attempt.filter(|attempt| attempt.expires_at > self.leader.now());
+        let attempt = attempt.ok_or_else(|| {
+            LoginError::Refused("the login has expired; run `writ login` again".to_owned())
+        })?;
+        let via = attempt.provider.to_string();
+        self.recording_refusal(&via, self.redeem(attempt, code, issuer).await).await
+    }
+
+    async fn redeem(
+        &self,
+        attempt: LoginAttempt,
+        code: String,
+        redirect_issuer: &str,
+    ) -> Result<LoginProgress, LoginError> {
+        let LoginAttempt { provider, issuer, expires_at: _, flow } = attempt;
+        // RFC 9207: one provider must not receive a code that another one issued.
+        if !redirect_issuer.is_empty() && redirect_issuer != issuer {
+            return Err(LoginError::Refused(format!("the redirect did not come from {provider}")));
+        }
+        let client = self.client_at(&provider, &issuer).await?;
+        let (tokens, nonce) = match flow {
+            FlowState::Browser(flow) => {
+                let nonce = flow.nonce.clone();
+                (client.redeem_code(flow, code).await?, Some(nonce))
+            }
+            FlowState::Device(flow) => match client.poll_device_flow(&flow).await? {
+                DevicePoll::Done(tokens) => (*tokens, None),
+                DevicePoll::Pending { slow_down } => {
+                    return Ok(LoginProgress::Pending { slow_down });
+                }
+            },
+        };
+        let claims = client.id_claims(&tokens, self.leader.now()).await?;
+        let claims =
+            claims.filter(|claims| nonce.is_none() || claims.text("nonce") == nonce.as_deref());
+        let claims = claims.ok_or_else(|| {
+            LoginError::Refused(format!("{provider} sent no ID token for this login"))
+        })?;
+        let (login, authentication) = (self.new_login_id(), claims.authentication());
+        let subject = claims.subject()?.to_owned();
+        let actor = self.admit((&provider, &client), claims, &tokens, Some(login.clone())).await?;
+        let account = (provider, issuer, subject);
+        let refresh_token =
+            self.first_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
+        Ok(LoginProgress::Done { token: self.sign(&actor, login, authentication)?, refresh_token })
+    }
+
+    /// Returns the client of a provider, unless that name now stands for another issuer.
+    pub(super) async fn client_at(
+        &self,
+        provider: &ProviderName,
+        issuer: &str,
+    ) -> Result<OidcClient, LoginError> {
+        if self.leader.state().federation.provider(provider)?.settings.issuer.url != issuer {
+            return Err(LoginError::Refused(format!("{provider} was replaced; run `writ login`")));
+        }
+        self.client(provider).await
+    }
+
+    /// Creates or updates the user with these verified claims, and returns that user.
+    pub(super) async fn admit(
+        &self,
+        (provider, client): (&ProviderName, &OidcClient),
+        claims: Claims,
+        tokens: &ProviderTokens,
+        login: Option<String>,
+    ) -> Result<Actor, LoginError> {
+        let claims = client.complete(claims, tokens).await?;
+        let issuer = claims.text("iss").unwrap_or_default().to_owned();
+        let subject = claims.subject()?.to_owned();
+        let command = FederationCommand::LogInUser { provider: provider.clone(), claims, login };
+        self.submit(command).await?;
+        // The provider or the link may have been removed since the command was decided.
+        let state = self.leader.state();
+        state.federation.provider(provider)?;
+        let id = state.federation.user(&issuer, &subject);
+        let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
+        Ok(state.actor(id).map_err(Refusal::from)?)
+    }
+}

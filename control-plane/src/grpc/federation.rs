@@ -1,0 +1,234 @@
+//! The gRPC calls for single sign-on and workload identity. They convert messages, and leave the
+//! work to the `LoginService` and the state machine.
+
+use tonic::Status;
+use writ_control_core::federation::claims::ClaimConditions;
+use writ_control_core::federation::trust::{
+    GroupMapping, ProviderSettings, TokenIssuer, Trust, TrustRemoval, WorkloadRule,
+};
+use writ_control_core::federation::{Federation, FederationCommand};
+use writ_control_core::{Submission, decide};
+use writ_model::{EventSeq, ProviderName, Timestamp};
+use writ_proto::v1;
+use writ_proto::v1::change_trust_request::Change;
+use writ_proto::v1::trust::Kind;
+
+use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
+use crate::grpc::admin_service::{AdminHandler, submit_reply};
+use crate::grpc::convert::{id, invalid, some, status};
+use crate::grpc::tokens::Caller;
+
+impl From<LoginError> for Status {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Refused(reason) => Self::permission_denied(reason),
+            LoginError::NoProvider => Self::failed_precondition(error.to_string()),
+            // `Unavailable` would make clients repeat the request, and a code is valid only once.
+            LoginError::IssuerUnavailable(reason) | LoginError::Internal(reason) => {
+                Self::aborted(reason)
+            }
+        }
+    }
+}
+
+impl From<LoginProgress> for v1::FederatedLoginReply {
+    fn from(progress: LoginProgress) -> Self {
+        match progress {
+            LoginProgress::Done { token, refresh_token } => {
+                let LoginToken { principal, token, expires_at } = token;
+                Self {
+                    principal: principal.to_string(),
+                    token,
+                    expires_at_micros: expires_at.0,
+                    refresh_token: refresh_token.unwrap_or_default(),
+                    ..Self::default()
+                }
+            }
+            LoginProgress::Pending { slow_down } => Self { slow_down, ..Self::default() },
+            LoginProgress::Interrupted { refresh_token, problem } => {
+                Self { refresh_token, problem, ..Self::default() }
+            }
+        }
+    }
+}
+
+impl AdminHandler {
+    pub(crate) async fn begin_login(
+        &self,
+        request: v1::StartLoginRequest,
+    ) -> Result<v1::StartLoginReply, Status> {
+        let v1::StartLoginRequest { provider, callback_port, fresh } = request;
+        let provider = non_empty(provider).map(|name| id("provider", &name)).transpose()?;
+        let flow = match u16::try_from(callback_port).map_err(invalid)? {
+            0 => LoginFlow::Device,
+            callback_port => LoginFlow::Browser { callback_port, fresh },
+        };
+        let LoginStart { attempt, url, state, user_code, interval_seconds } =
+            self.logins.start(provider, flow).await?;
+        Ok(v1::StartLoginReply { attempt, url, state, user_code, interval_seconds })
+    }
+
+    pub(crate) async fn apply_trust_change(
+        &self,
+        caller: &Caller,
+        request: v1::ChangeTrustRequest,
+    ) -> Result<v1::SubmitReply, Status> {
+        let remove = |removal| FederationCommand::RemoveTrust { removal };
+        let command = match some("change", request.change)? {
+            Change::Add(trust) => return self.add_trust(caller, self.parse_trust(trust)?).await,
+            Change::Confirm(number) => {
+                FederationCommand::ConfirmTrust { proposal: EventSeq(number) }
+            }
+            Change::Reject(number) => remove(TrustRemoval::Proposal { event: EventSeq(number) }),
+            Change::RemoveProvider(name) => {
+                remove(TrustRemoval::Provider { name: id("name", &name)? })
+            }
+            Change::RemoveWorkload(name) => {
+                remove(TrustRemoval::Workload { name: id("name", &name)? })
+            }
+            Change::RemoveMapping(wire) => {
+                let (provider, mapping) = parse_mapping(wire)?;
+                remove(TrustRemoval::Mapping { provider, mapping })
+            }
+        };
+        let outcome = self.leader.submit(caller.name(), command.into()).await;
+        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+    }
+
+    async fn add_trust(&self, caller: &Caller, trust: Trust) -> Result<v1::SubmitReply, Status> {
+        let command = FederationCommand::AddTrust { trust: Box::new(trust.clone()) }.into();
+        let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
+        // Decide first, so that only an administrator can make this node contact a URL.
+        if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
+            self.logins.check_issuer(&trust).await?;
+        }
+        let outcome = self.leader.submit(submission.actor, submission.command).await;
+        let reply = submit_reply(&outcome.map_err(|error| status(&error))?);
+        let state = self.leader.state();
+        let proposal = state.federation.open_proposals(submission.at).find(|it| it.trust == trust);
+        let waiting = proposal.map(|proposal| proposal.event.to_string()).unwrap_or_default();
+        Ok(v1::SubmitReply { waiting, ..reply })
+    }
+
+    fn parse_trust(&self, wire: v1::Trust) -> Result<Trust, Status> {
+        Ok(match some("trust", wire.kind)? {
+            Kind::Provider(provider) => self.parse_provider(provider)?,
+            Kind::Mapping(wire) => {
+                let (provider, mapping) = parse_mapping(wire)?;
+                Trust::Mapping { provider, mapping }
+            }
+            Kind::Workload(v1::WorkloadRule { name, issuer, audience, claims, service }) => {
+                let (issuer, service) = (parse_issuer(issuer)?, id("service", &service)?);
+                let rule =
+                    WorkloadRule { issuer, audience, claims: ClaimConditions(claims), service };
+                Trust::Workload { name: id("name", &name)?, rule }
+            }
+            Kind::Link(v1::AccountLink { provider, subject, user }) => Trust::Link {
+                provider: id("provider", &provider)?,
+                subject,
+                user: id("user", &user)?,
+            },
+        })
+    }
+
+    fn parse_provider(&self, wire: v1::IdentityProvider) -> Result<Trust, Status> {
+        let v1::IdentityProvider {
+            name,
+            issuer,
+            client_id,
+            client_secret,
+            scopes,
+            name_claim,
+            groups_claim,
+            required_claims,
+        } = wire;
+        let issuer = parse_issuer(issuer)?;
+        let defaults = ProviderSettings::new(issuer.url.clone(), client_id);
+        let seal = |secret: String| self.logins.seal_client_secret(&defaults, &secret);
+        let settings = ProviderSettings {
+            issuer,
+            sealed_client_secret: non_empty(client_secret).map(seal).transpose()?,
+            scopes,
+            name_claim: non_empty(name_claim),
+            groups_claim: non_empty(groups_claim).unwrap_or(defaults.groups_claim),
+            required_claims: ClaimConditions(required_claims),
+            client_id: defaults.client_id,
+        };
+        Ok(Trust::Provider { name: id("name", &name)?, settings })
+    }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn parse_issuer(wire: Option<v1::TokenIssuer>) -> Result<TokenIssuer, Status> {
+    let v1::TokenIssuer { url, ca_pem } = some("issuer", wire)?;
+    let ca_pem = non_empty(ca_pem);
+    if let Some(pem) = &ca_pem {
+        // This also keeps a private key in the same file out of the log.
+        crate::pki::client_ca::check(pem).map_err(|why| invalid(format!("invalid CA: {why}")))?;
+    }
+    Ok(TokenIssuer { url, ca_pem })
+}
+
+fn parse_mapping(wire: v1::GroupMapping) -> Result<(ProviderName, GroupMapping), Status> {
+    let v1::GroupMapping { provider, provider_group, group } = wire;
+    Ok((id("provider", &provider)?, GroupMapping { provider_group, group: id("group", &group)? }))
+}
+
+/// Lists the providers, their mappings, the workload rules and the open proposals.
+pub(crate) fn list_trusts(federation: &Federation, at: Timestamp) -> v1::ListTrustsReply {
+    let mut trusts = Vec::new();
+    for (name, provider) in federation.providers.iter() {
+        trusts.push(Trust::Provider { name: name.clone(), settings: provider.settings.clone() });
+        let mappings = provider.mappings.iter().cloned();
+        trusts.extend(mappings.map(|mapping| Trust::Mapping { provider: name.clone(), mapping }));
+    }
+    let workloads = federation.workloads.to_map().into_iter();
+    trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
+    let proposals = federation.open_proposals(at).map(|proposal| v1::TrustProposal {
+        number: proposal.event.0,
+        by: proposal.by.to_string(),
+        trust: Some(wire_trust(proposal.trust.clone())),
+        expires_at_micros: proposal.expires_at.0,
+    });
+    let trusts = trusts.into_iter().map(wire_trust).collect();
+    v1::ListTrustsReply { trusts, proposals: proposals.collect() }
+}
+
+fn wire_trust(trust: Trust) -> v1::Trust {
+    let wire_issuer = |TokenIssuer { url, ca_pem }| {
+        Some(v1::TokenIssuer { url, ca_pem: ca_pem.unwrap_or_default() })
+    };
+    let kind = match trust {
+        Trust::Provider { name, settings } => Kind::Provider(v1::IdentityProvider {
+            name: name.into(),
+            issuer: wire_issuer(settings.issuer),
+            client_id: settings.client_id,
+            client_secret: String::new(),
+            scopes: settings.scopes,
+            name_claim: settings.name_claim.unwrap_or_default(),
+            groups_claim: settings.groups_claim,
+            required_claims: settings.required_claims.0,
+        }),
+        Trust::Mapping { provider, mapping } => Kind::Mapping(v1::GroupMapping {
+            provider: provider.into(),
+            provider_group: mapping.provider_group,
+            group: mapping.group.into(),
+        }),
+        Trust::Workload { name, rule } => Kind::Workload(v1::WorkloadRule {
+            name: name.into(),
+            issuer: wire_issuer(rule.issuer),
+            audience: rule.audience,
+            claims: rule.claims.0,
+            service: rule.service.to_string(),
+        }),
+        Trust::Link { provider, subject, user } => Kind::Link(v1::AccountLink {
+            provider: provider.into(),
+            subject,
+            user: user.to_string(),
+        }),
+    };
+    v1::Trust { kind: Some(kind) }
+}

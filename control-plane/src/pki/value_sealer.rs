@@ -1,0 +1,69 @@
+//! Encrypts values that are stored outside the control plane's key directory: client secrets in the
+//! log, and the login state that clients hold.
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::error::Unspecified;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::app::RandomSource;
+use crate::pki::sealing::derived;
+
+/// The key derivation label. It must not be used for anything else.
+const LABEL: &[u8] = b"writ vault: sealed values";
+
+/// Encrypts and authenticates values. A value opens only for the purpose that it was sealed for.
+pub(crate) struct ValueSealer {
+    key: LessSafeKey,
+    random: RandomSource,
+}
+
+impl ValueSealer {
+    pub(crate) fn new(seed: &[u8], random: RandomSource) -> Result<Self, Unspecified> {
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &derived(seed, LABEL))?);
+        Ok(Self { key, random })
+    }
+
+    /// Returns `value` as opaque URL-safe text.
+    pub(crate) fn seal(
+        &self,
+        purpose: &str,
+        value: &impl Serialize,
+    ) -> Result<String, Unspecified> {
+        let mut bytes = serde_json::to_vec(value).map_err(|_| Unspecified)?;
+        let mut nonce = [0; NONCE_LEN];
+        (self.random)(&mut nonce);
+        let unique = Nonce::assume_unique_for_key(nonce);
+        self.key.seal_in_place_append_tag(unique, Aad::from(purpose), &mut bytes)?;
+        Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))
+    }
+
+    /// Returns the value, or `None` if `text` was altered, or sealed for another purpose or cluster.
+    pub(crate) fn open<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        serde_json::from_slice(self.key.open_in_place(nonce, Aad::from(purpose), sealed).ok()?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_value_opens_only_for_its_purpose_and_key() {
+        let sealer = |seed: u8| {
+            ValueSealer::new(&[seed; 32], Arc::new(|bytes: &mut [u8]| bytes.fill(7))).expect("key")
+        };
+        let sealed = sealer(1).seal("login", &"secret").expect("sealed");
+        assert_eq!(sealer(1).open("login", &sealed), Some("secret".to_owned()));
+        assert_eq!(sealer(1).open::<String>("refresh", &sealed), None);
+        assert_eq!(sealer(2).open::<String>("login", &sealed), None);
+        assert_eq!(sealer(1).open::<String>("login", &sealed.replacen('B', "C", 1)), None);
+    }
+}

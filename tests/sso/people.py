@@ -1,0 +1,83 @@
+"""Users and machines that each have their own saved login."""
+
+import itertools
+import json
+import pathlib
+import re
+import subprocess
+
+from testkit import browser
+from testkit.dev import until
+
+TOKEN_SECONDS = 12
+numbers = itertools.count(1)
+
+
+class Machine:
+    """A machine with its own configuration directory, on which `writ` runs."""
+
+    def __init__(self, dev, **variables):
+        self.dev, self.name = dev, f"machine-{next(numbers)}"
+        self.config = dev.work / self.name
+        self.env = {"XDG_CONFIG_HOME": str(self.config), "BROWSER": "true", **variables}
+
+    def writ(self, *args, check=True):
+        return self.dev.writ(*args, check=check, env=self.env)
+
+    def query(self, sql):
+        return self.writ("connect", "shop", "--", "-XAt", "-c", sql).stdout.strip()
+
+    def start(self, *args, until_output):
+        """Starts `writ`. Returns the process, its log file, and the first match of `until_output` in that file."""
+        name = f"{self.name}-{next(numbers)}"
+        process, log = self.dev.spawn(name, self.dev.binary, *args, **self.env), self.dev.work / f"{name}.log"
+        return process, log, until(f"the output of {args}", lambda: re.search(until_output, log.read_text()))
+
+
+class Employee(Machine):
+    """A new account at the provider, and that person's machine."""
+
+    def __init__(self, dev, groups=("Engineering",)):
+        super().__init__(dev)
+        self.subject, self.email = f"s-{self.name}", f"{self.name}@example.com"
+        self.id = f"user:{self.email}"
+        self.set_account({"name": self.name, "email": self.email, "groups": list(groups)})
+
+    def set_account(self, account):
+        """Replaces the account at the provider. `None` deletes it."""
+        path = pathlib.Path(self.dev.dir / "oidc/users.json")
+        users = {subject: user for subject, user in {**json.loads(path.read_text()), self.subject: account}.items() if user}
+        path.with_suffix(".new").write_text(json.dumps(users))
+        path.with_suffix(".new").replace(path)
+
+    def start_login(self, *options):
+        """Runs `writ login`. Returns the process, its log file and the URL to open."""
+        process, log, url = self.start("login", *options, until_output=r"(http://\S+)\n")
+        return process, log, url[1]
+
+    def log_in(self, mfa=False, check=True):
+        process, log, url = self.start_login()
+        browser.visit(browser.authenticate(url, self.subject, mfa))
+        done = subprocess.CompletedProcess(process.args, process.wait(30), log.read_text())
+        assert not check or done.returncode == 0, done.stdout
+        return done
+
+    def listen(self):
+        """Runs `writ connect --listen`. Returns the process and psycopg2's connection arguments."""
+        process, _, settings = self.start("connect", "shop", "--listen", "0", "--json", until_output=r"(?s)\{.*\}")
+        return process, json.loads(settings[0])
+
+
+def events(dev, kind):
+    """Returns the text of the event log's entries of one kind."""
+    lines = dev.writ("cluster", "events", "--json", token="ADMIN").stdout.splitlines()
+    return [line for line in lines if f'"{kind}"' in line]
+
+
+def second_administrator_confirms(dev, *args):
+    """Proposes a change as Ada, and confirms it as an administrator who logs in with single sign-on."""
+    other = Employee(dev, ["Platform"])
+    other.log_in()
+    change = str(json.loads(dev.writ("identity-providers", *args, "--json", token="ADMIN").stdout)["pending_change"])
+    assert dev.writ("identity-providers", "confirm", change, token="ADMIN", check=False).returncode == 1
+    other.writ("identity-providers", "confirm", change)

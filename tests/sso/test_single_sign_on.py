@@ -1,0 +1,278 @@
+"""Login, refresh and workload identity, against the real provider of `writ dev --oidc`."""
+
+import base64
+import concurrent.futures
+import http.server
+import json
+import os
+import shutil
+import signal
+import subprocess
+import threading
+import time
+import urllib.parse
+
+import psycopg2
+import pytest
+
+from testkit import browser, tools
+from testkit.dev import SSN, until
+
+from .people import TOKEN_SECONDS, Employee, Machine, events, second_administrator_confirms
+
+pytestmark = [pytest.mark.control, pytest.mark.edge]
+
+READ_SSN = "SELECT ssn FROM customers WHERE id = 1"
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    tools.debian("chromium")
+    tools.importable("playwright", "playwright")
+    from playwright.sync_api import sync_playwright
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-quic"])
+
+
+def connect(settings, **changes):
+    connection = psycopg2.connect(**{**settings, **changes})
+    connection.autocommit = True
+    return connection
+
+
+def one(connection, sql="SELECT count(*) FROM orders"):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0]
+
+
+def is_closed(connection):
+    try:
+        return one(connection) != 2000
+    except (psycopg2.OperationalError, psycopg2.InterfaceError, psycopg2.DatabaseError):
+        return bool(connection.closed)
+
+
+def test_a_user_logs_in_with_chromium_and_runs_a_query(dev, chromium):
+    user, page = Employee(dev, ["Engineering", "admins"]), chromium.new_page()
+    process, log, url = user.start_login()
+    assert "code_challenge_method=S256" in url
+    page.goto(url)
+    page.get_by_role("button", name=user.email).click()
+    page.get_by_text("You are logged in to Writ").wait_for()
+    assert process.wait(30) == 0 and f"You are {user.id}." in log.read_text(), log.read_text()
+    assert json.loads(user.writ("whoami", "--json").stdout)["groups"] == ["developers"]
+    assert user.query(READ_SSN) == "***-**-****"
+    recorded = f"SELECT masked FROM access WHERE actor_user = '{user.id}' AND column_name = 'ssn'"
+    assert until("the statement in the lake", lambda: dev.lake(recorded), 60, interval=0.5) == [{"masked": True}]
+    assert any(user.subject in event for event in events(dev, "logged_in"))
+
+
+def test_a_user_logs_in_with_a_device_code(dev, chromium):
+    user, page = Employee(dev), chromium.new_page()
+    process, log, url = user.start_login("--device")
+    page.goto(url)
+    page.get_by_role("button", name="Yes, continue").click()
+    page.get_by_role("button", name=user.email).click()
+    page.get_by_text("You are logged in").wait_for()
+    assert process.wait(30) == 0, log.read_text()
+    assert user.query("SELECT count(*) FROM orders") == "2000"
+
+
+def test_a_foreign_or_replayed_redirect_is_refused(dev):
+    user = Employee(dev)
+    process, _, url = user.start_login()
+    redirect = browser.authenticate(url, user.subject)
+    assert browser.visit(redirect.replace("state=", "state=x")) == 400
+    assert browser.visit(redirect) == 200 and process.wait(30) == 0
+    used = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(redirect).query))
+    for changes, reason in [({}, "invalid_grant"), ({"iss": "https://evil.example"}, "did not come from sample")]:
+        thief = Employee(dev)
+        process, log, url = thief.start_login()
+        asked = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(url).query))
+        assert browser.visit(f"{asked['redirect_uri']}?{urllib.parse.urlencode({**used, 'state': asked['state'], **changes})}") == 403
+        assert process.wait(30) == 1 and reason in log.read_text(), log.read_text()
+        assert any(reason in event for event in events(dev, "command_refused"))
+
+
+def test_policy_can_demand_a_recent_second_factor(dev):
+    dev.apply_policy("""@id("test.second-factor") permit (principal in Group::"developers", action == Action::"Unmasked", resource)
+                        when { context.amr.contains("mfa") && context.acr == "two-factors" && context.now - context.auth_time < 28800 };""")
+    user = Employee(dev)
+    user.log_in(mfa=True)
+    assert SSN.fullmatch(user.query(READ_SSN))
+    user.log_in(mfa=False)
+    assert user.query(READ_SSN) == dev.psql("DEVELOPER", READ_SSN) == "***-**-****"
+    dev.apply_policy("")
+
+
+def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
+    user = Employee(dev)
+    user.log_in()
+    first_token = user.writ("token", "issue").stdout.strip()
+    listener, settings = user.listen()
+    with pytest.raises(psycopg2.OperationalError, match="wrong local password"):
+        connect(settings, password="guess")
+    held = connect(settings)
+    os.kill(int(dev.env["WRIT_PID_OIDC"]), signal.SIGHUP)
+    end = time.monotonic() + 2.5 * TOKEN_SECONDS
+
+    def repeat(work):
+        while time.monotonic() < end:
+            work()
+            time.sleep(0.2)  # Paces the load; nothing depends on it.
+
+    def reconnect():
+        connection = connect(settings)
+        assert one(connection) == one(held) == 2000
+        connection.close()
+
+    # The commands compete with the listener for the single-use refresh token.
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        list(pool.map(repeat, [reconnect, lambda: user.writ("whoami")]))
+    old = dev.url("DEVELOPER").replace("dana:" + dev.password("DEVELOPER"), f"{urllib.parse.quote(user.email)}:{first_token}")
+    assert "expired" in dev.run(["psql", old, "-Xc", "SELECT 1"], check=False).stderr
+    listener.terminate()
+    listener.wait(30)
+    listener, again = user.listen()
+    assert again["password"] == settings["password"]
+    listener.terminate()
+
+
+def test_a_statement_can_be_cancelled_through_the_local_port(dev):
+    user = Employee(dev)
+    user.log_in()
+    listener, settings = user.listen()
+    connection = connect(settings)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        running = pool.submit(one, connection, "SELECT pg_sleep(60)")
+        until("the statement to run", lambda: dev.direct("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") == "1")
+        connection.cancel()
+        assert isinstance(running.exception(20), psycopg2.errors.QueryCanceled)
+    listener.terminate()
+
+
+def test_a_refused_refresh_ends_the_access_and_an_outage_does_not(dev):
+    leaver, colleague = Employee(dev), Employee(dev)
+    listeners, sessions = [], []
+    for user in leaver, colleague:
+        user.log_in()
+        listener, settings = user.listen()
+        listeners.append(listener)
+        sessions.append(connect(settings))
+    provider = int(dev.env["WRIT_PID_OIDC"])
+    os.kill(provider, signal.SIGSTOP)
+    try:
+        until("the outage to be noticed", lambda: any("no response within" in event for event in events(dev, "command_refused")), 60, 0.5)
+        assert not any(map(is_closed, sessions))
+    finally:
+        os.kill(provider, signal.SIGCONT)
+    for listener in listeners:
+        listener.terminate()
+    # A request that timed out may still have used up the refresh token, so these logins start afresh.
+    for index, user in enumerate([leaver, colleague]):
+        user.log_in()
+        listeners[index], settings = user.listen()
+        sessions[index] = connect(settings)
+    leaver.set_account(None)
+    until("the leaver's session to end", lambda: is_closed(sessions[0]), 60, 0.2)
+    refused = leaver.writ("whoami", check=False)
+    assert refused.returncode != 0 and "writ login" in refused.stderr, refused.stderr
+    assert not is_closed(sessions[1])
+    dev.writ("token", "revoke", "--all", colleague.id, token="ADMIN")
+    until("the colleague's session to end", lambda: is_closed(sessions[1]))
+    until("the refresh to be refused", lambda: "revoked; run" in colleague.writ("whoami", check=False).stderr
+          or any(colleague.id in event and "was revoked" in event for event in events(dev, "command_refused")), 60, 0.5)
+    assert colleague.writ("whoami", check=False).returncode != 0
+    for listener in listeners:
+        listener.terminate()
+
+
+def test_groups_follow_the_provider(dev):
+    user = Employee(dev, ["Support"])
+    user.log_in()
+    groups = lambda: json.loads(user.writ("whoami", "--json").stdout)["groups"]
+    assert groups() == []
+    second_administrator_confirms(dev, "map", "sample", "Support", "support")
+    until("the mapping to apply", lambda: groups() == ["support"], 60, 0.5)
+    dev.writ("identity-providers", "unmap", "sample", "Support", "support", token="ADMIN")
+    assert groups() == []
+    user.set_account({"email": user.email})
+    assert "no `groups` claim" in user.log_in(check=False).stdout
+
+
+def test_a_wrong_issuer_is_reported_when_it_is_added(dev):
+    issuer = dev.env["WRIT_OIDC_ISSUER"].replace("127.0.0.1", "localhost")
+    add = ["identity-providers", "add", "other", "--issuer", issuer, "--client-id", "writ"]
+    assert "configure exactly that" in dev.writ(*add, token="ADMIN", check=False).stderr
+    assert "requires membership in admins" in dev.writ(*add, token="DEVELOPER", check=False).stderr
+
+
+def test_the_first_administrator_comes_from_the_configuration(dev):
+    admin, port, data = Employee(dev, []), dev.spare_port(0), dev.work / "new-cluster"
+    config = dev.work / "new-cluster.toml"
+    config.write_text(f'data_dir = "{data}"\nlisten = "127.0.0.1:{port}"\nhost_names = ["localhost"]\n'
+                      f'oidc_issuer = "{dev.env["WRIT_OIDC_ISSUER"]}"\noidc_client_id = "writ"\nfirst_admin = "{admin.email}"\n')
+    server = dev.spawn("new-cluster", dev.binary, "control-plane", "--config", config)
+    until("the control plane", lambda: "serving requests" in (dev.work / "new-cluster.log").read_text(), 60)
+    admin.env.update(WRIT_CONTROL_PLANE=f"https://localhost:{port}", WRIT_CA=str(data / "ca.pem"))
+    admin.log_in()
+    assert "get developers" in admin.writ("identity-providers", "map", "sso", "Engineering", "developers").stdout
+    server.terminate()
+
+
+class Platform(http.server.BaseHTTPRequestHandler):
+    """Stands in for a CI platform, which cannot run here. It serves the discovery document and the key."""
+
+    documents = {}
+
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(self.documents[self.path]).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+def encoded(data):
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def signed(key, claims):
+    text = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
+    signature = subprocess.run(["openssl", "dgst", "-sha256", "-sign", key], input=text.encode(), capture_output=True, check=True)
+    return f"{text}.{encoded(signature.stdout)}"
+
+
+def test_a_workload_logs_in_with_its_platforms_token(dev):
+    key, other_key = dev.work / "platform.key", dev.work / "other.key"
+    for path in key, other_key:
+        dev.run(["openssl", "genrsa", "-out", path, "2048"])
+    modulus = bytes.fromhex(dev.run(["openssl", "rsa", "-in", key, "-noout", "-modulus"]).stdout.split("=")[1])
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Platform)
+    issuer = f"http://127.0.0.1:{server.server_port}"
+    Platform.documents = {"/.well-known/openid-configuration": {"issuer": issuer, "jwks_uri": f"{issuer}/keys"},
+                          "/keys": {"keys": [{"kty": "RSA", "kid": "1", "n": encoded(modulus), "e": "AQAB"}]}}
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    dev.writ("identities", "add", "service:ci", token="ADMIN")
+    second_administrator_confirms(dev, "add-workload", "deploy", "--issuer", issuer, "--audience", "writ",
+                                  "--claim", "sub=repo:acme/*", "--service", "service:ci")
+    claims = {"iss": issuer, "aud": "writ", "sub": "repo:acme/shop", "exp": int(time.time()) + 600}
+    token_file = dev.work / "workload.jwt"
+    token_file.write_text(signed(key, claims) + "\n")
+    job = Machine(dev, WRIT_WORKLOAD_TOKEN_FILE=str(token_file))
+    assert job.query("SELECT count(*) FROM orders") == "2000"
+    assert "minutes at most" in job.writ("token", "issue", "--valid", "1d", check=False).stderr
+    assert job.writ("token", "issue", "--for", "control-plane", check=False).returncode == 1
+    for token, reason in [
+        (signed(other_key, claims), "signature does not match"),
+        (signed(key, {**claims, "exp": int(time.time()) - 1}), "has expired"),
+        (signed(key, {**claims, "aud": "another"}), "no workload rule matches"),
+        (signed(key, {**claims, "sub": "repo:evil/shop"}), "no workload rule matches"),
+    ]:
+        assert reason in Machine(dev, WRIT_WORKLOAD_TOKEN=token).writ("whoami", check=False).stderr
+        assert any(reason in event for event in events(dev, "command_refused"))
+    dev.writ("identity-providers", "remove-workload", "deploy", token="ADMIN")
+    assert "no workload rule matches" in job.writ("whoami", check=False).stderr
+    server.shutdown()
