@@ -155,7 +155,7 @@ const IMPURE: &[&str] =
     &["tokio", "tonic", "hyper", "openraft", "rocksdb", "object_store", "reqwest"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("Cargo runs the test")).join("..")
 }
 
 /// Returns the output of `cargo metadata`. The `cargo_metadata` crate would enable a feature of
