@@ -109,7 +109,7 @@ impl PolicyGate {
             principal: client.principal,
             chain: Arc::new(BasisDigest([0; 32])),
             client_address: client.address,
-            application_name: client.application_name,
+            application_name: client.application_name.into(),
             authentication: client.authentication,
             role: String::new(),
             search_path: vec![],

@@ -249,7 +249,7 @@ pub(super) struct ScopeKey {
     /// valid for other principals.
     pub(super) chain: Arc<BasisDigest>,
     pub(super) client_address: Option<IpAddr>,
-    pub(super) application_name: String,
+    pub(super) application_name: Box<str>,
     pub(super) authentication: Option<Arc<AuthenticationFacts>>,
     pub(super) role: String,
     pub(super) search_path: Vec<String>,
@@ -270,7 +270,7 @@ impl ScopeKey {
         RequestContext {
             now,
             client_address: self.client_address,
-            application_name: self.application_name.clone(),
+            application_name: self.application_name.to_string(),
             authentication: self.authentication.clone(),
             usage,
             rows_expected: None,
