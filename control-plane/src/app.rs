@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::OptionFuture;
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -24,7 +25,7 @@ use crate::approval_expiry::expire;
 pub use crate::bootstrap::FirstLogin;
 use crate::bootstrap::bootstrap;
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
-use crate::federation::LoginService;
+use crate::federation::FederationService;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
 use crate::grpc::admin_service::AdminHandler;
@@ -34,6 +35,8 @@ use crate::grpc::leader_forwarding::LeaderForwarder;
 pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{listener, message_size};
+pub use crate::http::HttpConfig;
+use crate::http::{HttpListener, scim};
 use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
@@ -83,6 +86,8 @@ pub struct ControlPlaneConfig {
     pub federated_token_valid: DurationMs,
     /// The identity provider and the first administrator of a new cluster.
     pub first_login: Option<FirstLogin>,
+    /// The HTTP listener, which serves SCIM. `None` disables it.
+    pub http: Option<HttpConfig>,
 }
 
 impl ControlPlaneConfig {
@@ -105,6 +110,7 @@ impl ControlPlaneConfig {
             token_valid: TOKEN_VALID,
             federated_token_valid: FEDERATED_TOKEN_VALID,
             first_login: None,
+            http: None,
         }
     }
 }
@@ -250,6 +256,8 @@ pub async fn start(
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
+    let http =
+        OptionFuture::from(config.http.as_ref().map(HttpListener::bind)).await.transpose()?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let now = (ports.clock)();
     let keys = Arc::new(ControlPlaneKeys::load_or_make(
@@ -279,7 +287,7 @@ pub async fn start(
         tasks: TaskTracker::new(),
         recording: watch::Sender::new(ShippingStatus::default()),
     };
-    parts.serve(listener)?;
+    parts.serve(listener, http)?;
     parts.keep_going();
     parts.check_log(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
@@ -322,7 +330,7 @@ impl AppComponents {
         });
     }
 
-    fn serve(&self, listener: TcpListener) -> Result<(), StartError> {
+    fn serve(&self, listener: TcpListener, http: Option<HttpListener>) -> Result<(), StartError> {
         let subject = CertificateSubject::ControlPlane(self.nodes.own.id);
         let own = self.keys.ca.own(&subject, &self.config.host_names, (self.clock)())?;
         let presented = Arc::new(ServerCertificateResolver::new(own)?);
@@ -330,26 +338,7 @@ impl AppComponents {
         let strangers = listener::strangers();
         let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
         let edges = self.edges();
-        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
-        let admin = AdminHandler {
-            leader: Arc::clone(&self.leader),
-            keys: Arc::clone(&self.keys),
-            fleet,
-            lines,
-            store: Arc::clone(&self.store),
-            ids: self.ids.clone(),
-            token_valid: self.config.token_valid,
-            logins: LoginService::new(
-                Arc::clone(&self.leader),
-                Arc::clone(&self.keys),
-                self.ids.clone(),
-                self.config.federated_token_valid.min(TOKEN_VALID_MAX),
-            ),
-            visible: DatabaseVisibility::default(),
-            recording: self.recording.subscribe(),
-            readers: Arc::default(),
-            stop: self.stop.clone(),
-        };
+        let admin = self.admin(&edges);
         let relay = Arc::new(LeaderForwarder {
             nodes: self.nodes.clone(),
             raft: self.leader.raft().clone(),
@@ -362,6 +351,13 @@ impl AppComponents {
         });
         let leader = Arc::clone(&self.leader);
         let people = message_size::of_people(admin, leader, strangers, Arc::clone(&relay));
+        if let Some(http) = http {
+            let routes = scim::router(people.clone(), Arc::clone(&self.leader), http.scheme());
+            let server = axum::serve(http, routes);
+            self.tasks.spawn(
+                server.with_graceful_shutdown(self.stop.clone().cancelled_owned()).into_future(),
+            );
+        }
         let process = self.ids.secret("process").into_bytes();
         self.find_double(process.clone());
         let server = Server::builder()
@@ -380,6 +376,29 @@ impl AppComponents {
         });
         self.renew_own(presented, subject);
         Ok(())
+    }
+
+    fn admin(&self, edges: &EdgeHandler) -> AdminHandler {
+        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
+        AdminHandler {
+            leader: Arc::clone(&self.leader),
+            keys: Arc::clone(&self.keys),
+            fleet,
+            lines,
+            store: Arc::clone(&self.store),
+            ids: self.ids.clone(),
+            token_valid: self.config.token_valid,
+            sso: FederationService::new(
+                Arc::clone(&self.leader),
+                Arc::clone(&self.keys),
+                self.ids.clone(),
+                self.config.federated_token_valid.min(TOKEN_VALID_MAX),
+            ),
+            visible: DatabaseVisibility::default(),
+            recording: self.recording.subscribe(),
+            readers: Arc::default(),
+            stop: self.stop.clone(),
+        }
     }
 
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.

@@ -9,6 +9,7 @@ mod event_shipper;
 mod federation;
 mod fleet;
 mod grpc;
+mod http;
 pub mod leader;
 mod membership;
 pub mod pki;

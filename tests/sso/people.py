@@ -6,10 +6,11 @@ import pathlib
 import re
 import subprocess
 
+import psycopg2
+
 from testkit import browser
 from testkit.dev import until
 
-TOKEN_SECONDS = 12
 numbers = itertools.count(1)
 
 
@@ -81,3 +82,22 @@ def second_administrator_confirms(dev, *args):
     change = str(json.loads(dev.writ("identity-providers", *args, "--json", token="ADMIN").stdout)["pending_change"])
     assert dev.writ("identity-providers", "confirm", change, token="ADMIN", check=False).returncode == 1
     other.writ("identity-providers", "confirm", change)
+
+
+def connect(settings, **changes):
+    connection = psycopg2.connect(**{**settings, **changes})
+    connection.autocommit = True
+    return connection
+
+
+def one(connection, sql="SELECT count(*) FROM orders"):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0]
+
+
+def is_closed(connection):
+    try:
+        return one(connection) != 2000
+    except psycopg2.Error:
+        return bool(connection.closed)

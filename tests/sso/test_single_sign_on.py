@@ -18,9 +18,10 @@ import pytest
 from testkit import browser, tools
 from testkit.dev import SSN, until
 
-from .people import TOKEN_SECONDS, Employee, Machine, events, second_administrator_confirms
+from .people import Employee, Machine, connect, events, is_closed, one, second_administrator_confirms
 
 pytestmark = [pytest.mark.control, pytest.mark.edge]
+TOKEN_SECONDS = 12
 
 READ_SSN = "SELECT ssn FROM customers WHERE id = 1"
 
@@ -32,25 +33,6 @@ def chromium():
     from playwright.sync_api import sync_playwright
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-quic"])
-
-
-def connect(settings, **changes):
-    connection = psycopg2.connect(**{**settings, **changes})
-    connection.autocommit = True
-    return connection
-
-
-def one(connection, sql="SELECT count(*) FROM orders"):
-    with connection.cursor() as cursor:
-        cursor.execute(sql)
-        return cursor.fetchone()[0]
-
-
-def is_closed(connection):
-    try:
-        return one(connection) != 2000
-    except (psycopg2.OperationalError, psycopg2.InterfaceError, psycopg2.DatabaseError):
-        return bool(connection.closed)
 
 
 def test_a_user_logs_in_with_chromium_and_runs_a_query(dev, chromium):
@@ -114,6 +96,7 @@ def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
     with pytest.raises(psycopg2.OperationalError, match="wrong local password"):
         connect(settings, password="guess")
     held = connect(settings)
+    watcher = dev.spawn("watch", dev.binary, "approvals", "watch", **user.env)
     os.kill(int(dev.env["WRIT_PID_OIDC"]), signal.SIGHUP)
     end = time.monotonic() + 2.5 * TOKEN_SECONDS
 
@@ -130,12 +113,14 @@ def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
     # The commands compete with the listener for the single-use refresh token.
     with concurrent.futures.ThreadPoolExecutor() as pool:
         list(pool.map(repeat, [reconnect, lambda: user.writ("whoami")]))
+    assert watcher.poll() is None, (dev.work / "watch.log").read_text()
     old = dev.url("DEVELOPER").replace("dana:" + dev.password("DEVELOPER"), f"{urllib.parse.quote(user.email)}:{first_token}")
     assert "expired" in dev.run(["psql", old, "-Xc", "SELECT 1"], check=False).stderr
     listener.terminate()
     listener.wait(30)
     listener, again = user.listen()
     assert again["password"] == settings["password"]
+    watcher.terminate()
     listener.terminate()
 
 
@@ -181,8 +166,7 @@ def test_a_refused_refresh_ends_the_access_and_an_outage_does_not(dev):
     assert not is_closed(sessions[1])
     dev.writ("token", "revoke", "--all", colleague.id, token="ADMIN")
     until("the colleague's session to end", lambda: is_closed(sessions[1]))
-    until("the refresh to be refused", lambda: "revoked; run" in colleague.writ("whoami", check=False).stderr
-          or any(colleague.id in event and "was revoked" in event for event in events(dev, "command_refused")), 60, 0.5)
+    until("the refresh to be refused", lambda: any(colleague.id in event and "was revoked" in event for event in events(dev, "command_refused")), 60, 0.5)
     assert colleague.writ("whoami", check=False).returncode != 0
     for listener in listeners:
         listener.terminate()

@@ -17,7 +17,7 @@ pub(crate) struct DevArgs {
 pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
-    /// First of six consecutive ports, or seven with --oidc [default: same as the last run, or 7400]
+    /// First of six consecutive ports, or eight with --oidc [default: same as the last run, or 7400]
     #[arg(long, value_name = "N")]
     pub(crate) port_base: Option<u16>,
     /// Use this PostgreSQL database instead of the sample database

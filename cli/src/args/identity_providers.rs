@@ -28,9 +28,19 @@ pub(crate) enum IdentityProvidersCommand {
         provider: String,
         /// User ID, such as user:dana
         user: String,
-        /// The user's `sub` claim at the provider
+        /// The user's subject (`sub` or `oid` claim) at the provider
         #[arg(long)]
         subject: String,
+    },
+    /// Create the token with which a provider pushes users and groups over SCIM
+    ///
+    /// The token is shown only once. It replaces the provider's previous token.
+    ScimToken {
+        /// Name of the provider
+        provider: String,
+        /// Revoke the provider's token instead
+        #[arg(long)]
+        revoke: bool,
     },
     /// Let CI jobs or pods log in as a service with their platform's JWT
     AddWorkload(AddWorkload),
@@ -79,6 +89,9 @@ pub(crate) struct AddProvider {
     /// Claim that names new users [default: a verified email, or preferred_username]
     #[arg(long, value_name = "CLAIM")]
     pub(crate) name_claim: Option<String>,
+    /// Claim that identifies users; use oid for Entra ID
+    #[arg(long, value_name = "CLAIM", default_value = "sub", value_parser = ["sub", "oid"])]
+    pub(crate) subject_claim: String,
     /// Claim that lists a user's groups
     #[arg(long, value_name = "CLAIM", default_value = "groups")]
     pub(crate) groups_claim: String,

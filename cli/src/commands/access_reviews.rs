@@ -151,7 +151,8 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         )));
     }
     let count = reviewed.len();
-    let mut last = None;
+    // The token may have expired during the review.
+    let (mut admin, mut last) = (client::connect(settings).await?, None);
     for accounts in reviewed.chunks(AT_ONCE) {
         let review = v1::ReviewAccess { accounts: accounts.to_vec() };
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);

@@ -1,5 +1,7 @@
 //! `writ approvals`: lists, shows, approves, denies and revokes approval requests.
 
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 use writ_proto::v1;
@@ -240,25 +242,49 @@ fn outcome(approval: &v1::Approval) -> String {
 }
 
 async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
-    let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
-    while let Some(approval) = changes.next().await {
-        let value = row(approval?, now_micros());
-        let word = |key: &str| crate::output::word(value.get(key));
-        match settings.format {
-            OutputFormat::Json => crate::output::document_line(&value),
-            OutputFormat::Table => crate::output::say!(
-                "{}  {:<9} {} on {}: {} (waiting {}, {})",
-                word("id"),
-                word("status"),
-                word("who"),
-                word("database"),
-                word("statement"),
-                word("waiting"),
-                word("deadline")
-            ),
+    let (mut pending, mut repeated) = (HashMap::new(), HashMap::new());
+    loop {
+        let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
+        let ended = loop {
+            let approval = match changes.next().await {
+                Some(Ok(approval)) => approval,
+                Some(Err(status)) => break status,
+                None => return Ok(CommandOutcome::Done),
+            };
+            if repeated.remove(&approval.id).as_ref() != Some(&approval) {
+                print_change(settings, approval.clone());
+            }
+            match approval.status() {
+                v1::ApprovalStatus::Pending => pending.insert(approval.id.clone(), approval),
+                _ => pending.remove(&approval.id),
+            };
+        };
+        // A stream ends with its token, which lasts only minutes with single sign-on.
+        if ended.code() != tonic::Code::Unauthenticated || !settings.is_federated() {
+            return Err(ended.into());
         }
+        *admin = client::connect(settings).await?;
+        // The new stream starts with the pending requests, most of which have been printed.
+        repeated = std::mem::take(&mut pending);
     }
-    Ok(CommandOutcome::Done)
+}
+
+fn print_change(settings: &ClientSettings, approval: v1::Approval) {
+    let value = row(approval, now_micros());
+    let word = |key: &str| crate::output::word(value.get(key));
+    match settings.format {
+        OutputFormat::Json => crate::output::document_line(&value),
+        OutputFormat::Table => crate::output::say!(
+            "{}  {:<9} {} on {}: {} (waiting {}, {})",
+            word("id"),
+            word("status"),
+            word("who"),
+            word("database"),
+            word("statement"),
+            word("waiting"),
+            word("deadline")
+        ),
+    }
 }
 
 pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {

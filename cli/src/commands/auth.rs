@@ -38,8 +38,13 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     } else if is_default && let Some(token) = settings.given_token() {
         by_token(settings, place, token.to_owned()).await?
     } else if is_default && let Some((principal, key)) = settings.login() {
-        let reply = login_key::log_in(settings, principal, &LoginKey::read(key)?).await?;
-        by_key(place, key.to_owned(), reply)
+        match login_key::log_in(settings, principal, &LoginKey::read(key)?).await {
+            Ok(reply) => by_key(place, key.to_owned(), reply),
+            // The user may have been moved to single sign-on.
+            Err(refused) => {
+                by_provider(place, federated_login::log_in(settings, login).await?.ok_or(refused)?)
+            }
+        }
     } else if let Some(reply) = federated_login::log_in(settings, login).await? {
         by_provider(place, reply)
     } else {

@@ -12,7 +12,7 @@ use super::databases::done;
 use crate::args::{AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{moment, rows, sentence};
+use crate::output::{moment, note, rows, sentence};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ identity-providers` subcommand.
@@ -44,6 +44,12 @@ pub(crate) async fn run(
             format!("{user} now logs in with {provider}"),
             add(Kind::Link(v1::AccountLink { provider, subject, user })),
         ),
+        Subcommand::ScimToken { provider, revoke: false } => {
+            return new_scim_token(settings, provider).await;
+        }
+        Subcommand::ScimToken { provider, revoke: true } => {
+            (format!("the SCIM token of {provider} is revoked"), Change::RemoveScimToken(provider))
+        }
         Subcommand::AddWorkload(rule) => {
             (format!("workload rule {} is added", rule.name), add_workload(rule)?)
         }
@@ -59,11 +65,35 @@ pub(crate) async fn run(
     };
     let reply = submit(&mut client::connect(settings).await?, change).await?;
     let Ok(number) = reply.waiting.parse::<u64>() else { return done(settings, &what, reply) };
-    let text = format!(
-        "This change takes effect when another administrator runs `writ identity-providers confirm {number}`."
-    );
-    sentence(settings.format, &text, &json!({ "pending_change": number }));
+    sentence(settings.format, &pending(number), &json!({ "pending_change": number }));
     Ok(CommandOutcome::Done)
+}
+
+fn pending(change: u64) -> String {
+    format!(
+        "This takes effect when another administrator runs `writ identity-providers confirm {change}`."
+    )
+}
+
+/// Generates a SCIM token, and prints it alone on its line so that it can be captured.
+async fn new_scim_token(settings: &ClientSettings, provider: String) -> Result<CommandOutcome> {
+    let token = format!("writ-scim-{}", hex::encode(rand::random::<[u8; 32]>()));
+    let change = add(scim_token(provider, &token));
+    let change = submit(&mut client::connect(settings).await?, change).await?.waiting.parse().ok();
+    sentence(settings.format, &token, &json!({ "token": token, "pending_change": change }));
+    if let Some(change) = change {
+        note(&pending(change));
+    }
+    Ok(CommandOutcome::Done)
+}
+
+/// Returns the trust that makes `token` the SCIM token of `provider`.
+pub(crate) fn scim_token(provider: String, token: &str) -> Kind {
+    Kind::ScimToken(v1::ScimToken { provider, sha256: sha256(token) })
+}
+
+fn sha256(text: &str) -> Vec<u8> {
+    aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
 /// Submits one change. The reply's `waiting` is its number if it needs confirmation.
@@ -86,6 +116,7 @@ fn add_provider(args: AddProvider) -> Result<Change> {
         scopes: args.scopes,
         name_claim: args.name_claim.unwrap_or_default(),
         groups_claim: args.groups_claim,
+        subject_is_oid: args.subject_claim == "oid",
         required_claims: conditions(args.required_claims)?,
     })))
 }
@@ -141,6 +172,7 @@ fn row(trust: v1::Trust, status: &str) -> Value {
             let custom = [
                 ("groups from", provider.groups_claim, "groups"),
                 ("names from", provider.name_claim, ""),
+                ("subject from", if provider.subject_is_oid { "oid" } else { "" }.to_owned(), ""),
                 ("scopes", provider.scopes.join(" "), ""),
             ];
             let custom = custom.into_iter().filter(|(_, value, default)| value != default);
@@ -159,6 +191,9 @@ fn row(trust: v1::Trust, status: &str) -> Value {
         Some(Kind::Link(v1::AccountLink { provider, subject, user })) => {
             ("link", provider, format!("subject {subject:?} is {user}"))
         }
+        Some(Kind::ScimToken(v1::ScimToken { provider, sha256 })) => {
+            ("scim", provider, format!("token with SHA-256 {:.16}…", hex::encode(sha256)))
+        }
         None => ("unknown", String::new(), "upgrade writ to see this entry".to_owned()),
     };
     json!({ "kind": kind, "name": name, "details": details, "status": status })
@@ -173,6 +208,5 @@ fn describe(issuer: Option<v1::TokenIssuer>) -> String {
     if ca_pem.is_empty() {
         return url;
     }
-    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, ca_pem.as_bytes());
-    format!("{url}, CA file with SHA-256 {}", hex::encode(digest))
+    format!("{url}, CA file with SHA-256 {}", hex::encode(sha256(&ca_pem)))
 }

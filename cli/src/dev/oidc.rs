@@ -9,11 +9,11 @@ use writ_proto::v1;
 use writ_proto::v1::change_trust_request::Change;
 use writ_proto::v1::trust::Kind;
 
-use super::state_files::DevSettings;
+use super::state_files::{DevSettings, SECRETS};
 use super::{launch, progress, ready, sample_logins};
-use crate::commands::identity_providers::{add, submit};
+use crate::commands::identity_providers::{add, scim_token, submit};
 use crate::failure::{Failure, Result};
-use crate::settings::write_private;
+use crate::settings::{secret_file, write_private};
 
 /// The last major version that runs on Debian 12's Node.js.
 const PACKAGE: &str = "oidc-provider@8.8.1";
@@ -39,6 +39,11 @@ fn home(dir: &Path) -> PathBuf {
 /// Returns the provider's issuer URL.
 pub(super) fn issuer(choices: &DevSettings) -> String {
     format!("http://{}", choices.identity_provider())
+}
+
+/// Returns the provider's SCIM token.
+pub(super) fn scim_secret(dir: &Path) -> Result<String> {
+    secret_file(&dir.join(SECRETS).join("scim.token"))
 }
 
 /// Installs the provider unless it is installed. An edited `users.json` is kept.
@@ -80,7 +85,7 @@ fn log_path(dir: &Path) -> PathBuf {
     dir.join("log/oidc.log")
 }
 
-/// Waits for the provider, and adds it and its group mappings. Every step is idempotent.
+/// Waits for the provider, and adds it, its SCIM token and its mappings. Every step is idempotent.
 pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Child) -> Result<()> {
     let alive = || match process.try_wait() {
         Ok(None) => Ok(()),
@@ -103,7 +108,9 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
     });
     let mut admin = sample_logins::admin(dir).await?;
     let mut second = sample_logins::log_in(dir, SECOND_ADMIN).await?.0;
-    for trust in [provider].into_iter().chain(mappings) {
+    for trust in
+        [provider, scim_token(NAME.to_owned(), &scim_secret(dir)?)].into_iter().chain(mappings)
+    {
         if let Ok(proposal) = submit(&mut admin, add(trust)).await?.waiting.parse() {
             submit(&mut second, Change::Confirm(proposal)).await?;
         }

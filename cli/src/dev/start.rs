@@ -211,6 +211,10 @@ async fn start_control_plane(
         oidc_issuer: None,
         oidc_client_id: None,
         first_admin: None,
+        http_listen: choices.oidc.then(|| choices.http()),
+        http_cert_file: None,
+        http_key_file: None,
+        http_plaintext: false,
     };
     state_files::write(&config_path(dir, DevComponent::ControlPlane), &config)?;
     planes.start(dir, DevComponent::ControlPlane).await?;
@@ -375,6 +379,8 @@ impl SampleTargets<'_> {
         env.set("WRIT_DATA_DIR", dir.display());
         if let Some(pid) = run.identity_provider {
             env.set("WRIT_OIDC_ISSUER", oidc::issuer(choices));
+            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", choices.http()));
+            env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
             env.set("WRIT_PID_OIDC", pid);
         }
         let mut run = run;

@@ -17,7 +17,7 @@ pub(super) const SECRETS: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
-const PORTS: u16 = 7;
+const PORTS: u16 = 8;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +58,9 @@ impl DevSettings {
     pub(super) fn identity_provider(&self) -> SocketAddr {
         self.port(6)
     }
+    pub(super) fn http(&self) -> SocketAddr {
+        self.port(7)
+    }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports(&self) -> Result<()> {
@@ -70,7 +73,7 @@ impl DevSettings {
         ];
         planes
             .into_iter()
-            .chain(self.oidc.then(|| self.identity_provider()))
+            .chain(self.oidc.then(|| [self.identity_provider(), self.http()]).into_iter().flatten())
             .try_for_each(check_port)
     }
 }

@@ -53,6 +53,18 @@ pub(crate) struct ControlPlaneFile {
     /// The first administrator's user name at that provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_admin: Option<String>,
+    /// The listen address for HTTP, which serves SCIM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) http_listen: Option<SocketAddr>,
+    /// The HTTP listener's certificate chain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) http_cert_file: Option<PathBuf>,
+    /// The HTTP listener's private key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) http_key_file: Option<PathBuf>,
+    /// Allows HTTP without TLS on an address other than loopback, behind a proxy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) http_plaintext: bool,
 }
 
 /// The contents of `edge.toml`.
@@ -279,6 +291,10 @@ impl ConfigFile for ControlPlaneFile {
         "oidc_issuer",
         "oidc_client_id",
         "first_admin",
+        "http_listen",
+        "http_cert_file",
+        "http_key_file",
+        "http_plaintext",
     ];
 }
 

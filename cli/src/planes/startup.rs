@@ -77,7 +77,7 @@ pub(super) fn now() -> Timestamp {
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, start,
+        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, HttpConfig, start,
     };
     let first_login = match (file.oidc_issuer, file.oidc_client_id, file.first_admin) {
         (Some(issuer), Some(client_id), Some(admin)) => {
@@ -90,7 +90,18 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     };
     let federated_token_valid =
         file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
+    let is_exposed = file.http_listen.is_some_and(|address| !address.ip().is_loopback());
+    let tls = match (file.http_cert_file, file.http_key_file) {
+        (Some(certificate), Some(key)) => Some((certificate, key)),
+        (None, None) if file.http_plaintext || !is_exposed => None,
+        _ => {
+            return Err(Failure::usage(
+                "http_listen needs http_cert_file and http_key_file; behind a proxy that terminates TLS, set http_plaintext = true instead",
+            ));
+        }
+    };
     let config = ControlPlaneConfig {
+        http: file.http_listen.map(|listen| HttpConfig { listen, tls }),
         node_id: file.node_id,
         data_dir: file.data_dir,
         listen: file.listen,

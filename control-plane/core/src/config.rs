@@ -35,7 +35,7 @@ impl ControlState {
             epoch: self.epoch,
             groups: self.groups.to_value(),
             token_keys: self.token_keys.clone(),
-            revoked_tokens: self.entrances.tokens.revoked.keys().cloned().collect(),
+            revoked_tokens: self.credentials.tokens.revoked.keys().cloned().collect(),
             nodes: Self::peers(&self.nodes, environment)
                 .map(|(name, node)| (name.clone(), node))
                 .collect(),
@@ -80,7 +80,7 @@ impl ControlState {
 
     /// Returns the ids of individual tokens revoked since the earlier state `before`.
     pub fn revoked_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a String> {
-        let (now, then) = (&self.entrances.tokens.revoked, &before.entrances.tokens.revoked);
+        let (now, then) = (&self.credentials.tokens.revoked, &before.credentials.tokens.revoked);
         now.since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
     }
 

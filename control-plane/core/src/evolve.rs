@@ -8,7 +8,7 @@ use crate::event::Event;
 use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
-use crate::{cluster, databases, fleet, restore};
+use crate::{cluster, databases, fleet, restore, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten.
@@ -37,7 +37,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PasswordRemoved { id, number } => password::was_removed(state, at, id, *number),
         Event::InvitationIssued { .. } => invitation::issued(state, envelope),
         Event::InvitationConfirmed { hash } => invitation::confirmed(state, hash),
-        Event::InvitationWithdrawn { hash } => _ = state.entrances.invitations.remove(hash),
+        Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove(hash),
         Event::InvitationUsed { .. } => invitation::used(state, envelope),
         Event::TokenIssued { token } => tokens::issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::revoked(state, at, id, *expires_at),
@@ -46,6 +46,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::TrustRemoved { removal } => federation::removed(state, removal),
         Event::FirstAdministratorNamed { provider, id } => federation::named(state, provider, id),
         Event::ExternalAccountSet { id, account } => federation::account_set(state, id, account),
+        Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
+        Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
         Event::PoliciesApplied { files } => state.policies = files.clone().into(),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
         Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),

@@ -21,6 +21,7 @@ pub mod persistent_map;
 pub mod policy;
 pub mod refusal;
 pub mod restore;
+pub mod scim;
 pub mod state;
 
 pub use approvals::approval::{Approval, ApprovalRequest, ApprovalStatus, TouchedColumn, Vote};

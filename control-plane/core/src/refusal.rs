@@ -114,6 +114,14 @@ pub enum Refusal {
     /// The claims from an identity provider or a platform do not allow a login.
     #[error("{0}")]
     Login(String),
+    /// A SCIM request is invalid.
+    #[error("{detail}")]
+    Scim {
+        /// The error's keyword from RFC 7644, section 3.12.
+        scim_type: &'static str,
+        /// The explanation.
+        detail: String,
+    },
     /// A malformed command.
     #[error("{0}")]
     Invalid(String),
@@ -139,10 +147,11 @@ impl Refusal {
             | Self::Actor(ActorError::Unknown(_)) => RefusalKind::NotFound,
             Self::Actor(_)
             | Self::Conflict(_)
+            | Self::Scim { scim_type: "uniqueness", .. }
             | Self::ApprovalState { .. }
             | Self::HowMany { .. }
             | Self::NotCovered(..) => RefusalKind::Conflict,
-            Self::Invalid(_) | Self::Policy(_) => RefusalKind::Invalid,
+            Self::Invalid(_) | Self::Policy(_) | Self::Scim { .. } => RefusalKind::Invalid,
         }
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
         id: approval.id.clone(),
         reason: REASON.to_owned(),
     });
-    let invitations = state.entrances.invitations.keys();
+    let invitations = state.credentials.invitations.keys();
     let invitations = invitations.map(|hash| Event::InvitationWithdrawn { hash: *hash });
     let tokens = state.join_tokens.keys().map(|hash| Event::JoinTokenUsed { hash: *hash });
     cancelled.chain(invitations).chain(tokens).collect()

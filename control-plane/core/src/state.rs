@@ -19,7 +19,6 @@ use crate::databases::login_methods::PendingLoginChange;
 use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
 use crate::event::{Event, EventHash, LEVEL};
 use crate::evolve::evolve;
-use crate::federation::Federation;
 use crate::fleet::departure::DepartedNodes;
 use crate::fleet::{FleetNode, JoinToken};
 use crate::identity::administrators::UserHistory;
@@ -67,15 +66,12 @@ pub struct ControlState {
     /// The passwords of services.
     #[serde(default)]
     pub passwords: PersistentMap<PrincipalId, ServicePasswords>,
-    /// Invitations, login keys and tokens.
-    #[serde(default)]
-    pub entrances: CredentialRegistry,
+    /// Invitations, login keys, tokens and trusted issuers.
+    #[serde(default, rename = "entrances")]
+    pub credentials: CredentialRegistry,
     /// The past status of users, for the two-administrator rule.
     #[serde(default)]
     pub remembered: UserHistory,
-    /// Identity providers, workload rules and users' external accounts.
-    #[serde(default, skip_serializing_if = "Federation::is_empty")]
-    pub federation: Federation,
     /// All groups.
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,
     /// All environments.
@@ -111,7 +107,7 @@ impl PrincipalLookup for ControlState {
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        self.entrances.tokens.revoked.contains_key(&token.to_owned())
+        self.credentials.tokens.revoked.contains_key(&token.to_owned())
     }
 }
 

@@ -1,5 +1,5 @@
-//! The service behind single sign-on and workload identity. It has no gRPC types, so that other
-//! front ends can use it.
+//! The service behind single sign-on, workload identity and SCIM. It does not depend on gRPC, so
+//! other front ends can use it.
 //!
 //! The control plane is the OpenID Connect client. It receives ID tokens only from the provider's
 //! token endpoint, so a caller cannot replay one. It stores nothing about a login in progress: the
@@ -9,6 +9,7 @@ mod issuers;
 mod jwt;
 mod oidc;
 mod refresh;
+mod scim;
 mod user_login;
 
 use std::sync::Arc;
@@ -22,10 +23,14 @@ use writ_node::token::{self, Audience, TokenClaims};
 
 use self::issuers::IssuerClients;
 use self::oidc::OidcClient;
+pub(crate) use self::scim::ScimError;
 pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
 use crate::app::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::keys::ControlPlaneKeys;
+
+/// The number of hexadecimal digits in the id of a login or a SCIM resource.
+const ID_DIGITS: usize = 26;
 
 /// The reason that a federated login failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,8 +79,8 @@ pub(crate) struct LoginToken {
     pub(crate) expires_at: Timestamp,
 }
 
-/// Logs users and workloads in.
-pub(crate) struct LoginService {
+/// Logs users and workloads in, and provisions users.
+pub(crate) struct FederationService {
     leader: Arc<LeaderHandle>,
     keys: Arc<ControlPlaneKeys>,
     ids: IdGenerator,
@@ -90,7 +95,7 @@ fn secret_purpose(settings: &ProviderSettings) -> String {
     format!("client secret {} {}", settings.issuer.url, settings.client_id)
 }
 
-impl LoginService {
+impl FederationService {
     pub(crate) fn new(
         leader: Arc<LeaderHandle>,
         keys: Arc<ControlPlaneKeys>,
@@ -115,7 +120,7 @@ impl LoginService {
         let issuer = match trust {
             Trust::Provider { settings, .. } => &settings.issuer,
             Trust::Workload { rule, .. } => &rule.issuer,
-            Trust::Mapping { .. } | Trust::Link { .. } => return Ok(()),
+            Trust::Mapping { .. } | Trust::Link { .. } | Trust::ScimToken { .. } => return Ok(()),
         };
         self.issuers.get(issuer)?.metadata().await.map(drop)
     }
@@ -128,10 +133,10 @@ impl LoginService {
     async fn verify_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
         let state = self.leader.state();
         // Only the issuer of a matching rule is contacted, never a URL from the token.
-        let (name, rule) = state.federation.workload(&jwt::unverified_claims(jwt)?)?;
+        let (name, rule) = state.credentials.federation.workload(&jwt::unverified_claims(jwt)?)?;
         let issuer = self.issuers.get(&rule.issuer)?;
         let claims = issuer.verify(jwt, &rule.audience, self.leader.now()).await?;
-        let login = self.new_login_id();
+        let login = self.request_id("login");
         let rule_name = name.clone();
         let command =
             FederationCommand::LogInWorkload { rule: rule_name, claims, login: login.clone() };
@@ -142,7 +147,7 @@ impl LoginService {
     }
 
     async fn client(&self, name: &ProviderName) -> Result<OidcClient, LoginError> {
-        let provider = self.leader.state().federation.provider(name)?.clone();
+        let provider = self.leader.state().credentials.federation.provider(name)?.clone();
         let settings = &provider.settings;
         let open = |sealed: &String| {
             self.keys.values.open(&secret_purpose(settings), sealed).ok_or_else(|| {
@@ -156,9 +161,9 @@ impl LoginService {
         OidcClient::discover(provider, issuer, secret).await
     }
 
-    /// Returns an id that is the same for each attempt of a retried request.
-    fn new_login_id(&self) -> String {
-        self.keys.secret("login", &self.ids).chars().take("login-".len() + 26).collect()
+    /// Returns a new id that is the same for each attempt of a retried request.
+    fn request_id(&self, prefix: &str) -> String {
+        self.keys.secret(prefix, &self.ids).chars().take(prefix.len() + 1 + ID_DIGITS).collect()
     }
 
     async fn submit(&self, command: FederationCommand) -> Result<(), LoginError> {
@@ -196,8 +201,9 @@ impl LoginService {
         result: Result<T, LoginError>,
     ) -> Result<T, LoginError> {
         if let Err(error) = &result {
-            tracing::warn!(via, %error, "a login failed");
-            self.leader.note_failed_login(via, &error.to_string()).await;
+            self.leader
+                .note_outside_refusal(format!("log in with {via}"), &error.to_string())
+                .await;
         }
         result
     }

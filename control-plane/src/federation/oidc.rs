@@ -66,7 +66,7 @@ pub(crate) enum DevicePoll {
 
 /// Writ's client at one provider.
 pub(crate) struct OidcClient {
-    provider: IdentityProvider,
+    pub(super) provider: IdentityProvider,
     issuer: Arc<IssuerClient>,
     metadata: Arc<IssuerMetadata>,
     oauth: OauthClient,
@@ -239,8 +239,8 @@ impl OidcClient {
         if all.subject()? != claims.subject()? {
             return Err(self.issuer.unavailable("its UserInfo endpoint described another user"));
         }
-        // Only the signed ID token may say how the user authenticated.
-        all.0.retain(|claim, _| !["auth_time", "acr", "amr"].contains(&claim.as_str()));
+        // Only the signed ID token may say who the user is and how they authenticated.
+        all.0.retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));
         all.0.extend(claims.0);
         Ok(all)
     }

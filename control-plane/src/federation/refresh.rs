@@ -9,7 +9,7 @@ use writ_model::config::PrincipalLookup;
 use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
 
 use super::oidc::{OidcClient, ProviderTokens};
-use super::{LoginError, LoginProgress, LoginService, LoginToken};
+use super::{FederationService, LoginError, LoginProgress, LoginToken};
 
 /// The purpose under which a [`RefreshGrant`] is sealed.
 const GRANT: &str = "refresh token";
@@ -51,7 +51,7 @@ fn ended() -> LoginError {
     LoginError::Refused("your login has ended or was revoked; run `writ login`".to_owned())
 }
 
-impl LoginService {
+impl FederationService {
     /// Returns the refresh token for a new login, or `None` if the provider issued none.
     pub(super) fn first_refresh_token(
         &self,

@@ -8,7 +8,7 @@ use writ_control_core::federation::claims::Claims;
 use writ_model::{Actor, DurationMs, ProviderName, Timestamp};
 
 use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
-use super::{LoginError, LoginService, LoginToken};
+use super::{FederationService, LoginError, LoginToken};
 
 /// The purpose under which a [`LoginAttempt`] is sealed.
 const ATTEMPT: &str = "login attempt";
@@ -28,7 +28,7 @@ pub(crate) enum LoginFlow {
 /// The instructions for a user who has started a login.
 #[derive(Default)]
 pub(crate) struct LoginStart {
-    /// The encrypted state to pass to [`LoginService::finish`].
+    /// The encrypted state to pass to [`FederationService::finish`].
     pub(crate) attempt: String,
     /// The page to open.
     pub(crate) url: String,
@@ -66,7 +66,7 @@ enum FlowState {
     Device(StandardDeviceAuthorizationResponse),
 }
 
-impl LoginService {
+impl FederationService {
     /// Starts a login at `provider`, or at the only provider if it is `None`.
     pub(crate) async fn start(
         &self,
@@ -87,7 +87,7 @@ impl LoginService {
         wanted: Option<ProviderName>,
     ) -> Result<(ProviderName, String), LoginError> {
         let state = self.leader.state();
-        let providers = &state.federation.providers;
+        let providers = &state.credentials.federation.providers;
         let only = || providers.keys().next().filter(|_| providers.len() == 1).cloned();
         if let Some(name) = wanted.or_else(only)
             && let Some(provider) = providers.get(&name)
@@ -175,7 +175,7 @@ impl LoginService {
         let claims = claims.ok_or_else(|| {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
-        let (login, authentication) = (self.new_login_id(), claims.authentication());
+        let (login, authentication) = (self.request_id("login"), claims.authentication());
         let subject = claims.subject()?.to_owned();
         let actor = self.admit((&provider, &client), claims, &tokens, Some(login.clone())).await?;
         let account = (provider, issuer, subject);
@@ -190,7 +190,9 @@ impl LoginService {
         provider: &ProviderName,
         issuer: &str,
     ) -> Result<OidcClient, LoginError> {
-        if self.leader.state().federation.provider(provider)?.settings.issuer.url != issuer {
+        if self.leader.state().credentials.federation.provider(provider)?.settings.issuer.url
+            != issuer
+        {
             return Err(LoginError::Refused(format!("{provider} was replaced; run `writ login`")));
         }
         self.client(provider).await
@@ -206,13 +208,13 @@ impl LoginService {
     ) -> Result<Actor, LoginError> {
         let claims = client.complete(claims, tokens).await?;
         let issuer = claims.text("iss").unwrap_or_default().to_owned();
-        let subject = claims.subject()?.to_owned();
+        let subject = client.provider.subject(&claims)?.to_owned();
         let command = FederationCommand::LogInUser { provider: provider.clone(), claims, login };
         self.submit(command).await?;
         // The provider or the link may have been removed since the command was decided.
         let state = self.leader.state();
-        state.federation.provider(provider)?;
-        let id = state.federation.user(&issuer, &subject);
+        state.credentials.federation.provider(provider)?;
+        let id = state.credentials.federation.user(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
         Ok(state.actor(id).map_err(Refusal::from)?)
     }

@@ -6,10 +6,11 @@ pub(crate) mod revocations;
 pub(crate) mod subscription;
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use writ_control_core::{ControlState, FleetNode};
-use writ_model::{EdgeId, EnvironmentName, Timestamp};
+use writ_model::{EdgeId, EnvironmentName, Epoch, Timestamp};
 use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
 
@@ -20,6 +21,10 @@ const REASON_BYTES_MAX: usize = 4_096;
 
 /// Maximum number of unreachable databases stored per node.
 const UNREACHED_MAX: usize = 100;
+
+/// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
+const APPLIED_WITHIN: Duration = Duration::from_secs(3);
+const APPLIED_POLL: Duration = Duration::from_millis(25);
 
 /// Truncates a string reported by a node to the stored length.
 pub(crate) fn shortened(reason: &str) -> String {
@@ -171,6 +176,17 @@ impl FleetTracker {
             node.host_names.first().filter(|_| is_open).map(|host| format!("{host}:{port}"))
         };
         state.nodes.iter().filter_map(address).collect()
+    }
+
+    /// Waits until every connected node has applied `epoch`, but at most [`APPLIED_WITHIN`].
+    pub(crate) async fn wait_for_epoch(&self, epoch: Epoch) {
+        let is_behind = |live: &NodeReports| {
+            live.connections.values().flatten().any(|said| said.acknowledged < epoch.0)
+        };
+        let deadline = Instant::now() + APPLIED_WITHIN;
+        while Instant::now() < deadline && self.live.lock().values().any(is_behind) {
+            tokio::time::sleep(APPLIED_POLL).await;
+        }
     }
 
     /// Returns the status of every enrolled node.

@@ -22,14 +22,14 @@ use writ_proto::v1::admin_service_server::AdminService;
 
 use crate::app::IdGenerator;
 use crate::event_shipper::ShippingStatus;
-use crate::federation::{LoginProgress, LoginService};
+use crate::federation::{FederationService, LoginProgress};
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::login::makes_backup;
 use crate::grpc::stream_limits::EventStreamLimiter;
-use crate::grpc::tokens::Caller;
+use crate::grpc::tokens::{Caller, bearer};
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
 use crate::grpc::{convert, federation, watch_streams};
@@ -52,7 +52,7 @@ pub(crate) struct AdminHandler {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) ids: IdGenerator,
     pub(crate) token_valid: DurationMs,
-    pub(crate) logins: LoginService,
+    pub(crate) sso: FederationService,
     pub(crate) visible: DatabaseVisibility,
     pub(crate) recording: watch::Receiver<ShippingStatus>,
     pub(crate) readers: Arc<EventStreamLimiter>,
@@ -243,22 +243,21 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::FinishLoginRequest>,
     ) -> Result<Response<v1::FederatedLoginReply>, Status> {
-        let v1::FinishLoginRequest { attempt, code, issuer } = request.into_inner();
-        Ok(Response::new(self.logins.finish(&attempt, code, &issuer).await?.into()))
+        self.complete_login(request.into_inner()).await.map(Response::new)
     }
 
     async fn refresh_login(
         &self,
         request: Request<v1::RefreshLoginRequest>,
     ) -> Result<Response<v1::FederatedLoginReply>, Status> {
-        Ok(Response::new(self.logins.refresh(&request.get_ref().refresh_token).await?.into()))
+        Ok(Response::new(self.sso.refresh(&request.get_ref().refresh_token).await?.into()))
     }
 
     async fn log_in_workload(
         &self,
         request: Request<v1::LogInWorkloadRequest>,
     ) -> Result<Response<v1::FederatedLoginReply>, Status> {
-        let token = self.logins.log_in_workload(request.get_ref().token.trim()).await?;
+        let token = self.sso.log_in_workload(request.get_ref().token.trim()).await?;
         Ok(Response::new(LoginProgress::Done { token, refresh_token: None }.into()))
     }
 
@@ -276,7 +275,16 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ListTrustsReply>, Status> {
         self.member(request.metadata(), &READERS)?;
         let (state, at) = (self.leader.state(), self.leader.log_time());
-        Ok(Response::new(federation::list_trusts(&state.federation, at)))
+        Ok(Response::new(federation::list_trusts(&state.credentials.federation, at)))
+    }
+
+    async fn scim(
+        &self,
+        request: Request<v1::ScimRequest>,
+    ) -> Result<Response<v1::ScimResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let token = bearer(&metadata).unwrap_or_default();
+        Ok(Response::new(self.sso.scim(token, request).await))
     }
 
     async fn find_edges(

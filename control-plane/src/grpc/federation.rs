@@ -1,5 +1,5 @@
 //! The gRPC calls for single sign-on and workload identity. They convert messages, and leave the
-//! work to the `LoginService` and the state machine.
+//! work to the `FederationService` and the state machine.
 
 use tonic::Status;
 use writ_control_core::federation::claims::ClaimConditions;
@@ -7,7 +7,7 @@ use writ_control_core::federation::trust::{
     GroupMapping, ProviderSettings, TokenIssuer, Trust, TrustRemoval, WorkloadRule,
 };
 use writ_control_core::federation::{Federation, FederationCommand};
-use writ_control_core::{Submission, decide};
+use writ_control_core::{EventHash, Submission, decide};
 use writ_model::{EventSeq, ProviderName, Timestamp};
 use writ_proto::v1;
 use writ_proto::v1::change_trust_request::Change;
@@ -64,8 +64,23 @@ impl AdminHandler {
             callback_port => LoginFlow::Browser { callback_port, fresh },
         };
         let LoginStart { attempt, url, state, user_code, interval_seconds } =
-            self.logins.start(provider, flow).await?;
+            self.sso.start(provider, flow).await?;
         Ok(v1::StartLoginReply { attempt, url, state, user_code, interval_seconds })
+    }
+
+    pub(crate) async fn complete_login(
+        &self,
+        request: v1::FinishLoginRequest,
+    ) -> Result<v1::FederatedLoginReply, Status> {
+        let v1::FinishLoginRequest { attempt, code, issuer } = request;
+        let before = self.leader.state().epoch;
+        let progress = self.sso.finish(&attempt, code, &issuer).await?;
+        // A first login creates the user, who expects to connect right away.
+        let after = self.leader.state().epoch;
+        if after > before {
+            self.fleet.wait_for_epoch(after).await;
+        }
+        Ok(progress.into())
     }
 
     pub(crate) async fn apply_trust_change(
@@ -86,6 +101,9 @@ impl AdminHandler {
             Change::RemoveWorkload(name) => {
                 remove(TrustRemoval::Workload { name: id("name", &name)? })
             }
+            Change::RemoveScimToken(name) => {
+                remove(TrustRemoval::ScimToken { provider: id("provider", &name)? })
+            }
             Change::RemoveMapping(wire) => {
                 let (provider, mapping) = parse_mapping(wire)?;
                 remove(TrustRemoval::Mapping { provider, mapping })
@@ -100,12 +118,13 @@ impl AdminHandler {
         let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
         // Decide first, so that only an administrator can make this node contact a URL.
         if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
-            self.logins.check_issuer(&trust).await?;
+            self.sso.check_issuer(&trust).await?;
         }
         let outcome = self.leader.submit(submission.actor, submission.command).await;
         let reply = submit_reply(&outcome.map_err(|error| status(&error))?);
         let state = self.leader.state();
-        let proposal = state.federation.open_proposals(submission.at).find(|it| it.trust == trust);
+        let proposal =
+            state.credentials.federation.open_proposals(submission.at).find(|it| it.trust == trust);
         let waiting = proposal.map(|proposal| proposal.event.to_string()).unwrap_or_default();
         Ok(v1::SubmitReply { waiting, ..reply })
     }
@@ -122,6 +141,10 @@ impl AdminHandler {
                 let rule =
                     WorkloadRule { issuer, audience, claims: ClaimConditions(claims), service };
                 Trust::Workload { name: id("name", &name)?, rule }
+            }
+            Kind::ScimToken(v1::ScimToken { provider, sha256 }) => {
+                let hash = sha256.try_into().map_err(|_| invalid("sha256 must be 32 bytes"))?;
+                Trust::ScimToken { provider: id("provider", &provider)?, hash: EventHash(hash) }
             }
             Kind::Link(v1::AccountLink { provider, subject, user }) => Trust::Link {
                 provider: id("provider", &provider)?,
@@ -141,15 +164,17 @@ impl AdminHandler {
             name_claim,
             groups_claim,
             required_claims,
+            subject_is_oid,
         } = wire;
         let issuer = parse_issuer(issuer)?;
         let defaults = ProviderSettings::new(issuer.url.clone(), client_id);
-        let seal = |secret: String| self.logins.seal_client_secret(&defaults, &secret);
+        let seal = |secret: String| self.sso.seal_client_secret(&defaults, &secret);
         let settings = ProviderSettings {
             issuer,
             sealed_client_secret: non_empty(client_secret).map(seal).transpose()?,
             scopes,
             name_claim: non_empty(name_claim),
+            subject_is_oid,
             groups_claim: non_empty(groups_claim).unwrap_or(defaults.groups_claim),
             required_claims: ClaimConditions(required_claims),
             client_id: defaults.client_id,
@@ -177,11 +202,13 @@ fn parse_mapping(wire: v1::GroupMapping) -> Result<(ProviderName, GroupMapping),
     Ok((id("provider", &provider)?, GroupMapping { provider_group, group: id("group", &group)? }))
 }
 
-/// Lists the providers, their mappings, the workload rules and the open proposals.
+/// Lists the providers, their SCIM tokens and mappings, the workload rules and the open proposals.
 pub(crate) fn list_trusts(federation: &Federation, at: Timestamp) -> v1::ListTrustsReply {
     let mut trusts = Vec::new();
     for (name, provider) in federation.providers.iter() {
         trusts.push(Trust::Provider { name: name.clone(), settings: provider.settings.clone() });
+        let token = provider.directory.token;
+        trusts.extend(token.map(|hash| Trust::ScimToken { provider: name.clone(), hash }));
         let mappings = provider.mappings.iter().cloned();
         trusts.extend(mappings.map(|mapping| Trust::Mapping { provider: name.clone(), mapping }));
     }
@@ -211,6 +238,7 @@ fn wire_trust(trust: Trust) -> v1::Trust {
             name_claim: settings.name_claim.unwrap_or_default(),
             groups_claim: settings.groups_claim,
             required_claims: settings.required_claims.0,
+            subject_is_oid: settings.subject_is_oid,
         }),
         Trust::Mapping { provider, mapping } => Kind::Mapping(v1::GroupMapping {
             provider: provider.into(),
@@ -224,6 +252,9 @@ fn wire_trust(trust: Trust) -> v1::Trust {
             claims: rule.claims.0,
             service: rule.service.to_string(),
         }),
+        Trust::ScimToken { provider, hash } => {
+            Kind::ScimToken(v1::ScimToken { provider: provider.into(), sha256: hash.0.to_vec() })
+        }
         Trust::Link { provider, subject, user } => Kind::Link(v1::AccountLink {
             provider: provider.into(),
             subject,

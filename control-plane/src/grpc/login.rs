@@ -140,7 +140,7 @@ impl AdminHandler {
         let v1::UseInvitationRequest { invitation, public_key } = request;
         let hash = EventHash::of(invitation.trim().as_bytes());
         let state = self.leader.state();
-        let known = state.entrances.invitations.get(&hash);
+        let known = state.credentials.invitations.get(&hash);
         let principal = known.map(|known| known.principal.clone()).ok_or_else(|| {
             Status::unauthenticated(
                 "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",

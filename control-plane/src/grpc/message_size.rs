@@ -26,7 +26,7 @@ use crate::grpc::edge_router::EdgeRouter;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::{GrpcResponseFuture, LeaderForwarder, OriginalClient};
 use crate::grpc::login::makes_backup;
-use crate::grpc::tokens::Caller;
+use crate::grpc::tokens::{Caller, has_scim_token};
 use crate::leader::LeaderHandle;
 use crate::pki::ca::CertificateSubject;
 use crate::push::frames::MESSAGE_HEADER_BYTES;
@@ -39,6 +39,8 @@ const STRANGERS_MESSAGE_BYTES_MAX: usize = 128 * 1024;
 const ADMINISTRATORS_MESSAGE_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
 /// The only user call that may be large, because it can carry a policy set.
 const SUBMIT: &str = "/writ.v1.AdminService/Submit";
+/// The SCIM call, which can carry a group's members.
+const SCIM: &str = "/writ.v1.AdminService/Scim";
 /// The backup call, which reads the log of the local node.
 const BACKUP: &str = "/writ.v1.AdminService/Backup";
 
@@ -137,6 +139,11 @@ pub(crate) fn of_people(
         let address = connection.and_then(|connection| connection.get_ref().remote_addr());
         let stranger = address.filter(|address| strangers.has(*address));
         let path = request.uri().path();
+        if path == SCIM {
+            let metadata = MetadataMap::from_headers(request.headers().clone());
+            let is_provider = has_scim_token(&metadata, &leader.state());
+            return Ok(if is_provider { MessageSizeClass::Large } else { MessageSizeClass::Small });
+        }
         let submits = path == SUBMIT;
         if !submits && path != BACKUP && stranger.is_none() {
             return Ok(MessageSizeClass::Small);

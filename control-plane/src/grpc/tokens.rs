@@ -4,7 +4,9 @@
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use writ_control_core::identity::tokens::OutstandingToken;
-use writ_control_core::{ActorName, Command, ControlState, Event, IssuedToken, identity};
+use writ_control_core::{
+    ActorName, Command, ControlState, Event, EventHash, IssuedToken, identity,
+};
 use writ_model::ids::PrincipalKind;
 use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, Timestamp};
 use writ_node::token;
@@ -26,6 +28,13 @@ pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
     header.and_then(|value| value.strip_prefix("Bearer ")).map(str::trim).ok_or_else(|| {
         Status::unauthenticated("send a token as `authorization: Bearer …`; see `writ login`")
     })
+}
+
+/// Returns true if the bearer token of a request is a provider's SCIM token.
+pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bool {
+    let provider =
+        |token: &str| state.credentials.federation.scim_provider(EventHash::of(token.as_bytes()));
+    bearer(metadata).is_ok_and(|token| provider(token).is_some())
 }
 
 /// A caller that has been authenticated by a token for the control plane.
@@ -111,7 +120,7 @@ impl AdminHandler {
                 expires_at_micros: expires_at.0,
             }
         };
-        state.entrances.tokens.given.values().filter(is_seen).map(wire).collect()
+        state.credentials.tokens.given.values().filter(is_seen).map(wire).collect()
     }
 
     /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
@@ -163,7 +172,7 @@ impl AdminHandler {
         }
         // Use the current state, so that a retry cannot revive a token that has since been revoked.
         let state = self.leader.state();
-        if !own && !state.entrances.tokens.given.contains_key(&issued.id) {
+        if !own && !state.credentials.tokens.given.contains_key(&issued.id) {
             return Err(Status::failed_precondition(
                 "the token issued for this request is no longer valid; request a new one",
             ));

@@ -280,9 +280,10 @@ impl LeaderHandle {
         self.note(ActorName::Principal(person.clone()), &person.to_string(), command, reason).await;
     }
 
-    /// Records in the log that a login through `via` failed, subject to a rate limit for `via`.
-    pub(crate) async fn note_failed_login(&self, via: &str, reason: &str) {
-        let command = format!("log in with {via}");
+    /// Records in the log that a caller who is not a principal was refused. Each value of `command`
+    /// has its own rate limit.
+    pub(crate) async fn note_outside_refusal(&self, command: String, reason: &str) {
+        tracing::warn!(command, reason = shortened(reason), "a request was refused");
         self.note(ActorName::System, &command, command.clone(), shortened(reason)).await;
     }
 

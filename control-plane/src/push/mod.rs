@@ -26,6 +26,10 @@ const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// edges hold one of these epochs, so it can send them a delta instead of a snapshot.
 const RECENT_EPOCHS_MAX: usize = 8;
 
+/// The minimum time between two configurations for the same node during a SCIM sync. A sync changes
+/// one user per request, and the pause collects these changes. Revocations do not wait for it.
+const SYNC_BATCH: Duration = Duration::from_millis(250);
+
 /// The data currently published to the nodes of one environment.
 #[derive(Clone, Default)]
 pub(crate) struct ConfigFeed {
@@ -198,6 +202,7 @@ impl ConfigPublisher {
         let Some(state) = recent.pop_back() else { return };
         let made = before.as_ref().map(|set| set.mark().epoch);
         recent.retain(|missed| unheard && Some(missed.epoch) > made);
+        let is_sync = before.as_ref().is_some_and(|set| is_provisioned_since(set.state(), &state));
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let make = move || {
@@ -219,7 +224,20 @@ impl ConfigPublisher {
         if let Some(feed) = self.feeds.lock().get(&environment) {
             feed.send_modify(|feed| feed.put(set, environment.as_ref()));
         }
+        if is_sync {
+            // The feeds take turns, so they share the pause.
+            let feeds = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
+            tokio::time::sleep(SYNC_BATCH / feeds.max(1)).await;
+        }
     }
+}
+
+/// Returns true if an identity provider has changed its SCIM directory since `before`.
+fn is_provisioned_since(before: &ControlState, now: &ControlState) -> bool {
+    now.credentials.federation.providers.iter().any(|(name, provider)| {
+        let then = before.credentials.federation.providers.get(name);
+        then.is_some_and(|then| !then.directory.is_same(&provider.directory))
+    })
 }
 
 #[cfg(test)]

@@ -12,11 +12,13 @@ use std::sync::Arc;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
 
 use self::route::EdgeRoute;
 use super::auth::{edge_address, name};
 use crate::args::ConnectArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
+use crate::federated_login::lock_saved_login;
 use crate::output::sentence;
 use crate::planes;
 use crate::settings::{ClientSettings, private_path, secret_file};
@@ -75,9 +77,18 @@ async fn listen(
     });
     sentence(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
-    tokio::spawn(local_port::serve(listener, route, password));
+    let server = tokio::spawn(local_port::serve(listener, route, password));
     planes::asked_to_end().await?;
+    stop(server).await;
     Ok(CommandOutcome::Done)
+}
+
+/// Stops the local port after any refresh in progress. An interrupted refresh would lose the new
+/// refresh token, and with it the login.
+async fn stop(server: JoinHandle<()>) {
+    let _lock = lock_saved_login().await;
+    server.abort();
+    let _ = server.await;
 }
 
 /// Runs psql against a private local port, and exits with psql's status. A federated token lasts
@@ -90,9 +101,10 @@ async fn run_through_local_port(
     let password = hex::encode(rand::random::<[u8; 16]>());
     psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
     psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
-    tokio::spawn(local_port::serve(listener, route, password));
+    let server = tokio::spawn(local_port::serve(listener, route, password));
     // Ctrl-C is for psql, which then cancels its statement through this process.
     let _ignored = signal(SignalKind::interrupt());
     let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
+    stop(server).await;
     std::process::exit(status.code().unwrap_or(1))
 }

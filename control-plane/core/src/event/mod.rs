@@ -27,6 +27,7 @@ use crate::federation::trust::{Trust, TrustRemoval};
 use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
+use crate::scim::{ScimResource, ScimUser};
 
 /// The highest log level (format version) that this version supports. A log starts at level 0.
 ///
@@ -388,6 +389,24 @@ pub enum Event {
         subject: String,
         login: String,
         authentication: AuthenticationFacts,
+    },
+    /// A provider created or changed a user with SCIM. Other events change the principal.
+    ScimUserSet {
+        provider: ProviderName,
+        id: String,
+        user: ScimUser,
+    },
+    /// A provider created or changed a group with SCIM. `added` and `removed` are users' SCIM ids.
+    ScimGroupSet {
+        provider: ProviderName,
+        id: String,
+        resource: ScimResource,
+        added: BTreeSet<String>,
+        removed: BTreeSet<String>,
+    },
+    ScimResourceDeleted {
+        provider: ProviderName,
+        id: String,
     },
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {

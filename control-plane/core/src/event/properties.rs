@@ -66,6 +66,9 @@ impl Event {
             | Self::TrustRemoved { .. }
             | Self::FirstAdministratorNamed { .. }
             | Self::ExternalAccountSet { .. }
+            | Self::ScimUserSet { .. }
+            | Self::ScimGroupSet { .. }
+            | Self::ScimResourceDeleted { .. }
             | Self::LoggedIn { .. }
             | Self::LevelRaised { .. } => false,
         }
@@ -74,9 +77,32 @@ impl Event {
     /// Returns the lowest log level at which this event may be written.
     ///
     /// An event kind added after a release needs the next level. So does a new field, whenever it
-    /// is present. The match is exhaustive, so that a new kind must be assigned a level.
+    /// is present.
     #[must_use]
     pub fn level(&self) -> u32 {
+        self.kind_level().max(self.field_level())
+    }
+
+    /// Returns the level of the newest optional field that the event uses.
+    fn field_level(&self) -> u32 {
+        match self {
+            // The restricted role, and several statements of a change in one query string.
+            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
+            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
+            // Pre-approved changes.
+            Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
+            Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
+            // Tracking of statements that still run under an approval.
+            Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
+            // Restore from an older backup.
+            Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
+            _ => 0,
+        }
+    }
+
+    /// Returns the level that introduced the event's kind. The match is exhaustive, so that a new
+    /// kind must be assigned a level.
+    fn kind_level(&self) -> u32 {
         match self {
             Self::ClusterBootstrapped { .. }
             | Self::PrincipalAdded { .. }
@@ -116,19 +142,15 @@ impl Event {
             | Self::InvitationConfirmed { .. }
             | Self::InvitationUsed { .. }
             | Self::TokenIssued { .. }
+            | Self::DatabaseSet { .. }
+            | Self::ApprovalRequested { .. }
+            | Self::ApprovalJoined { .. }
+            | Self::ApprovalUsed { .. }
+            | Self::EpochPassed { .. }
             | Self::LevelRaised { .. } => 0,
-            // The restricted role, and several statements of a change in one query string.
-            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
-            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
-            // Pre-approved changes.
-            Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
-            Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
             Self::TokenRevoked { .. } => 1,
-            // Tracking of statements that still run under an approval.
-            Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
             Self::ApprovalFinished { .. } => 2,
             // Restore from an older backup.
-            Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
             Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
             // More than one node.
             Self::ControlNodeInvited { .. }
@@ -136,12 +158,15 @@ impl Event {
             | Self::ControlNodeRemoved { .. } => 3,
             // Audit evidence.
             Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
-            // Federated login.
+            // Federated login and provisioning.
             Self::TrustProposed { .. }
             | Self::TrustAdded { .. }
             | Self::TrustRemoved { .. }
             | Self::FirstAdministratorNamed { .. }
             | Self::ExternalAccountSet { .. }
+            | Self::ScimUserSet { .. }
+            | Self::ScimGroupSet { .. }
+            | Self::ScimResourceDeleted { .. }
             | Self::LoggedIn { .. } => 6,
         }
     }

@@ -1,11 +1,9 @@
 //! Decides changes to the trusted issuers. An addition needs a second administrator if there is
 //! one, and a removal takes effect at once (C7).
 
-use std::collections::BTreeSet;
+use writ_model::{EventSeq, PrincipalId, PrincipalKind, ProviderName, Timestamp};
 
-use writ_model::{EventSeq, PrincipalId, PrincipalKind, ProviderName};
-
-use super::login::groups_with;
+use super::memberships::regrant;
 use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
 use super::{ExternalAccount, Federation, not_found};
 use crate::databases::login_methods::LOGINS_WAIT_MAX;
@@ -26,12 +24,12 @@ pub(super) fn add(
 ) -> Result<Vec<Event>, Refusal> {
     administrators::in_person(state, actor, at)?;
     check(state, trust)?;
-    let federation = &state.federation;
+    let federation = &state.credentials.federation;
     if federation.has(trust) {
         return Ok(Vec::new());
     }
     if !state.has_another_administrator(actor, at) {
-        return Ok(additions(state, trust, None));
+        return additions((state, at), trust, None);
     }
     if federation.open_proposals(at).any(|proposal| proposal.trust == *trust) {
         return Ok(Vec::new());
@@ -51,16 +49,18 @@ pub(super) fn confirm(
     event: EventSeq,
 ) -> Result<Vec<Event>, Refusal> {
     administrators::in_person(state, actor, at)?;
-    let found = state.federation.open_proposals(at).find(|proposal| proposal.event == event);
+    let found =
+        state.credentials.federation.open_proposals(at).find(|proposal| proposal.event == event);
     let proposal = found.ok_or_else(|| not_found("pending change", &event))?;
     administrators::may_confirm(state, actor, &proposal.by, "writ identity-providers")?;
     // The state may have changed since the proposal.
     check(state, &proposal.trust)?;
-    Ok(additions(state, &proposal.trust, Some(event)))
+    additions((state, at), &proposal.trust, Some(event))
 }
 
 pub(super) fn bootstrap(
     state: &ControlState,
+    at: Timestamp,
     name: &ProviderName,
     settings: &ProviderSettings,
     admin: &PrincipalId,
@@ -72,7 +72,7 @@ pub(super) fn bootstrap(
     principals::principal(state, admin)?;
     let trust = Trust::Provider { name: name.clone(), settings: settings.clone() };
     check(state, &trust)?;
-    let mut events = additions(state, &trust, None);
+    let mut events = additions((state, at), &trust, None)?;
     events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
     Ok(events)
 }
@@ -88,6 +88,9 @@ impl Federation {
             Trust::Mapping { provider: name, mapping } => {
                 provider(name).is_some_and(|known| known.mappings.contains(mapping))
             }
+            Trust::ScimToken { provider: name, hash } => {
+                provider(name).is_some_and(|known| known.directory.token == Some(*hash))
+            }
             Trust::Workload { name, rule } => self.workloads.get(name) == Some(rule),
             Trust::Link { provider: name, subject, user } => provider(name)
                 .is_some_and(|known| self.user(&known.settings.issuer.url, subject) == Some(user)),
@@ -96,7 +99,7 @@ impl Federation {
 }
 
 fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
-    let federation = &state.federation;
+    let federation = &state.credentials.federation;
     match trust {
         Trust::Provider { name, settings } => {
             settings.check()?;
@@ -117,6 +120,13 @@ fn check(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             federation.provider(provider)?;
             principals::new_groups(state, &[mapping.group.clone()].into())?;
             check_text("the provider's group", &mapping.provider_group)
+        }
+        Trust::ScimToken { provider, hash } => {
+            federation.provider(provider)?;
+            match federation.scim_provider(*hash).filter(|(other, _)| *other != provider) {
+                Some((other, _)) => Err(Refusal::Conflict(format!("{other} has this SCIM token"))),
+                None => Ok(()),
+            }
         }
         Trust::Workload { name: _, rule } => {
             check_kind(state, &rule.service, PrincipalKind::Service)?;
@@ -144,24 +154,34 @@ fn check_kind(state: &ControlState, id: &PrincipalId, kind: PrincipalKind) -> Re
 }
 
 /// Returns the events that put a checked trust into effect.
-fn additions(state: &ControlState, trust: &Trust, proposal: Option<EventSeq>) -> Vec<Event> {
+fn additions(
+    (state, at): (&ControlState, Timestamp),
+    trust: &Trust,
+    proposal: Option<EventSeq>,
+) -> Result<Vec<Event>, Refusal> {
     let mut events = vec![Event::TrustAdded { trust: Box::new(trust.clone()), proposal }];
     match trust {
-        Trust::Provider { .. } => {}
-        // Policies can name the group before its first member logs in.
-        Trust::Mapping { mapping, .. } if !state.groups.contains(&mapping.group) => {
-            events.push(Event::GroupAdded { name: mapping.group.clone() });
+        Trust::Provider { .. } | Trust::ScimToken { .. } => {}
+        Trust::Mapping { provider, mapping } => {
+            // Policies can name the group before its first member logs in.
+            events.extend(principals::new_groups(state, &[mapping.group.clone()].into())?);
+            let provider = state.credentials.federation.provider(provider)?;
+            let grants = provider.directory.members_for(mapping).into_iter().filter_map(|id| {
+                let account = state.credentials.federation.accounts.get(id)?;
+                let granted = account.granted.iter().chain([mapping]).cloned().collect();
+                (account.issuer == provider.settings.issuer.url).then_some((id, granted))
+            });
+            events.extend(regrant(state, at, grants)?);
         }
-        Trust::Mapping { .. } => {}
         // The new rule may be narrower than the one that it replaces.
         Trust::Workload { name, .. } => {
-            let replaced = state.federation.workloads.get(name);
+            let replaced = state.credentials.federation.workloads.get(name);
             events.extend(replaced.map(|rule| Event::TokensEnded { id: rule.service.clone() }));
         }
         // From now on, only the provider vouches for the user.
         Trust::Link { user, .. } => events.push(Event::TokensEnded { id: user.clone() }),
     }
-    events
+    Ok(events)
 }
 
 pub(super) fn remove(
@@ -170,12 +190,12 @@ pub(super) fn remove(
     removal: &TrustRemoval,
 ) -> Result<Vec<Event>, Refusal> {
     needs(state, actor, &[GROUP_ADMINS])?;
-    let federation = &state.federation;
+    let federation = &state.credentials.federation;
     let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
     match removal {
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
-            events.extend(withdraw_groups(state, issuer, |_| true)?);
+            events.extend(withdraw_groups((state, at), issuer, |_| true)?);
             let users = federation.accounts.iter().filter(|(_, known)| known.issuer == *issuer);
             events.extend(users.map(|(id, _)| Event::TokensEnded { id: id.clone() }));
         }
@@ -186,7 +206,12 @@ pub(super) fn remove(
                 return Err(not_found("group mapping", &name));
             }
             let issuer = &provider.settings.issuer.url;
-            events.extend(withdraw_groups(state, issuer, |granted| granted == mapping)?);
+            events.extend(withdraw_groups((state, at), issuer, |granted| granted == mapping)?);
+        }
+        TrustRemoval::ScimToken { provider } => {
+            if federation.provider(provider)?.directory.token.is_none() {
+                return Ok(Vec::new());
+            }
         }
         TrustRemoval::Workload { name } => {
             let rule = federation.workloads.get(name);
@@ -202,35 +227,16 @@ pub(super) fn remove(
 }
 
 /// Returns the events that take away the groups that users of `issuer` hold through the selected
-/// mappings. Fails if no administrator would remain.
+/// mappings.
 fn withdraw_groups(
-    state: &ControlState,
+    (state, at): (&ControlState, Timestamp),
     issuer: &str,
     is_withdrawn: impl Fn(&GroupMapping) -> bool,
 ) -> Result<Vec<Event>, Refusal> {
-    let (mut events, mut demoted) = (Vec::new(), BTreeSet::new());
-    for (id, account) in state.federation.accounts.iter() {
-        if account.issuer != issuer || !account.granted.iter().any(&is_withdrawn) {
-            continue;
-        }
-        let granted = account.granted.iter().filter(|mapping| !is_withdrawn(mapping)).cloned();
-        let account = ExternalAccount { granted: granted.collect(), ..account.clone() };
-        let groups = groups_with(state, id, &account.granted);
-        if !groups.iter().any(|group| group.as_str() == GROUP_ADMINS) {
-            demoted.insert(id);
-        }
-        events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
-        events.push(Event::ExternalAccountSet { id: id.clone(), account });
-    }
-    let remains = |id: &PrincipalId| {
-        id.kind() == PrincipalKind::User
-            && !demoted.contains(id)
-            && state.is_member(id, &[GROUP_ADMINS])
+    let accounts =
+        state.credentials.federation.accounts.iter().filter(|(_, known)| known.issuer == issuer);
+    let kept = |account: &ExternalAccount| {
+        account.granted.iter().filter(|mapping| !is_withdrawn(mapping)).cloned().collect()
     };
-    if events.is_empty() || state.principals.keys().any(remains) {
-        return Ok(events);
-    }
-    Err(Refusal::Conflict(format!(
-        "this would remove the last members of {GROUP_ADMINS}; add another administrator first"
-    )))
+    regrant(state, at, accounts.map(|(id, account)| (id, kept(account))))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use writ_model::ids::IdError;
 use writ_model::{AuthenticationFacts, PrincipalId, PrincipalKind};
 
 use super::IdentityProvider;
@@ -52,9 +53,13 @@ impl Claims {
 
     /// Returns the `sub` claim.
     pub fn subject(&self) -> Result<&str, Refusal> {
+        self.identifier("sub")
+    }
+
+    fn identifier(&self, claim: &str) -> Result<&str, Refusal> {
         let is_valid = |subject: &&str| (1..=SUBJECT_BYTES_MAX).contains(&subject.len());
-        let subject = self.text("sub").filter(is_valid);
-        subject.ok_or_else(|| Refusal::Login("the token has no valid `sub` claim".to_owned()))
+        let subject = self.text(claim).filter(is_valid);
+        subject.ok_or_else(|| Refusal::Login(format!("the token has no valid `{claim}` claim")))
     }
 
     /// Returns the facts of the login that policies can use.
@@ -103,7 +108,18 @@ impl ClaimConditions {
     }
 }
 
+/// Returns the ID for a user name from a provider: in lower case, with other punctuation replaced.
+pub(crate) fn user_id_from_name(name: &str) -> Result<PrincipalId, IdError> {
+    let is_kept = |letter: char| letter.is_alphanumeric() || ".-@".contains(letter);
+    PrincipalId::new(PrincipalKind::User, &name.to_lowercase().replace(|it| !is_kept(it), "_"))
+}
+
 impl IdentityProvider {
+    /// Returns the value that identifies the user at this provider.
+    pub fn subject<'a>(&self, claims: &'a Claims) -> Result<&'a str, Refusal> {
+        claims.identifier(if self.settings.subject_is_oid { "oid" } else { "sub" })
+    }
+
     /// Returns true if `claims` lacks a claim that a login may need. Some providers send these only
     /// from their UserInfo endpoint.
     #[must_use]
@@ -128,9 +144,7 @@ impl IdentityProvider {
                 "your email address is not verified; verify it at the identity provider".to_owned(),
             ));
         }
-        let is_kept = |letter: char| letter.is_alphanumeric() || ".-@".contains(letter);
-        let name = name.to_lowercase().replace(|letter| !is_kept(letter), "_");
-        PrincipalId::new(PrincipalKind::User, &name)
+        user_id_from_name(name)
             .map_err(|error| Refusal::Login(format!("the `{claim}` claim is not a name: {error}")))
     }
 

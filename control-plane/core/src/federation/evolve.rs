@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp};
 
 use super::trust::{Trust, TrustRemoval};
-use super::{ExternalAccount, IdentityProvider, TrustProposal, account_key};
+use super::{ExternalAccount, Federation, IdentityProvider, TrustProposal, account_key};
 use crate::envelope::EventEnvelope;
-use crate::event::Event;
+use crate::event::{Event, EventHash};
 use crate::identity::{administrators, invitation};
+use crate::scim::ScimDirectory;
 use crate::state::ControlState;
 
 /// Applies a `TrustProposed` event.
 pub(crate) fn proposed(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::TrustProposed { trust, expires_at } = &envelope.event else { return };
-    let proposals = &mut state.federation.proposals;
+    let proposals = &mut state.credentials.federation.proposals;
     proposals.retain(|proposal| proposal.expires_at > envelope.at);
     proposals.push(TrustProposal {
         event: envelope.seq,
@@ -31,14 +32,18 @@ pub(crate) fn added(
     trust: &Trust,
     proposal: Option<EventSeq>,
 ) {
-    let federation = &mut state.federation;
+    let federation = &mut state.credentials.federation;
     federation.proposals.retain(|known| Some(known.event) != proposal);
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
             Some(known) => known.settings = settings,
             None => {
-                let mappings = BTreeSet::new();
-                let provider = IdentityProvider { settings, mappings, first_administrator: None };
+                let provider = IdentityProvider {
+                    settings,
+                    mappings: BTreeSet::new(),
+                    first_administrator: None,
+                    directory: ScimDirectory::default(),
+                };
                 federation.providers.insert(name, provider);
             }
         },
@@ -47,6 +52,7 @@ pub(crate) fn added(
                 provider.mappings.insert(mapping);
             }
         }
+        Trust::ScimToken { provider, hash } => set_scim_token(federation, &provider, Some(hash)),
         Trust::Workload { name, rule } => federation.workloads.insert(name, rule),
         Trust::Link { provider, subject, user } => {
             let Some(provider) = federation.providers.get(&provider) else { return };
@@ -64,13 +70,15 @@ pub(crate) fn added(
 
 /// Applies a `TrustRemoved` event.
 pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
-    let federation = &mut state.federation;
+    let federation = &mut state.credentials.federation;
     match removal {
         TrustRemoval::Provider { name } => {
             federation.providers.remove(name);
             // These proposals would otherwise apply to a later provider of the same name.
             federation.proposals.retain(|proposal| match &proposal.trust {
-                Trust::Mapping { provider, .. } | Trust::Link { provider, .. } => provider != name,
+                Trust::Mapping { provider, .. }
+                | Trust::Link { provider, .. }
+                | Trust::ScimToken { provider, .. } => provider != name,
                 Trust::Provider { .. } | Trust::Workload { .. } => true,
             });
         }
@@ -79,6 +87,7 @@ pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
                 provider.mappings.remove(mapping);
             }
         }
+        TrustRemoval::ScimToken { provider } => set_scim_token(federation, provider, None),
         TrustRemoval::Workload { name } => _ = federation.workloads.remove(name),
         TrustRemoval::Proposal { event } => {
             federation.proposals.retain(|proposal| proposal.event != *event);
@@ -86,16 +95,22 @@ pub(crate) fn removed(state: &mut ControlState, removal: &TrustRemoval) {
     }
 }
 
+fn set_scim_token(federation: &mut Federation, provider: &ProviderName, hash: Option<EventHash>) {
+    if let Some(provider) = federation.providers.get_mut(provider) {
+        provider.directory.token = hash;
+    }
+}
+
 /// Applies a `FirstAdministratorNamed` event.
 pub(crate) fn named(state: &mut ControlState, provider: &ProviderName, id: &PrincipalId) {
-    if let Some(provider) = state.federation.providers.get_mut(provider) {
+    if let Some(provider) = state.credentials.federation.providers.get_mut(provider) {
         provider.first_administrator = Some(id.clone());
     }
 }
 
 /// Applies an `ExternalAccountSet` event.
 pub(crate) fn account_set(state: &mut ControlState, id: &PrincipalId, new: &ExternalAccount) {
-    let federation = &mut state.federation;
+    let federation = &mut state.credentials.federation;
     if let Some(old) = federation.accounts.get(id) {
         federation.users.remove(&account_key(&old.issuer, &old.subject));
     }

@@ -9,7 +9,8 @@ use writ_model::{
 };
 
 use super::claims::Claims;
-use super::trust::{GroupMapping, WorkloadRule};
+use super::memberships::groups_with;
+use super::trust::WorkloadRule;
 use super::{ExternalAccount, Federation, IdentityProvider};
 use crate::event::Event;
 use crate::identity::principals;
@@ -29,8 +30,8 @@ pub(super) fn log_in_user(
     claims: &Claims,
     login: Option<&str>,
 ) -> Result<Vec<Event>, Refusal> {
-    let provider = state.federation.provider(name)?;
-    let (issuer, subject) = (&provider.settings.issuer.url, claims.subject()?);
+    let provider = state.credentials.federation.provider(name)?;
+    let (issuer, subject) = (&provider.settings.issuer.url, provider.subject(claims)?);
     // The provider may have been replaced since the shell verified the claims.
     if claims.text("iss") != Some(issuer) {
         return Err(Refusal::Login(format!("the token was not issued by {name}")));
@@ -40,11 +41,16 @@ pub(super) fn log_in_user(
             "your account may not use Writ: its `{claim}` claim does not have the required value"
         )));
     }
-    let granted = provider.granted_mappings(claims)?;
-    let id = match state.federation.user(issuer, subject) {
+    let id = match state.credentials.federation.user(issuer, subject) {
         Some(id) => id.clone(),
         None => unclaimed_id(state, (name, provider), claims)?,
     };
+    let mut granted = match provider.granted_mappings(claims) {
+        // Provisioned groups make the claim optional.
+        Err(_) if provider.directory.has_groups_of(&id) => BTreeSet::new(),
+        claimed => claimed?,
+    };
+    granted.extend(provider.provisioned_mappings(&id));
     let groups = groups_with(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
         state.actor(&id)?;
@@ -53,7 +59,7 @@ pub(super) fn log_in_user(
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
-    if state.federation.accounts.get(&id) != Some(&account) {
+    if state.credentials.federation.accounts.get(&id) != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
     events.extend(login.map(|login| Event::LoggedIn {
@@ -80,7 +86,7 @@ fn unclaimed_id(
     if is_first || !state.principals.contains_key(&id) {
         return Ok(id);
     }
-    let subject = claims.subject()?;
+    let subject = provider.subject(claims)?;
     Err(Refusal::Login(format!(
         "{id} already exists and is not linked to your account at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
     )))
@@ -96,21 +102,6 @@ fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> P
         disabled: false,
         token_generation: 0,
     }
-}
-
-/// Returns a user's groups after the mappings `granted` replace the previous ones. Groups that only
-/// an administrator assigned stay.
-pub(super) fn groups_with(
-    state: &ControlState,
-    id: &PrincipalId,
-    granted: &BTreeSet<GroupMapping>,
-) -> BTreeSet<GroupName> {
-    let mut groups = state.principals.get(id).map(|user| user.groups.clone()).unwrap_or_default();
-    for previous in state.federation.accounts.get(id).into_iter().flat_map(|known| &known.granted) {
-        groups.remove(&previous.group);
-    }
-    groups.extend(granted.iter().map(|mapping| mapping.group.clone()));
-    groups
 }
 
 impl WorkloadRule {
@@ -148,7 +139,7 @@ pub(super) fn log_in_workload(
     claims: &Claims,
     login: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let rule = state.federation.workloads.get(name).filter(|rule| rule.matches(claims));
+    let rule = state.credentials.federation.workloads.get(name).filter(|rule| rule.matches(claims));
     let service = &rule.ok_or_else(no_workload_rule)?.service;
     state.actor(service)?;
     Ok(vec![Event::LoggedIn {
@@ -162,7 +153,7 @@ pub(super) fn log_in_workload(
 
 pub(super) fn end(state: &ControlState, at: Timestamp, login: &str) -> Vec<Event> {
     let id = login.to_owned();
-    if state.entrances.tokens.revoked.contains_key(&id) {
+    if state.credentials.tokens.revoked.contains_key(&id) {
         return Vec::new();
     }
     vec![Event::TokenRevoked { id, expires_at: at.plus(ENDED_LOGIN_LISTED) }]

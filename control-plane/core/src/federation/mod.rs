@@ -8,6 +8,7 @@ mod changes;
 pub mod claims;
 pub(crate) mod evolve;
 mod login;
+pub(crate) mod memberships;
 pub mod trust;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use crate::decide::{CommandContext, needs_system};
 use crate::event::{ActorName, Event};
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
+use crate::scim::{self, ScimCommand, ScimDirectory};
 use crate::state::ControlState;
 
 /// A command that changes the trusted issuers, or that reports a federated login.
@@ -40,6 +42,8 @@ pub enum FederationCommand {
     LogInUser { provider: ProviderName, claims: Claims, login: Option<String> },
     /// Records the login of a workload with these verified claims.
     LogInWorkload { rule: WorkloadName, claims: Claims, login: String },
+    /// Applies a SCIM request. The token in the request authorizes it.
+    Provision { request: ScimCommand },
     /// Revokes all tokens of one login, and ends its sessions.
     EndLogin { login: String },
 }
@@ -53,6 +57,8 @@ pub struct IdentityProvider {
     pub mappings: BTreeSet<GroupMapping>,
     /// The administrator from the configuration file, whose first login claims this ID by name.
     pub first_administrator: Option<PrincipalId>,
+    /// The users and groups that the provider has pushed with SCIM.
+    pub directory: ScimDirectory,
 }
 
 /// A user's account at an identity provider.
@@ -139,7 +145,7 @@ pub(crate) fn decide(
         FederationCommand::RemoveTrust { removal } => changes::remove(state, by, removal),
         FederationCommand::BootstrapProvider { name, settings, admin } => {
             needs_system(actor)?;
-            changes::bootstrap(state, name, settings, admin)
+            changes::bootstrap(state, at, name, settings, admin)
         }
         FederationCommand::LogInUser { provider, claims, login } => {
             needs_system(actor)?;
@@ -148,6 +154,10 @@ pub(crate) fn decide(
         FederationCommand::LogInWorkload { rule, claims, login } => {
             needs_system(actor)?;
             login::log_in_workload(state, rule, claims, login)
+        }
+        FederationCommand::Provision { request } => {
+            needs_system(actor)?;
+            scim::decide(state, at, request)
         }
         FederationCommand::EndLogin { login } => {
             needs_system(actor)?;

@@ -8,6 +8,7 @@ use writ_model::{EventSeq, GroupName, PrincipalId, ProviderName, WorkloadName};
 use super::claims::ClaimConditions;
 use crate::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
 use crate::decide::short;
+use crate::event::EventHash;
 use crate::refusal::Refusal;
 
 /// The hosts that may be reached without TLS.
@@ -29,6 +30,8 @@ pub enum Trust {
     Workload { name: WorkloadName, rule: WorkloadRule },
     /// A link between an existing user and an account at a provider.
     Link { provider: ProviderName, subject: String, user: PrincipalId },
+    /// The SHA-256 of the token with which a provider provisions users. It replaces any other.
+    ScimToken { provider: ProviderName, hash: EventHash },
 }
 
 /// Names the trust or the proposal to remove.
@@ -39,6 +42,7 @@ pub enum TrustRemoval {
     Provider { name: ProviderName },
     Mapping { provider: ProviderName, mapping: GroupMapping },
     Workload { name: WorkloadName },
+    ScimToken { provider: ProviderName },
     Proposal { event: EventSeq },
 }
 
@@ -65,6 +69,9 @@ pub struct ProviderSettings {
     /// The claim from which a new user's name is taken. `None` selects a verified `email`, or else
     /// `preferred_username`.
     pub name_claim: Option<String>,
+    /// True if the `oid` claim identifies users instead of `sub`. Entra ID has a different `sub` for
+    /// each application, and SCIM cannot send it.
+    pub subject_is_oid: bool,
     /// The claim that lists the user's groups.
     pub groups_claim: String,
     /// The conditions that every user must meet.
@@ -141,6 +148,7 @@ impl ProviderSettings {
             sealed_client_secret: None,
             scopes: Vec::new(),
             name_claim: None,
+            subject_is_oid: false,
             groups_claim: "groups".to_owned(),
             required_claims: ClaimConditions::default(),
         }

@@ -48,7 +48,7 @@ pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig
             events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
         }
     }
-    let revoked = &state.entrances.tokens.revoked;
+    let revoked = &state.credentials.tokens.revoked;
     let ended = known.revoked_tokens.iter().filter(|id| !revoked.contains_key(*id));
     let expires_at = at.plus(REVOKED_FOR);
     events.extend(ended.map(|id| Event::TokenRevoked { id: id.clone(), expires_at }));

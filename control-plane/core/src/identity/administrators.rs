@@ -54,8 +54,8 @@ impl ControlState {
     }
 
     pub(crate) fn ever_logged_in(&self, id: &PrincipalId) -> bool {
-        self.entrances.keys.contains_key(id)
-            || self.federation.accounts.contains_key(id)
+        self.credentials.keys.contains_key(id)
+            || self.credentials.federation.accounts.contains_key(id)
             || self.remembered.people.contains_key(id)
     }
 
@@ -63,10 +63,10 @@ impl ControlState {
     /// or with a login key that is valid or expired less than a day ago. Key expiry is not an
     /// event, so its grace period is applied here.
     fn administers(&self, id: &PrincipalId, at: Timestamp) -> bool {
-        let keys = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
+        let keys = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         let has_key = keys.iter().any(|key| is_recent(key.expires_at, at));
         self.is_member(id, &[GROUP_ADMINS])
-            && (has_key || self.federation.accounts.contains_key(id))
+            && (has_key || self.credentials.federation.accounts.contains_key(id))
             && self.confirmed(id, at).is_ok()
     }
 
@@ -86,7 +86,7 @@ impl ControlState {
         let is_other = |id: &&PrincipalId| *by != ActorName::Principal((*id).clone());
         let remembered = self.remembered.administrators.iter();
         let remembered = remembered.filter(|(_, since)| is_recent(**since, at)).map(|(id, _)| id);
-        let users = self.entrances.keys.keys().chain(self.federation.accounts.keys());
+        let users = self.credentials.keys.keys().chain(self.credentials.federation.accounts.keys());
         let now = users.filter(|id| self.administers(id, at));
         remembered.chain(now).any(|id| is_other(&id))
     }

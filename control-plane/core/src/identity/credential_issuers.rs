@@ -30,8 +30,8 @@ impl ControlState {
         program: &PrincipalId,
         at: Timestamp,
     ) -> bool {
-        let given = self.entrances.givers.get(program).and_then(|givers| givers.get(person));
-        let keys = self.entrances.keys.get(program).map_or(&[][..], Vec::as_slice);
+        let given = self.credentials.givers.get(program).and_then(|givers| givers.get(person));
+        let keys = self.credentials.keys.get(program).map_or(&[][..], Vec::as_slice);
         let is_alone = |key: &LoginKey| {
             !key.confirmed
                 && key.by == ActorName::Principal(person.clone())
@@ -53,7 +53,7 @@ pub(crate) fn gave(
     ends: Timestamp,
 ) {
     let ActorName::Principal(by) = by else { return };
-    state.entrances.givers.update(program, |givers| {
+    state.credentials.givers.update(program, |givers| {
         givers.retain(|_, until| *until > at);
         let until = givers.entry(by.clone()).or_default();
         *until = (*until).max(ends.plus(SESSION_OUTLASTS));

@@ -14,6 +14,7 @@ use super::{administrators, principals, tokens};
 use crate::GROUP_ADMINS;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
+use crate::federation::Federation;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -60,7 +61,8 @@ pub struct LoginKey {
     pub confirmed: bool,
 }
 
-/// The credentials that principals log in with: invitations, login keys and tokens.
+/// The credentials that principals log in with: invitations, login keys, tokens and accounts at
+/// trusted issuers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CredentialRegistry {
     /// Outstanding invitations, by hash.
@@ -73,6 +75,9 @@ pub struct CredentialRegistry {
     /// The tokens issued to services and agents.
     #[serde(default)]
     pub tokens: TokenRegistry,
+    /// Identity providers, workload rules and users' external accounts.
+    #[serde(default, skip_serializing_if = "Federation::is_empty")]
+    pub federation: Federation,
 }
 
 /// Returns an invitation's display name, which reveals nothing about the secret.
@@ -86,7 +91,7 @@ impl ControlState {
     /// the key expires.
     #[must_use]
     pub fn login_keys(&self, id: &PrincipalId, at: Timestamp) -> Vec<&LoginKey> {
-        let all = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
+        let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         all.iter().filter(|key| key.expires_at > at).collect()
     }
 
@@ -98,7 +103,7 @@ impl ControlState {
     /// Returns an error if any of the user's login keys came from an unconfirmed invitation. An
     /// expired unconfirmed key still counts, unless the user has a valid confirmed key.
     pub(crate) fn confirmed(&self, id: &PrincipalId, at: Timestamp) -> Result<(), Refusal> {
-        let all = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
+        let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         let is_proven = all.iter().any(|key| key.confirmed && key.expires_at > at);
         let mut doubtful = all.iter().filter(|key| !key.confirmed);
         match doubtful.find(|key| key.expires_at > at || !is_proven) {
@@ -135,7 +140,7 @@ pub(crate) fn invite(
     if expires_at > at.plus(INVITATION_VALID_MAX) {
         return Err(Refusal::Invalid("an invitation is valid for at most 7 days".to_owned()));
     }
-    let out = state.entrances.invitations.values().filter(|known| known.expires_at > at);
+    let out = state.credentials.invitations.values().filter(|known| known.expires_at > at);
     if out.count() >= INVITATIONS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {INVITATIONS_MAX} outstanding invitations is reached"
@@ -152,7 +157,7 @@ pub(crate) fn confirm(
     (actor, at): (&ActorName, Timestamp),
     name: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let CredentialRegistry { invitations, keys, .. } = &state.entrances;
+    let CredentialRegistry { invitations, keys, .. } = &state.credentials;
     let out = invitations.iter().filter(|(_, known)| known.expires_at > at);
     let out = out.map(|(hash, i)| (hash, &i.principal, &i.by, i.stood_for));
     let used = keys.iter().flat_map(|(id, keys)| keys.iter().map(move |key| (id, key)));
@@ -188,7 +193,7 @@ pub(crate) fn redeem(
     hash: EventHash,
     key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
-    let known = state.entrances.invitations.get(&hash);
+    let known = state.credentials.invitations.get(&hash);
     let known = known.ok_or(Refusal::Invitation("is unknown or was already used"))?;
     if known.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
@@ -281,7 +286,7 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
         return;
     };
-    let invitations = &mut state.entrances.invitations;
+    let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
     let (principal, by) = (principal.clone(), envelope.actor.clone());
     let (expires_at, confirmed) = (*expires_at, *confirmed);
@@ -291,7 +296,7 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
 
 /// Marks an invitation as confirmed, or its login key if it was already used.
 pub(crate) fn confirmed(state: &mut ControlState, hash: &EventHash) {
-    let CredentialRegistry { invitations, keys, .. } = &mut state.entrances;
+    let CredentialRegistry { invitations, keys, .. } = &mut state.credentials;
     if let Some(known) = invitations.get_mut(hash) {
         (known.confirmed, known.stood_for) = (true, true);
     }
@@ -309,14 +314,14 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
         return;
     };
     let at = envelope.at;
-    let Some(known) = state.entrances.invitations.get(hash).cloned() else { return };
+    let Some(known) = state.credentials.invitations.get(hash).cloned() else { return };
     let Invitation { principal, by, .. } = known;
     // An unconfirmed key makes the user unconfirmed, so record their status first.
     administrators::remember(state, at, &principal, false);
-    state.entrances.invitations.remove(hash);
+    state.credentials.invitations.remove(hash);
     let confirmed = confirmed.unwrap_or(known.confirmed);
     let (key, expires_at) = (key.clone(), *expires_at);
-    state.entrances.keys.update(&principal, |own| {
+    state.credentials.keys.update(&principal, |own| {
         own.retain(|known| known.expires_at > at || !known.confirmed);
         if own.len() >= LOGIN_KEYS_MAX {
             own.remove(0);
@@ -328,6 +333,6 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
 /// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
 /// (C6).
 pub(crate) fn shut_out(state: &mut ControlState, id: &PrincipalId) {
-    state.entrances.keys.remove(id);
-    state.entrances.invitations.retain(|_, known| known.principal != *id);
+    state.credentials.keys.remove(id);
+    state.credentials.invitations.retain(|_, known| known.principal != *id);
 }

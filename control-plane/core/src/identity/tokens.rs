@@ -88,7 +88,7 @@ pub(crate) fn revoke(
     at: Timestamp,
     id: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let TokenRegistry { given, revoked } = &state.entrances.tokens;
+    let TokenRegistry { given, revoked } = &state.credentials.tokens;
     let id = id.to_owned();
     let unknown = || Refusal::NotFound { what: "token", name: id.clone(), list: "writ token list" };
     let known = given.get(&id).filter(|known| known.token.expires_at > at);
@@ -109,7 +109,7 @@ pub(super) fn check_room(
     state: &ControlState,
     (by, at): CommandContext<'_>,
 ) -> Result<(), Refusal> {
-    let given = &state.entrances.tokens.given;
+    let given = &state.credentials.tokens.given;
     // Fast path: too few tokens to reach either limit.
     if given.len() < TOKENS_GIVEN_MAX {
         return Ok(());
@@ -134,7 +134,7 @@ pub(super) fn check_room(
 pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: &IssuedToken) {
     let (at, by) = (envelope.at, envelope.actor.clone());
     credential_issuers::gave(state, at, (&token.principal, &by), token.expires_at);
-    let given = &mut state.entrances.tokens.given;
+    let given = &mut state.credentials.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= TOKENS_LISTED_MAX {
         given.pop_first();
@@ -144,7 +144,7 @@ pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: 
 
 /// Applies a `TokenRevoked` event.
 pub(crate) fn revoked(state: &mut ControlState, at: Timestamp, id: &str, expires_at: Timestamp) {
-    let TokenRegistry { given, revoked } = &mut state.entrances.tokens;
+    let TokenRegistry { given, revoked } = &mut state.credentials.tokens;
     given.remove(&id.to_owned());
     revoked.retain(|_, expires_at| *expires_at > at);
     revoked.insert(id.to_owned(), expires_at);
@@ -153,10 +153,10 @@ pub(crate) fn revoked(state: &mut ControlState, at: Timestamp, id: &str, expires
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
 /// principals.
 pub(crate) fn forget(state: &mut ControlState, id: &PrincipalId) {
-    let tokens = state.entrances.tokens.given.iter();
+    let tokens = state.credentials.tokens.given.iter();
     let over = tokens.filter(|(_, known)| state.answers_for_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();
     for token in over {
-        state.entrances.tokens.given.remove(&token);
+        state.credentials.tokens.given.remove(&token);
     }
 }

@@ -223,7 +223,12 @@ fn a_workload_must_match_issuer_audience_and_every_claim() {
         "iss": "https://ci.example", "aud": ["writ"], "sub": "repo:acme/shop", "protected": true,
     });
     let matches = |claims: Value| {
-        world.state.federation.workload(&serde_json::from_value(claims).expect("claims")).is_ok()
+        world
+            .state
+            .credentials
+            .federation
+            .workload(&serde_json::from_value(claims).expect("claims"))
+            .is_ok()
     };
     assert!(matches(valid.clone()));
     for (claim, value) in [

@@ -25,7 +25,7 @@ fn revoke(token: &str) -> Command {
 }
 
 fn out(world: &World) -> Vec<&str> {
-    world.state.entrances.tokens.given.keys().map(String::as_str).collect()
+    world.state.credentials.tokens.given.keys().map(String::as_str).collect()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_token_ends_by_who_gave_it_or_an_administrator() {
     give(&mut world, "user:dana", "tok-4", "agent:copilot");
     world.ok(person("user:dana"), revoke("tok-4"));
     assert!(out(&world).is_empty());
-    let revoked = world.state.entrances.tokens.revoked.keys().map(String::as_str);
+    let revoked = world.state.credentials.tokens.revoked.keys().map(String::as_str);
     assert_eq!(revoked.collect::<Vec<_>>(), ["tok-4"]);
 }
 

@@ -1,0 +1,165 @@
+//! Decides writes to SCIM groups, and their effect on the groups of principals.
+
+use std::collections::BTreeSet;
+
+use scim_v2::filter::ValFilter;
+use serde_json::{Value, json};
+
+use super::filter::{element_matches, equality};
+use super::patch::{self, PatchAction, PatchOperation};
+use super::schema::ResourceKind::Group;
+use super::schema::{elements, member};
+use super::{Members, ScimGroup, ScimResource, ScimWrite, WriteContext, no_resource, refusal};
+use crate::event::Event;
+use crate::federation::memberships;
+use crate::refusal::Refusal;
+
+/// The maximum number of members of a group. One request can change all of them, and its events
+/// must fit into one entry of the replicated log.
+const MEMBERS_MAX: usize = 10_000;
+/// The maximum number of groups per provider.
+const GROUPS_MAX: usize = 10_000;
+
+pub(super) fn decide(
+    context: WriteContext<'_>,
+    id: &String,
+    write: &ScimWrite,
+) -> Result<Vec<Event>, Refusal> {
+    let before = context.provider.directory.groups.get(id);
+    let known = || before.ok_or_else(|| no_resource(Group, id));
+    let listed = |body| {
+        let ids = member(body, "members").map(member_ids).transpose()?.unwrap_or_default();
+        Ok::<_, Refusal>((Group.normalize(body)?, ids.into_iter().map(|id| (id, ())).collect()))
+    };
+    let (attributes, members): (_, Members) = match write {
+        ScimWrite::Create(body) => listed(body)?,
+        ScimWrite::Replace(body) => known().and_then(|_| listed(body))?,
+        ScimWrite::Patch(body) => {
+            let (group, operations) = (known()?, patch::parse(Group, body)?);
+            let mut members = group.members.clone();
+            for operation in
+                operations.iter().filter(|it| it.attribute.eq_ignore_ascii_case("members"))
+            {
+                patch_members(&mut members, operation)?;
+            }
+            (patch::apply(Group, &group.resource.attributes, &operations)?, members)
+        }
+        ScimWrite::Delete => {
+            let deleted =
+                Event::ScimResourceDeleted { provider: context.name.clone(), id: id.clone() };
+            return with_memberships(context, deleted, known()?.members.keys());
+        }
+    };
+    let created = before.map_or(context.at, |group| group.resource.created);
+    let resource = ScimResource { attributes, created, modified: context.at };
+    set(context, id, before, ScimGroup { resource, members })
+}
+
+fn set(
+    context: WriteContext<'_>,
+    id: &String,
+    before: Option<&ScimGroup>,
+    group: ScimGroup,
+) -> Result<Vec<Event>, Refusal> {
+    let (directory, ScimGroup { resource, members }) = (&context.provider.directory, group);
+    if members.len() > MEMBERS_MAX {
+        return Err(too_many_members());
+    }
+    if before.is_none() && directory.groups.len() >= GROUPS_MAX {
+        return Err(refusal("tooMany", format!("the limit of {GROUPS_MAX} groups is reached")));
+    }
+    let mut others = directory.groups.iter().filter(|(other, _)| *other != id);
+    if others.any(|(_, other)| other.resource.text("displayName") == resource.text("displayName")) {
+        return Err(refusal("uniqueness", "another group has this displayName"));
+    }
+    let old = before.map(|group| group.members.clone()).unwrap_or_default();
+    let only_in = |these: &Members, those: &Members| -> BTreeSet<String> {
+        these
+            .since(those)
+            .map(|(id, ())| id)
+            .filter(|id| !those.contains_key(id))
+            .cloned()
+            .collect()
+    };
+    let (added, removed) = (only_in(&members, &old), only_in(&old, &members));
+    if let Some(unknown) = added.iter().find(|member| !directory.users.contains_key(member)) {
+        return Err(refusal(
+            "invalidValue",
+            format!("member {unknown:?} is not a provisioned user"),
+        ));
+    }
+    // A new name can change the mappings of every member.
+    let is_renamed = before.is_none_or(|group| group.resource.attributes != resource.attributes);
+    let all = is_renamed.then(|| members.keys()).into_iter().flatten();
+    let affected: BTreeSet<String> = added.iter().chain(&removed).chain(all).cloned().collect();
+    if affected.is_empty() && !is_renamed {
+        return Ok(Vec::new());
+    }
+    let (provider, id) = (context.name.clone(), id.clone());
+    let event = Event::ScimGroupSet { provider, id, resource, added, removed };
+    with_memberships(context, event, affected.iter())
+}
+
+/// Returns `event`, followed by the events that update the groups of the affected members.
+fn with_memberships<'a>(
+    context: WriteContext<'_>,
+    event: Event,
+    affected: impl Iterator<Item = &'a String>,
+) -> Result<Vec<Event>, Refusal> {
+    let (before, mut after) = (context.provider, context.provider.clone());
+    after.directory.apply(&event);
+    let users = affected.filter_map(|id| before.directory.users.get(id)).map(|it| &it.principal);
+    let grants = users.filter(|user| context.owns(user)).filter_map(|user| {
+        // Mappings that only the groups claim granted stay until the next refresh.
+        let granted = &context.state.credentials.federation.accounts.get(user)?.granted;
+        let kept = granted - &before.provisioned_mappings(user);
+        Some((user, &kept | &after.provisioned_mappings(user)))
+    });
+    let changes = memberships::regrant(context.state, context.at, grants)?;
+    Ok([event].into_iter().chain(changes).collect())
+}
+
+fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Result<(), Refusal> {
+    match (operation.action, &operation.filter, operation.value) {
+        (PatchAction::Remove, Some(filter), _) => match selected_id(filter) {
+            Some(id) => _ = members.remove(&id.to_owned()),
+            None => members.retain(|id, ()| !element_matches(filter, &json!({ "value": id }))),
+        },
+        (_, Some(_), _) => {
+            return Err(refusal("invalidPath", "a member can only be added or removed"));
+        }
+        (PatchAction::Add, None, Value::Null) => {}
+        (_, None, Value::Null) => *members = Members::default(),
+        // Entra ID lists the members to remove in the value.
+        (PatchAction::Remove, None, value) => {
+            member_ids(value)?.iter().for_each(|id| _ = members.remove(id));
+        }
+        (action, None, value) => {
+            if action == PatchAction::Replace {
+                *members = Members::default();
+            }
+            member_ids(value)?.into_iter().for_each(|id| members.insert(id, ()));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the id in a filter of the form `value eq "ID"`.
+fn selected_id(filter: &ValFilter) -> Option<&str> {
+    let ValFilter::Attr(test) = filter else { return None };
+    equality(test).filter(|(name, _)| name.eq_ignore_ascii_case("value")).map(|(_, id)| id)
+}
+
+fn member_ids(list: &Value) -> Result<Vec<String>, Refusal> {
+    if elements(list).len() > MEMBERS_MAX {
+        return Err(too_many_members());
+    }
+    let id = |element| member(element, "value").and_then(Value::as_str).map(str::to_owned);
+    let ids = elements(list).iter().map(id).collect::<Option<_>>();
+    ids.ok_or_else(|| refusal("invalidValue", "each member needs a user's id as its value"))
+}
+
+fn too_many_members() -> Refusal {
+    let advice = "push only the groups that are mapped in Writ, or split the group";
+    refusal("tooMany", format!("a group can have at most {MEMBERS_MAX} members; {advice}"))
+}

@@ -1,0 +1,234 @@
+//! SCIM 2.0 provisioning (RFC 7643 and RFC 7644): an identity provider pushes its users and groups.
+//!
+//! Each provider has a directory that mirrors what it sent. A SCIM user stands for one principal,
+//! and a SCIM group grants groups in Writ only through the provider's mappings.
+
+mod filter;
+mod groups;
+mod patch;
+pub mod query;
+pub mod schema;
+mod users;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use writ_model::{PrincipalId, ProviderName, Timestamp};
+
+use self::schema::ResourceKind;
+use crate::envelope::EventEnvelope;
+use crate::event::{Event, EventHash};
+use crate::federation::trust::GroupMapping;
+use crate::federation::{Federation, IdentityProvider};
+use crate::persistent_map::PersistentMap;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// A resource's attributes, with the names and types of its schema.
+pub type Attributes = BTreeMap<String, Value>;
+
+/// A write to one resource. The values are request bodies.
+#[allow(missing_docs)] // the variants are the HTTP operations
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ScimWrite {
+    Create(Value),
+    Replace(Value),
+    Patch(Value),
+    Delete,
+}
+
+/// A SCIM request that changes a directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScimCommand {
+    /// The SHA-256 of the request's bearer token, which selects the provider.
+    pub token: EventHash,
+    /// The kind of resource.
+    pub kind: ResourceKind,
+    /// The resource's id. For `Create`, an unused one.
+    pub id: String,
+    /// The change.
+    pub write: ScimWrite,
+}
+
+/// The parts that users and groups have in common.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScimResource {
+    /// The attributes, except for a group's members.
+    pub attributes: Attributes,
+    /// The time of creation.
+    pub created: Timestamp,
+    /// The time of the last change.
+    pub modified: Timestamp,
+}
+
+/// A provisioned user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScimUser {
+    /// The attributes and times.
+    pub resource: ScimResource,
+    /// The principal. It never changes, even if the user is renamed.
+    pub principal: PrincipalId,
+    /// True if SCIM disabled the principal. SCIM never undoes an administrator's decision.
+    pub disabled_by_scim: bool,
+}
+
+/// The ids of a group's members.
+pub(crate) type Members = PersistentMap<String, ()>;
+
+/// A provisioned group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScimGroup {
+    resource: ScimResource,
+    members: Members,
+}
+
+/// The users and groups that one provider has pushed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScimDirectory {
+    /// The SHA-256 of the provider's bearer token. `None` disables provisioning.
+    pub token: Option<EventHash>,
+    users: PersistentMap<String, ScimUser>,
+    groups: PersistentMap<String, ScimGroup>,
+    /// The id of each user, by lower-case `userName`.
+    by_name: PersistentMap<String, String>,
+    /// The id of each user, by principal.
+    by_principal: PersistentMap<PrincipalId, String>,
+}
+
+impl ScimResource {
+    fn text(&self, attribute: &str) -> Option<&str> {
+        self.attributes.get(attribute)?.as_str()
+    }
+
+    /// Returns true if a mapping refers to this group, by its name or its `externalId`.
+    fn is_mapped_by(&self, mapping: &GroupMapping) -> bool {
+        let name = Some(mapping.provider_group.as_str());
+        self.text("displayName") == name || self.text("externalId") == name
+    }
+
+    fn name_key(&self) -> String {
+        self.text("userName").unwrap_or_default().to_lowercase()
+    }
+}
+
+impl ScimDirectory {
+    /// Returns true if `other` is a clone of this directory with the same users and groups.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.users.is_same(&other.users) && self.groups.is_same(&other.groups)
+    }
+
+    /// Returns true if the directory knows the groups of `user`.
+    pub(crate) fn has_groups_of(&self, user: &PrincipalId) -> bool {
+        !self.groups.is_empty() && self.by_principal.contains_key(user)
+    }
+
+    /// Returns the principals in the groups that `mapping` refers to.
+    pub(crate) fn members_for(&self, mapping: &GroupMapping) -> BTreeSet<&PrincipalId> {
+        let groups = self.groups.values().filter(|group| group.resource.is_mapped_by(mapping));
+        let ids = groups.flat_map(|group| group.members.keys());
+        ids.filter_map(|id| self.users.get(id)).map(|user| &user.principal).collect()
+    }
+}
+
+impl IdentityProvider {
+    /// Returns the mappings that apply to `user` through provisioned groups.
+    pub(crate) fn provisioned_mappings(&self, user: &PrincipalId) -> BTreeSet<GroupMapping> {
+        let Some(id) = self.directory.by_principal.get(user) else { return BTreeSet::new() };
+        let own = self.directory.groups.values().filter(|group| group.members.contains_key(id));
+        own.flat_map(|group| self.mappings.iter().filter(|it| group.resource.is_mapped_by(it)))
+            .cloned()
+            .collect()
+    }
+}
+
+impl Federation {
+    /// Returns the provider whose SCIM token has this hash.
+    #[must_use]
+    pub fn scim_provider(&self, token: EventHash) -> Option<(&ProviderName, &IdentityProvider)> {
+        self.providers.iter().find(|(_, provider)| provider.directory.token == Some(token))
+    }
+}
+
+/// The provider that a write comes from, with the state and the time of the decision.
+#[derive(Clone, Copy)]
+struct WriteContext<'a> {
+    state: &'a ControlState,
+    at: Timestamp,
+    name: &'a ProviderName,
+    provider: &'a IdentityProvider,
+}
+
+/// Returns a refusal with one of the `scimType` values of RFC 7644, section 3.12.
+pub fn refusal(scim_type: &'static str, detail: impl Into<String>) -> Refusal {
+    Refusal::Scim { scim_type, detail: detail.into() }
+}
+
+fn no_resource(kind: ResourceKind, id: &str) -> Refusal {
+    Refusal::NotFound { what: kind.name(), name: id.to_owned(), list: kind.list_request() }
+}
+
+pub(crate) fn decide(
+    state: &ControlState,
+    at: Timestamp,
+    command: &ScimCommand,
+) -> Result<Vec<Event>, Refusal> {
+    let ScimCommand { token, kind, id, write } = command;
+    let revoked = || Refusal::Login("the SCIM token was revoked".to_owned());
+    let (name, provider) =
+        state.credentials.federation.scim_provider(*token).ok_or_else(revoked)?;
+    let context = WriteContext { state, at, name, provider };
+    match kind {
+        ResourceKind::User => users::decide(context, id, write),
+        ResourceKind::Group => groups::decide(context, id, write),
+    }
+}
+
+/// Applies a SCIM event to the state.
+pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
+    let (Event::ScimUserSet { provider, .. }
+    | Event::ScimGroupSet { provider, .. }
+    | Event::ScimResourceDeleted { provider, .. }) = &envelope.event
+    else {
+        return;
+    };
+    if let Some(provider) = state.credentials.federation.providers.get_mut(provider) {
+        provider.directory.apply(&envelope.event);
+    }
+}
+
+impl ScimDirectory {
+    fn apply(&mut self, event: &Event) {
+        match event {
+            Event::ScimUserSet { id, user, .. } => {
+                self.remove_user(id);
+                self.by_name.insert(user.resource.name_key(), id.clone());
+                self.by_principal.insert(user.principal.clone(), id.clone());
+                self.users.insert(id.clone(), user.clone());
+            }
+            Event::ScimGroupSet { id, resource, added, removed, .. } => {
+                let mut members = self.groups.remove(id).map(|old| old.members).unwrap_or_default();
+                added.iter().for_each(|member| members.insert(member.clone(), ()));
+                removed.iter().for_each(|member| _ = members.remove(member));
+                self.groups.insert(id.clone(), ScimGroup { resource: resource.clone(), members });
+            }
+            Event::ScimResourceDeleted { id, .. } => {
+                self.groups.remove(id);
+                self.remove_user(id);
+                let joined = self.groups.iter().filter(|(_, group)| group.members.contains_key(id));
+                for group in joined.map(|(group, _)| group.clone()).collect::<Vec<_>>() {
+                    self.groups.get_mut(&group).map(|group| group.members.remove(id));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn remove_user(&mut self, id: &String) {
+        if let Some(old) = self.users.remove(id) {
+            self.by_name.remove(&old.resource.name_key());
+            self.by_principal.remove(&old.principal);
+        }
+    }
+}

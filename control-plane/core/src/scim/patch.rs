@@ -1,0 +1,160 @@
+//! Applies PATCH requests (RFC 7644, section 3.5.2), including the forms that Okta and Entra ID
+//! send.
+
+use scim_v2::filter::{PatchPath, ValFilter};
+use serde_json::{Value, json};
+
+use super::filter::{element_matches, equality};
+use super::schema::{AttributeType, ResourceKind, elements, member, normalize_value};
+use super::{Attributes, refusal};
+use crate::refusal::Refusal;
+
+/// The maximum number of operations in a request.
+const OPERATIONS_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PatchAction {
+    Add,
+    Replace,
+    Remove,
+}
+
+/// One operation on one attribute: `attribute[filter].part`.
+pub(super) struct PatchOperation<'a> {
+    pub(super) action: PatchAction,
+    pub(super) attribute: String,
+    pub(super) filter: Option<ValFilter>,
+    part: Option<String>,
+    /// The operand. It is null if the operation has none.
+    pub(super) value: &'a Value,
+}
+
+/// Parses a request body. Operations on the attributes of other schemas are dropped.
+pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
+    let syntax = |detail: &str| refusal("invalidSyntax", detail);
+    let given = member(body, "Operations").and_then(Value::as_array);
+    let given = given.ok_or_else(|| syntax("Operations must be a list"))?;
+    let mut targets = Vec::new();
+    for operation in given {
+        let name = member(operation, "op").and_then(Value::as_str).map(str::to_ascii_lowercase);
+        let action = match name.as_deref() {
+            Some("add") => PatchAction::Add,
+            Some("replace") => PatchAction::Replace,
+            Some("remove") => PatchAction::Remove,
+            _ => return Err(syntax("op must be add, replace or remove")),
+        };
+        let value = member(operation, "value").unwrap_or(&Value::Null);
+        match (member(operation, "path").and_then(Value::as_str), value) {
+            (Some(path), _) => targets.push((action, path, value)),
+            // Without a path, each key of the value is one.
+            (None, Value::Object(all)) if action != PatchAction::Remove => {
+                targets.extend(all.iter().map(|(path, value)| (action, path.as_str(), value)));
+            }
+            (None, _) => return Err(refusal("noTarget", "the operation needs a path")),
+        }
+    }
+    if targets.len() > OPERATIONS_MAX {
+        return Err(refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
+    }
+    let parsed = targets.into_iter().map(|(action, path, value)| target(kind, action, path, value));
+    parsed.filter_map(Result::transpose).collect()
+}
+
+fn target<'a>(
+    kind: ResourceKind,
+    action: PatchAction,
+    path: &str,
+    value: &'a Value,
+) -> Result<Option<PatchOperation<'a>>, Refusal> {
+    let invalid = |_| refusal("invalidPath", format!("invalid path {path:?}"));
+    let (attribute, filter, part) = match path.parse().map_err(invalid)? {
+        PatchPath::Attr(path) => (path.clone(), None, path.sub_attr),
+        PatchPath::Value(path) => (path.attr, Some(path.filter), path.sub_attr),
+    };
+    let is_ours = attribute.uri.is_none_or(|uri| uri.eq_ignore_ascii_case(&kind.urn()));
+    Ok(is_ours.then_some(PatchOperation { action, attribute: attribute.name, filter, part, value }))
+}
+
+/// Returns the attributes after the operations. Operations on unknown attributes are ignored, as
+/// those attributes are when a resource is created.
+pub(super) fn apply(
+    kind: ResourceKind,
+    attributes: &Attributes,
+    operations: &[PatchOperation<'_>],
+) -> Result<Attributes, Refusal> {
+    let mut patched = json!(attributes);
+    for operation in operations {
+        let mut definitions = kind.attributes().iter();
+        let known = definitions.find(|(name, _)| name.eq_ignore_ascii_case(&operation.attribute));
+        let Some(&(name, shape)) = known else { continue };
+        if operation.removes() && name == kind.key_attribute() {
+            return Err(refusal(
+                "mutability",
+                format!("{name} is required, and cannot be removed"),
+            ));
+        }
+        let value = operation.applied_to(shape, patched[name].take())?;
+        patched[name] =
+            if value.is_null() { value } else { normalize_value((name, shape), &value)? };
+    }
+    kind.normalize(&patched)
+}
+
+impl PatchOperation<'_> {
+    fn removes(&self) -> bool {
+        self.action == PatchAction::Remove || self.value.is_null()
+    }
+
+    /// Returns an attribute's new value. Null means that it has none.
+    fn applied_to(&self, shape: AttributeType, current: Value) -> Result<Value, Refusal> {
+        let is_whole = self.filter.is_none() && self.part.is_none();
+        Ok(match shape {
+            _ if is_whole && self.removes() => Value::Null,
+            AttributeType::Object(_) => self.merged_into(&current),
+            AttributeType::List(_) if !is_whole => self.applied_to_elements(current)?,
+            AttributeType::List(_) if self.action == PatchAction::Add => {
+                let known = current.as_array().map_or(&[][..], Vec::as_slice);
+                let new = elements(self.value).iter().filter(|value| !known.contains(value));
+                known.iter().chain(new).cloned().collect()
+            }
+            _ if is_whole => self.value.clone(),
+            _ => return Err(refusal("invalidPath", format!("{} has no parts", self.attribute))),
+        })
+    }
+
+    /// Returns an object with the operation's part, or all parts of its value, set or removed.
+    fn merged_into(&self, current: &Value) -> Value {
+        let changes = match &self.part {
+            Some(part) if self.removes() => json!({ part: null }),
+            Some(part) => json!({ part: self.value }),
+            None => self.value.clone(),
+        };
+        let Value::Object(mut merged) = changes else { return changes };
+        for (name, value) in current.as_object().into_iter().flatten() {
+            if !merged.keys().any(|changed| changed.eq_ignore_ascii_case(name)) {
+                merged.insert(name.clone(), value.clone());
+            }
+        }
+        Value::Object(merged)
+    }
+
+    fn applied_to_elements(&self, current: Value) -> Result<Value, Refusal> {
+        let mut list = if let Value::Array(list) = current { list } else { Vec::new() };
+        let is_target = |it: &Value| self.filter.as_ref().is_none_or(|f| element_matches(f, it));
+        if self.removes() && self.part.is_none() {
+            list.retain(|element| !is_target(element));
+        } else if !self.removes() && !list.iter().any(is_target) {
+            // Entra ID sets `emails[type eq "work"].value` and expects the element to be created.
+            let Some(ValFilter::Attr(test)) = &self.filter else { return Err(no_target()) };
+            let (name, text) = equality(test).ok_or_else(no_target)?;
+            list.push(self.merged_into(&json!({ name: text })));
+        } else {
+            list.iter_mut().filter(|it| is_target(it)).for_each(|it| *it = self.merged_into(it));
+        }
+        Ok(Value::Array(list))
+    }
+}
+
+fn no_target() -> Refusal {
+    refusal("noTarget", "no value matches the path")
+}

@@ -1,0 +1,157 @@
+//! Reads a SCIM directory: single resources, filters, pages and attribute selection.
+
+use scim_v2::filter::Filter;
+use serde_json::{Value, json};
+use writ_model::Timestamp;
+
+use super::filter::{equality, matches};
+use super::schema::ResourceKind;
+use super::{ScimDirectory, no_resource, refusal};
+use crate::refusal::Refusal;
+
+/// The maximum, and default, number of resources on a page.
+pub const PAGE_SIZE_MAX: usize = 200;
+/// The maximum length of a filter, in bytes. A filter is evaluated on every resource.
+const FILTER_BYTES_MAX: usize = 2_048;
+
+/// The parameters of a read (RFC 7644, sections 3.4.2 and 3.9).
+#[derive(Debug, Clone, Default)]
+pub struct ScimQuery {
+    /// The filter, if any.
+    pub filter: Option<String>,
+    /// The position of the first resource, counted from 1.
+    pub start_index: Option<usize>,
+    /// The maximum number of resources.
+    pub count: Option<usize>,
+    /// The attributes to return. Empty means all.
+    pub attributes: Vec<String>,
+    /// The attributes to omit.
+    pub excluded_attributes: Vec<String>,
+}
+
+/// Renders the resources of one directory.
+#[derive(Clone, Copy)]
+pub struct DirectoryReader<'a> {
+    /// The directory.
+    pub directory: &'a ScimDirectory,
+    /// The URL of the SCIM service, without a trailing slash.
+    pub base_url: &'a str,
+    /// Formats a time as RFC 3339.
+    pub format_time: fn(Timestamp) -> String,
+}
+
+/// Returns a `ListResponse`.
+#[must_use]
+pub fn list_response(page: &[Value], total: usize, start_index: usize) -> Value {
+    json!({
+        "schemas": ["urn:ietf:params:scim:api:messages:2.0:ListResponse"],
+        "totalResults": total, "startIndex": start_index, "itemsPerPage": page.len(),
+        "Resources": page,
+    })
+}
+
+impl DirectoryReader<'_> {
+    /// Returns one resource.
+    pub fn get(
+        &self,
+        kind: ResourceKind,
+        id: &String,
+        query: &ScimQuery,
+    ) -> Result<Value, Refusal> {
+        let mut resource = self.render(kind, id, query.selects("members", None));
+        let found = resource.as_object_mut().ok_or_else(|| no_resource(kind, id))?;
+        found.retain(|name, _| query.selects(name, None));
+        for (name, value) in found {
+            let parts =
+                if let Value::Array(list) = value { list } else { std::slice::from_mut(value) };
+            for object in parts.iter_mut().filter_map(Value::as_object_mut) {
+                object.retain(|part, _| query.selects(name, Some(part)));
+            }
+        }
+        Ok(resource)
+    }
+
+    /// Returns a page of the resources of these kinds that match the query's filter.
+    pub fn list(&self, kinds: &[ResourceKind], query: &ScimQuery) -> Result<Value, Refusal> {
+        let filter = query.filter.as_deref().map(parse_filter).transpose()?;
+        let needs_members =
+            query.filter.as_ref().is_some_and(|it| it.to_lowercase().contains("members"));
+        let mut found = Vec::new();
+        for &kind in kinds {
+            let is_match = |id: &&String| {
+                filter.as_ref().is_none_or(|it| matches(it, &self.render(kind, id, needs_members)))
+            };
+            let ids = self.candidates(kind, filter.as_ref()).into_iter().filter(is_match);
+            found.extend(ids.map(|id| (kind, id)));
+        }
+        let start = query.start_index.unwrap_or(1).max(1);
+        let page =
+            found.iter().skip(start - 1).take(query.count.unwrap_or(usize::MAX).min(PAGE_SIZE_MAX));
+        let page: Result<Vec<_>, _> = page.map(|(kind, id)| self.get(*kind, id, query)).collect();
+        Ok(list_response(&page?, found.len(), start))
+    }
+
+    /// Returns the ids that may match. Providers look each user up by name, so that uses an index.
+    fn candidates(&self, kind: ResourceKind, filter: Option<&Filter>) -> Vec<&String> {
+        let test = if let Some(Filter::Attr(test)) = filter { equality(test) } else { None };
+        match (kind, test) {
+            (ResourceKind::User, Some((name, text))) if name.eq_ignore_ascii_case("userName") => {
+                self.directory.by_name.get(&text.to_lowercase()).into_iter().collect()
+            }
+            (ResourceKind::User, _) => self.directory.users.keys().collect(),
+            (ResourceKind::Group, _) => self.directory.groups.keys().collect(),
+        }
+    }
+
+    /// Returns a resource with all attributes, or null if it does not exist.
+    fn render(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
+        let found = match kind {
+            ResourceKind::User => self.directory.users.get(id).map(|user| (&user.resource, None)),
+            ResourceKind::Group => {
+                self.directory.groups.get(id).map(|it| (&it.resource, Some(&it.members)))
+            }
+        };
+        let Some((resource, members)) = found else { return Value::Null };
+        let location = |kind: ResourceKind, id| format!("{}/{}s/{id}", self.base_url, kind.name());
+        let mut rendered = json!(resource.attributes);
+        (rendered["schemas"], rendered["id"]) = (json!([kind.urn()]), json!(id));
+        rendered["meta"] = json!({
+            "resourceType": kind.name(), "location": location(kind, id),
+            "created": (self.format_time)(resource.created),
+            "lastModified": (self.format_time)(resource.modified),
+        });
+        if let Some(members) = members.filter(|_| with_members) {
+            let member = |id| json!({ "value": id, "$ref": location(ResourceKind::User, id) });
+            rendered["members"] = members.keys().map(member).collect();
+        }
+        rendered
+    }
+}
+
+fn parse_filter(text: &str) -> Result<Filter, Refusal> {
+    let filter = (text.len() <= FILTER_BYTES_MAX).then(|| text.parse().ok()).flatten();
+    filter.ok_or_else(|| refusal("invalidFilter", "the filter is invalid or too long"))
+}
+
+impl ScimQuery {
+    /// Returns true if the response includes an attribute, or the given part of it.
+    fn selects(&self, name: &str, part: Option<&str>) -> bool {
+        // Returns the part that a path names, if the path is about this attribute.
+        let named_part = |path: &String| {
+            let path = path.rsplit(':').next().unwrap_or_default().to_lowercase();
+            let (attribute, part) = path.split_once('.').unwrap_or((&path, ""));
+            attribute.eq_ignore_ascii_case(name).then(|| part.to_owned())
+        };
+        let is_this =
+            |named: &str| named.is_empty() || part.is_some_and(|it| it.eq_ignore_ascii_case(named));
+        let is_included = self.attributes.is_empty()
+            || self
+                .attributes
+                .iter()
+                .filter_map(named_part)
+                .any(|it| part.is_none() || is_this(&it));
+        let is_excluded =
+            self.excluded_attributes.iter().filter_map(named_part).any(|it| is_this(&it));
+        ["id", "schemas"].contains(&name) || (is_included && !is_excluded)
+    }
+}

@@ -1,0 +1,183 @@
+//! The attributes that Writ keeps for users and groups. Other attributes are dropped, because the
+//! log is never erased and must not collect passwords or other personal data.
+
+use serde_json::{Map, Value, json};
+
+use super::{Attributes, refusal};
+use crate::refusal::Refusal;
+
+/// The maximum length of a string attribute, in bytes.
+const TEXT_BYTES_MAX: usize = 1_024;
+/// The maximum number of values of a multi-valued attribute, other than `members`.
+const VALUES_MAX: usize = 16;
+
+/// The two kinds of resource.
+#[allow(missing_docs)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResourceKind {
+    User,
+    Group,
+}
+
+/// An attribute's name and type.
+pub(super) type AttributeDefinition = (&'static str, AttributeType);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum AttributeType {
+    Text,
+    Flag,
+    Object(&'static [AttributeDefinition]),
+    List(&'static [AttributeDefinition]),
+}
+
+use AttributeType::{Flag, List, Object, Text};
+
+// Names are in alphabetical order, so that objects serialize identically whether or not
+// `serde_json` preserves insertion order (C1).
+const USER: &[AttributeDefinition] = &[
+    ("active", Flag),
+    ("displayName", Text),
+    ("emails", List(&[("primary", Flag), ("type", Text), ("value", Text)])),
+    ("externalId", Text),
+    ("name", Object(&[("familyName", Text), ("formatted", Text), ("givenName", Text)])),
+    ("userName", Text),
+];
+const GROUP: &[AttributeDefinition] = &[("displayName", Text), ("externalId", Text)];
+
+impl ResourceKind {
+    /// Both kinds.
+    pub const ALL: [Self; 2] = [Self::User, Self::Group];
+
+    /// Returns the name of the resource type.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::User => "User",
+            Self::Group => "Group",
+        }
+    }
+
+    pub(super) fn list_request(self) -> &'static str {
+        match self {
+            Self::User => "GET /Users",
+            Self::Group => "GET /Groups",
+        }
+    }
+
+    /// Returns the URN of the schema.
+    #[must_use]
+    pub fn urn(self) -> String {
+        format!("urn:ietf:params:scim:schemas:core:2.0:{}", self.name())
+    }
+
+    pub(super) fn attributes(self) -> &'static [AttributeDefinition] {
+        match self {
+            Self::User => USER,
+            Self::Group => GROUP,
+        }
+    }
+
+    /// Returns the attribute that is required and unique.
+    pub(super) fn key_attribute(self) -> &'static str {
+        match self {
+            Self::User => "userName",
+            Self::Group => "displayName",
+        }
+    }
+
+    /// Returns the known attributes of a request body, with canonical names and types.
+    pub(super) fn normalize(self, body: &Value) -> Result<Attributes, Refusal> {
+        let attributes = normalize_object(self.attributes(), body)?;
+        if !attributes.contains_key(self.key_attribute()) {
+            return Err(refusal("invalidValue", format!("{} is required", self.key_attribute())));
+        }
+        Ok(attributes.into_iter().collect())
+    }
+
+    /// Describes the attributes for the `/Schemas` endpoint (RFC 7643, section 7).
+    #[must_use]
+    pub fn describe_attributes(self) -> Vec<Value> {
+        // `externalId` is common to all resources, and is not part of a schema.
+        let own = self.attributes().iter().filter(|(name, _)| *name != "externalId");
+        let mut all: Vec<Value> = own.map(describe).collect();
+        for key in all.iter_mut().filter(|it| it["name"] == self.key_attribute()) {
+            (key["required"], key["uniqueness"]) = (json!(true), json!("server"));
+        }
+        if self == Self::Group {
+            let (mut members, mut link) =
+                (describe(&("members", List(&[]))), describe(&("$ref", Text)));
+            (link["type"], link["referenceTypes"]) = (json!("reference"), json!(["User"]));
+            members["subAttributes"] = json!([describe(&("value", Text)), link]);
+            all.push(members);
+        }
+        all
+    }
+}
+
+fn describe((name, kind): &AttributeDefinition) -> Value {
+    let mut described = json!({
+        "name": name, "type": "string", "multiValued": matches!(kind, List(_)), "required": false,
+        "caseExact": false, "mutability": "readWrite", "returned": "default", "uniqueness": "none",
+    });
+    match kind {
+        Text => {}
+        Flag => described["type"] = json!("boolean"),
+        Object(parts) | List(parts) => {
+            described["type"] = json!("complex");
+            described["subAttributes"] = parts.iter().map(describe).collect();
+        }
+    }
+    described
+}
+
+/// Returns a member of a JSON object. Attribute names are case-insensitive in SCIM.
+#[must_use]
+pub fn member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let found = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+    found.map(|(_, value)| value).filter(|value| !value.is_null())
+}
+
+/// Returns the elements of a list, or a single value by itself.
+pub(super) fn elements(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn normalize_object(
+    definitions: &[AttributeDefinition],
+    object: &Value,
+) -> Result<Map<String, Value>, Refusal> {
+    if !object.is_object() {
+        return Err(refusal("invalidSyntax", "expected a JSON object"));
+    }
+    let mut normalized = Map::new();
+    for definition in definitions {
+        let given = member(object, definition.0).map(|value| normalize_value(*definition, value));
+        let is_empty = |value: &Value| [json!(""), json!([]), json!({})].contains(value);
+        if let Some(value) = given.transpose()?.filter(|value| !is_empty(value)) {
+            normalized.insert(definition.0.to_owned(), value);
+        }
+    }
+    Ok(normalized)
+}
+
+/// Converts a value to an attribute's type.
+pub(super) fn normalize_value(
+    (name, kind): AttributeDefinition,
+    value: &Value,
+) -> Result<Value, Refusal> {
+    let invalid = || refusal("invalidValue", format!("{name} has the wrong type or is too long"));
+    match (kind, value) {
+        (Text, Value::String(text)) if text.len() <= TEXT_BYTES_MAX => Ok(value.clone()),
+        (Flag, Value::Bool(_)) => Ok(value.clone()),
+        // Entra ID sends "True" and "False".
+        (Flag, Value::String(text)) => {
+            text.to_ascii_lowercase().parse().map(Value::Bool).map_err(|_| invalid())
+        }
+        (Object(parts), _) => normalize_object(parts, value).map(Value::Object),
+        (List(parts), _) if elements(value).len() <= VALUES_MAX => elements(value)
+            .iter()
+            .map(|it| normalize_object(parts, it).map(Value::Object))
+            .collect(),
+        _ => Err(invalid()),
+    }
+}

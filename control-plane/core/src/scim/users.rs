@@ -1,0 +1,126 @@
+//! Decides writes to SCIM users, and their effect on principals.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use writ_model::{Principal, PrincipalId};
+
+use super::schema::ResourceKind::User;
+use super::{ScimResource, ScimUser, ScimWrite, WriteContext, no_resource, patch, refusal};
+use crate::event::Event;
+use crate::federation::claims::user_id_from_name;
+use crate::federation::{ExternalAccount, memberships};
+use crate::identity::principals;
+use crate::refusal::Refusal;
+
+pub(super) fn decide(
+    context: WriteContext<'_>,
+    id: &String,
+    write: &ScimWrite,
+) -> Result<Vec<Event>, Refusal> {
+    let directory = &context.provider.directory;
+    let known = || directory.users.get(id).ok_or_else(|| no_resource(User, id));
+    let (before, attributes) = match write {
+        ScimWrite::Create(body) => (None, User.normalize(body)?),
+        ScimWrite::Replace(body) => (Some(known()?), User.normalize(body)?),
+        ScimWrite::Patch(body) => {
+            let attributes = &known()?.resource.attributes;
+            (Some(known()?), patch::apply(User, attributes, &patch::parse(User, body)?)?)
+        }
+        ScimWrite::Delete => return delete(context, id, &known()?.principal),
+    };
+    let created = before.map_or(context.at, |user| user.resource.created);
+    let resource = ScimResource { attributes, created, modified: context.at };
+    if directory.by_name.get(&resource.name_key()).is_some_and(|other| other != id) {
+        return Err(refusal("uniqueness", "another user has this userName"));
+    }
+    let active = resource.attributes.get("active").and_then(Value::as_bool);
+    let (principal, mut events) = match before {
+        Some(user) => (user.principal.clone(), Vec::new()),
+        None => find_or_create(context, id, &resource, active == Some(false))?,
+    };
+    let is_new = !events.is_empty();
+    let mut disabled_by_scim = before.is_some_and(|user| user.disabled_by_scim);
+    match active {
+        _ if is_new => disabled_by_scim = active == Some(false),
+        _ if !context.owns(&principal) => {}
+        Some(false) => {
+            events = principals::disable(context.state, &principal)?;
+            disabled_by_scim |= !events.is_empty();
+        }
+        Some(true) if disabled_by_scim => {
+            (events, disabled_by_scim) = (principals::enable(context.state, &principal)?, false);
+        }
+        Some(true) | None => {}
+    }
+    if !events.is_empty() || before.is_none_or(|it| it.resource.attributes != resource.attributes) {
+        let user = ScimUser { resource, principal, disabled_by_scim };
+        events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
+    }
+    Ok(events)
+}
+
+impl WriteContext<'_> {
+    /// Returns true if `user` has an account at this provider. Administrators may since have linked
+    /// a provisioned user to another provider.
+    pub(super) fn owns(&self, user: &PrincipalId) -> bool {
+        let account = self.state.credentials.federation.accounts.get(user);
+        account.is_some_and(|account| account.issuer == self.provider.settings.issuer.url)
+    }
+}
+
+/// Returns the principal for a new SCIM user, and the events that create it if it is new.
+///
+/// C6: only `externalId`, which must be the user's subject, selects an existing principal.
+fn find_or_create(
+    context: WriteContext<'_>,
+    scim_id: &str,
+    resource: &ScimResource,
+    disabled: bool,
+) -> Result<(PrincipalId, Vec<Event>), Refusal> {
+    let WriteContext { state, name: provider_name, provider, .. } = context;
+    let issuer = provider.settings.issuer.url.clone();
+    // Without an `externalId`, nobody can log in as the user until an administrator links them.
+    let subject = resource.text("externalId").map_or_else(|| format!("scim:{scim_id}"), Into::into);
+    if let Some(id) = state.credentials.federation.user(&issuer, &subject) {
+        if provider.directory.by_principal.contains_key(id) {
+            return Err(refusal("uniqueness", format!("{id} already has this externalId")));
+        }
+        return Ok((id.clone(), Vec::new()));
+    }
+    let name = resource.text("userName").unwrap_or_default();
+    let id =
+        user_id_from_name(name).map_err(|e| refusal("invalidValue", format!("userName: {e}")))?;
+    if state.principals.contains_key(&id) {
+        return Err(refusal(
+            "uniqueness",
+            format!(
+                "{id} already exists in Writ with another account; send the user's subject as externalId, or link them with `writ identity-providers link {provider_name} {id}`"
+            ),
+        ));
+    }
+    let principal = Principal {
+        id: id.clone(),
+        display_name: resource.text("displayName").unwrap_or(name).to_owned(),
+        groups: BTreeSet::new(),
+        on_behalf_of: None,
+        disabled,
+        token_generation: 0,
+    };
+    let mut events = principals::add_principal(state, &principal)?;
+    let account = ExternalAccount { issuer, subject, granted: BTreeSet::new() };
+    events.push(Event::ExternalAccountSet { id: id.clone(), account });
+    Ok((id, events))
+}
+
+/// Disables the principal and takes away its mapped groups. The principal stays, because the audit
+/// log names it.
+fn delete(context: WriteContext<'_>, id: &str, user: &PrincipalId) -> Result<Vec<Event>, Refusal> {
+    let mut events = Vec::new();
+    if context.owns(user) {
+        events = principals::disable(context.state, user)?;
+        events.extend(memberships::regrant(context.state, context.at, [(user, BTreeSet::new())])?);
+    }
+    events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });
+    Ok(events)
+}

@@ -1,0 +1,256 @@
+//! Routes SCIM requests on the leader: reads come from the state, and writes become commands.
+
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::scim::query::{DirectoryReader, PAGE_SIZE_MAX, ScimQuery, list_response};
+use writ_control_core::scim::schema::{ResourceKind, member};
+use writ_control_core::scim::{ScimCommand, ScimWrite, refusal};
+use writ_control_core::{ActorName, EventHash, Refusal, RefusalKind};
+use writ_model::Timestamp;
+use writ_proto::v1::{ScimRequest, ScimResponse};
+
+use super::FederationService;
+use crate::leader::SubmitError;
+
+const SCHEMAS: &str = "urn:ietf:params:scim:schemas:core:2.0";
+
+/// A failed SCIM request.
+pub(crate) struct ScimError {
+    status: u16,
+    scim_type: Option<&'static str>,
+    detail: String,
+}
+
+impl ScimError {
+    pub(crate) fn new(status: u16, detail: impl Into<String>) -> Self {
+        Self { status, scim_type: None, detail: detail.into() }
+    }
+
+    pub(crate) fn unauthorized() -> Self {
+        Self::new(
+            401,
+            "the SCIM token is missing, revoked or not yet confirmed; see `writ identity-providers list`",
+        )
+    }
+}
+
+impl From<Refusal> for ScimError {
+    fn from(refusal: Refusal) -> Self {
+        let status = match refusal.kind() {
+            RefusalKind::Forbidden => 401,
+            RefusalKind::NotFound => 404,
+            RefusalKind::Conflict => 409,
+            RefusalKind::Invalid => 400,
+        };
+        let scim_type =
+            if let Refusal::Scim { scim_type, .. } = refusal { Some(scim_type) } else { None };
+        Self { status, scim_type, detail: refusal.to_string() }
+    }
+}
+
+impl From<SubmitError> for ScimError {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Refused(refusal) => refusal.into(),
+            other => Self::new(503, other.to_string()),
+        }
+    }
+}
+
+impl From<ScimError> for ScimResponse {
+    fn from(ScimError { status, scim_type, detail }: ScimError) -> Self {
+        let mut body = json!({
+            "schemas": ["urn:ietf:params:scim:api:messages:2.0:Error"],
+            "status": status.to_string(), "detail": detail,
+        });
+        if let Some(scim_type) = scim_type {
+            body["scimType"] = json!(scim_type);
+        }
+        response(status, &body)
+    }
+}
+
+fn response(status: u16, body: &Value) -> ScimResponse {
+    let location = body.pointer("/meta/location").and_then(Value::as_str).filter(|_| status == 201);
+    let location = location.unwrap_or_default().to_owned();
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    ScimResponse { status: status.into(), body, location }
+}
+
+impl FederationService {
+    /// Answers a SCIM request. Refusals other than "not found" are recorded in the log.
+    pub(crate) async fn scim(&self, bearer: &str, request: ScimRequest) -> ScimResponse {
+        let token = EventHash::of(bearer.as_bytes());
+        let provider = self
+            .leader
+            .state()
+            .credentials
+            .federation
+            .scim_provider(token)
+            .map(|(name, _)| name.clone());
+        let (command, result) = match provider {
+            Some(name) => (format!("provision from {name}"), self.route(token, request).await),
+            None => ("provision".to_owned(), Err(ScimError::unauthorized())),
+        };
+        if let Err(ScimError { status: 400 | 401 | 409, detail, .. }) = &result {
+            self.leader.note_outside_refusal(command, detail).await;
+        }
+        result.unwrap_or_else(Into::into)
+    }
+
+    async fn route(
+        &self,
+        token: EventHash,
+        request: ScimRequest,
+    ) -> Result<ScimResponse, ScimError> {
+        let ScimRequest { method, base_url, path, query, body } = request;
+        let body = || {
+            serde_json::from_slice::<Value>(&body)
+                .map_err(|e| refusal("invalidSyntax", e.to_string()))
+        };
+        let parameters = url::form_urlencoded::parse(query.as_bytes());
+        let query =
+            parse_query(&parameters.map(|(name, value)| (name, value.into_owned())).collect());
+        let path = path.trim_matches('/');
+        let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
+        let read = |kinds: &[ResourceKind], id: &str, query| {
+            self.read(token, &base_url, (kinds.to_vec(), id.to_owned()), query)
+        };
+        let kind =
+            ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
+        let Some(kind) = kind else {
+            return Ok(response(
+                200,
+                &match (method.as_str(), endpoint) {
+                    ("POST", ".search") => {
+                        read(&ResourceKind::ALL, "", parse_query(&body()?)).await?
+                    }
+                    _ => discovery(&method, &base_url, endpoint, id)?,
+                },
+            ));
+        };
+        let (status, id, write) = match (method.as_str(), id) {
+            ("GET", _) => return Ok(response(200, &read(&[kind], id, query).await?)),
+            ("POST", ".search") => {
+                return Ok(response(200, &read(&[kind], "", parse_query(&body()?)).await?));
+            }
+            ("POST", "") => (201, self.request_id("scim"), ScimWrite::Create(body()?)),
+            ("POST", _) | (_, "") => return Err(wrong_method()),
+            ("PUT", _) => (200, id.to_owned(), ScimWrite::Replace(body()?)),
+            // Returning all members after each change would make a large sync quadratic.
+            ("PATCH", _) if kind == ResourceKind::Group => {
+                (204, id.to_owned(), ScimWrite::Patch(body()?))
+            }
+            ("PATCH", _) => (200, id.to_owned(), ScimWrite::Patch(body()?)),
+            ("DELETE", _) => (204, id.to_owned(), ScimWrite::Delete),
+            _ => return Err(wrong_method()),
+        };
+        let request = ScimCommand { token, kind, id: id.clone(), write };
+        self.leader
+            .submit(ActorName::System, FederationCommand::Provision { request }.into())
+            .await?;
+        let body = if status == 204 { Value::Null } else { read(&[kind], &id, query).await? };
+        Ok(response(status, &body))
+    }
+
+    /// Returns the resource with this id, or a list if the id is empty. A filter may read the whole
+    /// directory, so this runs on a blocking thread.
+    async fn read(
+        &self,
+        token: EventHash,
+        base_url: &str,
+        (kinds, id): (Vec<ResourceKind>, String),
+        query: ScimQuery,
+    ) -> Result<Value, ScimError> {
+        let (state, base_url) = (self.leader.state(), base_url.to_owned());
+        let read = move || {
+            let (_, provider) = state
+                .credentials
+                .federation
+                .scim_provider(token)
+                .ok_or_else(ScimError::unauthorized)?;
+            let reader = DirectoryReader {
+                directory: &provider.directory,
+                base_url: &base_url,
+                format_time,
+            };
+            Ok(match kinds[..] {
+                [kind] if !id.is_empty() => reader.get(kind, &id, &query)?,
+                _ => reader.list(&kinds, &query)?,
+            })
+        };
+        tokio::task::spawn_blocking(read).await.map_err(|e| ScimError::new(500, e.to_string()))?
+    }
+}
+
+fn wrong_method() -> ScimError {
+    ScimError::new(405, "this endpoint does not support the method")
+}
+
+fn format_time(at: Timestamp) -> String {
+    let time = OffsetDateTime::from_unix_timestamp(at.seconds()).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+}
+
+/// Reads the parameters of a query string or of a `SearchRequest`.
+fn parse_query(parameters: &Value) -> ScimQuery {
+    let number = |name| {
+        let value = member(parameters, name)?;
+        let number = value.as_i64().or_else(|| value.as_str()?.parse().ok())?;
+        usize::try_from(number.max(0)).ok()
+    };
+    let list = |name| match member(parameters, name) {
+        Some(Value::String(text)) => text.split(',').map(|it| it.trim().to_owned()).collect(),
+        other => other.and_then(|it| serde_json::from_value(it.clone()).ok()).unwrap_or_default(),
+    };
+    ScimQuery {
+        filter: member(parameters, "filter").map(|it| it.as_str().unwrap_or_default().to_owned()),
+        start_index: number("startIndex"),
+        count: number("count"),
+        attributes: list("attributes"),
+        excluded_attributes: list("excludedAttributes"),
+    }
+}
+
+/// Answers the endpoints that describe the service (RFC 7644, section 4).
+fn discovery(method: &str, base_url: &str, endpoint: &str, id: &str) -> Result<Value, ScimError> {
+    let not_found = || ScimError::new(404, "there is no such endpoint or resource");
+    let meta = |kind: &str, path: &str| json!({ "resourceType": kind, "location": format!("{base_url}/{path}") });
+    let describe = |kind: ResourceKind| match endpoint {
+        "Schemas" => json!({
+            "schemas": [format!("{SCHEMAS}:Schema")], "id": kind.urn(), "name": kind.name(),
+            "attributes": kind.describe_attributes(),
+            "meta": meta("Schema", &format!("Schemas/{}", kind.urn())),
+        }),
+        _ => json!({
+            "schemas": [format!("{SCHEMAS}:ResourceType")], "id": kind.name(), "name": kind.name(),
+            "endpoint": format!("/{}s", kind.name()), "schema": kind.urn(),
+            "meta": meta("ResourceType", &format!("ResourceTypes/{}", kind.name())),
+        }),
+    };
+    let (all, no) = (ResourceKind::ALL.map(describe), json!({ "supported": false }));
+    match (endpoint, id) {
+        ("ServiceProviderConfig" | "Schemas" | "ResourceTypes", _) if method != "GET" => {
+            Err(wrong_method())
+        }
+        ("ServiceProviderConfig", "") => Ok(json!({
+            "schemas": [format!("{SCHEMAS}:ServiceProviderConfig")],
+            "patch": { "supported": true }, "changePassword": no, "sort": no, "etag": no,
+            "filter": { "supported": true, "maxResults": PAGE_SIZE_MAX },
+            "bulk": { "supported": false, "maxOperations": 0, "maxPayloadSize": 0 },
+            "authenticationSchemes": [{
+                "type": "oauthbearertoken", "name": "Bearer token",
+                "description": "A token from `writ identity-providers scim-token`",
+            }],
+            "meta": meta(endpoint, endpoint),
+        })),
+        ("Schemas" | "ResourceTypes", "") => Ok(list_response(&all, all.len(), 1)),
+        ("Schemas" | "ResourceTypes", _) => {
+            let id = id.replace("%3A", ":");
+            all.into_iter().find(|it| it["id"] == id).ok_or_else(not_found)
+        }
+        _ => Err(not_found()),
+    }
+}

@@ -1,0 +1,184 @@
+"""SCIM provisioning: the compliance suite, the request forms of Okta and Entra ID, and deactivation."""
+
+import json
+import os
+import ssl
+import urllib.error
+import urllib.parse
+import urllib.request
+
+import psycopg2
+import pytest
+
+from testkit import tools
+from testkit.dev import until
+
+from .people import Employee, connect, events, is_closed, second_administrator_confirms
+
+pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake]
+
+ENTERPRISE = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:User"
+
+
+def scim(dev, method, path, body=None, expect=None, token=None):
+    """Sends a request, and returns the JSON of the response. Fails unless it has the status `expect`, or a 2xx status."""
+    request = urllib.request.Request(dev.env["WRIT_SCIM_URL"] + path, body and json.dumps(body).encode(), method=method, headers={
+        "Authorization": f"Bearer {token or dev.env['WRIT_SCIM_TOKEN']}", "Content-Type": "application/scim+json"})
+    try:
+        response = urllib.request.urlopen(request, timeout=60)
+    except urllib.error.HTTPError as error:
+        response = error
+    text = response.read()
+    assert response.status == expect or (not expect and response.status < 300), (response.status, text)
+    return json.loads(text or "null")
+
+
+def patch(dev, path, *operations, **options):
+    return scim(dev, "PATCH", path, {"schemas": ["urn:ietf:params:scim:api:messages:2.0:PatchOp"], "Operations": operations}, **options)
+
+
+def search(dev, endpoint, **parameters):
+    return scim(dev, "GET", f"{endpoint}?{urllib.parse.urlencode(parameters)}")
+
+
+def provision(dev, user, **attributes):
+    """Creates the SCIM user for an employee, and returns its path."""
+    return "/Users/" + scim(dev, "POST", "/Users", {"userName": user.email, "externalId": user.subject, "active": True, **attributes}, 201)["id"]
+
+
+def principal(dev, name):
+    return next(row for row in json.loads(dev.writ("identities", "list", "--json", token="ADMIN").stdout) if row["id"] == name)
+
+
+@pytest.fixture(scope="module")
+def scim_cli():
+    return os.path.join(os.path.dirname(tools.venv("scim", "scim2-cli==0.6.0", "scim2-tester==0.6.5")), "scim2")
+
+
+def test_the_compliance_suite_passes(dev, scim_cli):
+    done = dev.run([scim_cli, "--url", dev.env["WRIT_SCIM_URL"], "--header", f"Authorization: Bearer {dev.env['WRIT_SCIM_TOKEN']}", "test"], False)
+    verdicts = [line.split()[0] for line in done.stdout.splitlines() if line[:1].isupper()]
+    assert done.returncode == 0 and verdicts.count("SUCCESS") > 50, done.stdout + done.stderr
+    assert not {"ERROR", "CRITICAL", "DEVIATION"} & set(verdicts), done.stdout
+
+
+def test_the_requests_of_okta(dev):
+    user = Employee(dev, [])
+    assert search(dev, "/Users", filter=f'userName eq "{user.email}"', startIndex=1, count=100)["totalResults"] == 0
+    path = provision(dev, user, name={"givenName": "Ann", "familyName": "Lee"}, password="hunter2-secret", groups=[], locale="en")
+    assert not any("hunter2" in event for event in events(dev, "scim_user_set"))
+    assert search(dev, "/Users", filter=f'userName eq "{user.email.upper()}"')["Resources"] == [scim(dev, "GET", path)]
+    assert scim(dev, "PUT", path, {**scim(dev, "GET", path), "displayName": "Ann"})["displayName"] == "Ann"
+    member = path.split("/")[-1]
+    group = scim(dev, "POST", "/Groups", {"displayName": "Draft", "members": []}, 201)["id"]
+    patch(dev, f"/Groups/{group}", {"op": "add", "path": "members", "value": [{"value": member, "display": user.email}]})
+    assert principal(dev, user.id)["groups"] == []
+    patch(dev, f"/Groups/{group}", {"op": "replace", "value": {"id": group, "displayName": "Engineering"}})
+    user.log_in()
+    assert user.query("SELECT count(*) FROM orders") == "2000"
+    patch(dev, f"/Groups/{group}", {"op": "remove", "path": f'members[value eq "{member}"]'})
+    assert principal(dev, user.id)["groups"] == []
+    patch(dev, path, {"op": "replace", "value": {"active": False}})
+    assert principal(dev, user.id)["disabled"]
+
+
+def test_the_requests_of_entra_id(dev):
+    user = Employee(dev, [])
+    path = provision(dev, user, **{ENTERPRISE: {"department": "Sales"}, "roles": [], "meta": {"resourceType": "User"}})
+    changed = patch(dev, path, {"op": "Add", "path": 'emails[type eq "work"].value', "value": "a@example.com"},
+                    {"op": "Replace", "path": "name.familyName", "value": "Lee"}, {"op": "Add", "value": {"name.givenName": "Ann"}},
+                    {"op": "Add", "path": f"{ENTERPRISE}:manager", "value": "7"}, {"op": "Replace", "path": "title", "value": "Dr"})
+    assert (changed["emails"], changed["name"]) == ([{"type": "work", "value": "a@example.com"}], {"familyName": "Lee", "givenName": "Ann"})
+    assert search(dev, "/Users", filter=f'externalId eq "{user.subject}" and emails[type eq "work"]')["totalResults"] == 1
+    group = scim(dev, "POST", "/Groups", {"displayName": "Support", "externalId": "8aa1a0c0"}, 201)["id"]
+    members = [{"$ref": None, "value": changed["id"]}]
+    patch(dev, f"/Groups/{group}", {"op": "Add", "path": "members", "value": members})
+    found = search(dev, "/Groups", excludedAttributes="members", filter=f'id eq "{group}" and members eq "{changed["id"]}"')["Resources"]
+    assert [("members" in it, it["displayName"]) for it in found] == [(False, "Support")]
+    second_administrator_confirms(dev, "map", "sample", "8aa1a0c0", "support")
+    assert principal(dev, user.id)["groups"] == ["support"]
+    patch(dev, f"/Groups/{group}", {"op": "Remove", "path": "members", "value": members})
+    assert principal(dev, user.id)["groups"] == []
+    for text, disabled in ("False", True), ("True", False):
+        patch(dev, path, {"op": "Replace", "path": "active", "value": text})
+        assert principal(dev, user.id)["disabled"] == disabled
+    scim(dev, "DELETE", path, expect=204)
+    assert principal(dev, user.id)["disabled"]
+
+
+def test_deactivation_ends_all_access_of_a_user_and_their_agents(dev):
+    user = Employee(dev, ["Engineering", "Compliance"])
+    user.log_in()
+    path = provision(dev, user)
+    dev.writ("identities", "add", "agent:helper", "--on-behalf-of", user.id, token="ADMIN")
+    listener, settings = user.listen()
+    sessions = [connect(settings) for _ in range(3)]
+    edge, lake = (psycopg2.extensions.parse_dsn(dev.env[name]) for name in ("WRIT_URL_DEVELOPER", "WRIT_LAKE_URL"))
+    issue = lambda *args: user.writ("token", "issue", *args).stdout.strip()
+    logins = [{**edge, "user": "helper", "password": issue("agent:helper")}, {**edge, "user": user.email, "password": issue()},
+              {**lake, "user": user.email, "password": issue("--for", "lake")}]
+    sessions += [until("a login", lambda: connect(login), ignore=psycopg2.OperationalError) for login in logins[:2]]
+    until("a login at the lake", lambda: connect(logins[2]), ignore=psycopg2.OperationalError).close()
+    assert not any(map(is_closed, sessions))
+    patch(dev, path, {"op": "replace", "path": "active", "value": False})
+    until("the sessions to end", lambda: all(map(is_closed, sessions)))
+
+    def is_refused(login):
+        try:
+            connect(login).close()
+        except psycopg2.OperationalError as error:
+            return "disabled" in str(error)
+    until("the edge and the lake to refuse the user", lambda: all(map(is_refused, logins)))
+    assert user.writ("whoami", check=False).returncode != 0
+    assert "disabled" in user.log_in(check=False).stdout
+    listener.terminate()
+
+
+def test_scim_cannot_take_over_a_user_or_undo_an_administrator(dev):
+    assert "already exists in Writ" in scim(dev, "POST", "/Users", {"userName": "ada", "externalId": "x", "active": False}, 409)["detail"]
+    user, thief = Employee(dev), Employee(dev)
+    path = provision(dev, user)
+    patch(dev, path, {"op": "replace", "path": "externalId", "value": thief.subject})
+    assert f"You are {thief.id}." in thief.log_in().stdout
+    dev.writ("identities", "disable", user.id, token="ADMIN")
+    for active in False, True:
+        patch(dev, path, {"op": "replace", "path": "active", "value": active})
+    assert principal(dev, user.id)["disabled"]
+
+
+def test_pages_cover_all_users(dev):
+    names = {scim(dev, "POST", "/Users", {"userName": f"paged-{number}"}, 201)["userName"] for number in range(25)}
+    pages = [search(dev, "/Users", filter='userName sw "paged-"', startIndex=start, count=10) for start in (1, 11, 21)]
+    assert [(page["totalResults"], page["itemsPerPage"]) for page in pages] == [(25, 10), (25, 10), (25, 5)]
+    assert {user["userName"] for page in pages for user in page["Resources"]} == names
+    assert scim(dev, "GET", "/Users?filter=userName%20is%201", expect=400)["scimType"] == "invalidFilter"
+
+
+def test_bad_requests_are_refused_and_recorded(new_dev):
+    # A new instance, because the log records only ten refusals per provider and hour.
+    dev = new_dev().start("--oidc")
+    huge = {"displayName": "Everyone", "members": [{"value": f"scim-{number:026}"} for number in range(50_000)]}
+    assert "at most 10000 members" in scim(dev, "POST", "/Groups", huge, 400)["detail"]
+    scim(dev, "GET", "/Users", expect=401, token=dev.env["WRIT_TOKEN_ADMIN"])
+    proposed = json.loads(dev.writ("identity-providers", "scim-token", "sample", "--json", token="ADMIN").stdout)["token"]
+    scim(dev, "GET", "/Users", expect=401, token=proposed)
+    scim(dev, "GET", "/Users", expect=200)
+    dev.writ("identity-providers", "scim-token", "sample", "--revoke", token="ADMIN")
+    scim(dev, "GET", "/Users", expect=401)
+    refusals = events(dev, "command_refused")
+    assert (sum("10000 members" in it for it in refusals), sum("SCIM token" in it for it in refusals)) == (1, 3)
+    dev.stop()
+
+
+def test_the_listener_needs_tls_except_on_loopback(dev):
+    port, key, certificate, config = dev.spare_port(1), dev.work / "http.key", dev.work / "http.pem", dev.work / "http.toml"
+    settings = f'data_dir = "{dev.work}/http"\nlisten = "127.0.0.1:{dev.spare_port(0)}"\nhost_names = ["localhost"]\n'
+    config.write_text(f'{settings}http_listen = "0.0.0.0:{port}"\n')
+    assert "http_cert_file" in dev.writ("control-plane", "--config", config, check=False).stderr
+    dev.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-keyout", key, "-out", certificate])
+    config.write_text(f'{settings}http_listen = "127.0.0.1:{port}"\nhttp_cert_file = "{certificate}"\nhttp_key_file = "{key}"\n')
+    server = dev.spawn("http", dev.binary, "control-plane", "--config", config)
+    until("the control plane", lambda: "serving requests" in (dev.work / "http.log").read_text(), 60)
+    with pytest.raises(urllib.error.HTTPError, match="401"):
+        urllib.request.urlopen(f"https://localhost:{port}/scim/v2/Users", context=ssl.create_default_context(cafile=certificate), timeout=30)
+    server.terminate()
