@@ -46,7 +46,7 @@ def test_a_user_logs_in_with_chromium_and_runs_a_query(dev, chromium):
     assert json.loads(user.writ("whoami", "--json").stdout)["groups"] == ["developers"]
     assert user.query(READ_SSN) == "***-**-****"
     recorded = f"SELECT masked FROM access WHERE actor_user = '{user.id}' AND column_name = 'ssn'"
-    assert until("the statement in the lake", lambda: dev.lake(recorded), 60, interval=0.5) == [{"masked": True}]
+    assert until("the statement in the lake", lambda: dev.lake(recorded), 60, interval=0.5) == [{"masked": "t"}]
     assert any(user.subject in event for event in events(dev, "logged_in"))
 
 
