@@ -66,7 +66,8 @@ def test_the_requests_of_okta(dev):
     user = Employee(dev, [])
     assert search(dev, "/Users", filter=f'userName eq "{user.email}"', startIndex=1, count=100)["totalResults"] == 0
     path = provision(dev, user, name={"givenName": "Ann", "familyName": "Lee"}, password="hunter2-secret", groups=[], locale="en")
-    assert not any("hunter2" in event for event in events(dev, "scim_user_set"))
+    [stored] = [event for event in events(dev, "scim_user_set") if user.email in event]
+    assert "givenName" in stored and "hunter2" not in stored
     assert search(dev, "/Users", filter=f'userName eq "{user.email.upper()}"')["Resources"] == [scim(dev, "GET", path)]
     assert scim(dev, "PUT", path, {**scim(dev, "GET", path), "displayName": "Ann"})["displayName"] == "Ann"
     member = path.split("/")[-1]

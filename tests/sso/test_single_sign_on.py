@@ -11,6 +11,7 @@ import subprocess
 import threading
 import time
 import urllib.parse
+import urllib.request
 
 import psycopg2
 import pytest
@@ -97,7 +98,10 @@ def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
         connect(settings, password="guess")
     held = connect(settings)
     watcher = dev.spawn("watch", dev.binary, "approvals", "watch", **user.env)
+    provider_keys = lambda: urllib.request.urlopen(f"{dev.env['WRIT_OIDC_ISSUER']}/jwks", timeout=30).read()
+    old_keys = provider_keys()
     os.kill(int(dev.env["WRIT_PID_OIDC"]), signal.SIGHUP)
+    until("the provider's new key", lambda: provider_keys() != old_keys)
     end = time.monotonic() + 2.5 * TOKEN_SECONDS
 
     def repeat(work):

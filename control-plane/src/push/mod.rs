@@ -26,8 +26,8 @@ const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// edges hold one of these epochs, so it can send them a delta instead of a snapshot.
 const RECENT_EPOCHS_MAX: usize = 8;
 
-/// The minimum time between two configurations for the same node during a SCIM sync. A sync changes
-/// one user per request, and the pause collects these changes. Revocations do not wait for it.
+/// The total pause in one round of builds for all feeds during a SCIM sync. A sync changes one user
+/// per request, and the pause collects these changes. Revocations do not wait for it.
 const SYNC_BATCH: Duration = Duration::from_millis(250);
 
 /// The data currently published to the nodes of one environment.
