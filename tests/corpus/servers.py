@@ -1,6 +1,5 @@
 """The PostgreSQL servers of the corpus, and the edge in front of them."""
 
-import json
 import os
 import pwd
 import subprocess
@@ -143,7 +142,11 @@ class Edge:
         return self.env[f"WRIT_URL_{who}"].replace(f"/{NAMES[0]}?", f"/{database}?")
 
     def declare(self, masks, server):
-        """Classifies every column of the tables in `masks`, in both databases."""
+        """Overrides the classification of every column of the tables in `masks`, in both databases.
+
+        An override is needed even where detection agrees. The edge samples tables while cases write to them, and would
+        otherwise reclassify a column in whichever database it happened to sample at that moment.
+        """
         tags, tables = {}, set()
         for line in masks.splitlines():
             if line and not line.startswith("#"):
@@ -152,8 +155,6 @@ class Edge:
                 tables.add(table)
                 if column:
                     tags[table, column.strip('"')] = tag
-        known = {name: {row["column"]: row["holds"] for row in json.loads(self.run("databases", "classify", name, "--all", "--json"))}
-                 for name in NAMES}
         for table in sorted(tables):
             for column in columns(server, table):
                 schema = table if table.count(".") else f"public.{table}"
@@ -163,8 +164,7 @@ class Edge:
                     continue
                 for database in NAMES:
                     what = ["--set", tag, "--ahead"] if tag else ["--harmless"]
-                    if known[database].get(name) != (tag or "harmless"):
-                        self.run("databases", "classify", database, name, *what)
+                    self.run("databases", "classify", database, name, *what)
 
 
 def columns(server, table):

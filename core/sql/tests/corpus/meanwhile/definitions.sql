@@ -339,11 +339,11 @@ wait
 
 -- case: default that reads
 -- mode: script
--- cleanup: ALTER TABLE scratch ALTER body DROP DEFAULT
-parse s INSERT INTO scratch (id) VALUES (900) RETURNING body
+-- cleanup: ALTER TABLE inbox ALTER subject DROP DEFAULT
+parse s INSERT INTO inbox (id) VALUES (900) RETURNING subject
 sync
 wait
-colleague ALTER TABLE scratch ALTER body SET DEFAULT ssn_of(3)
+colleague ALTER TABLE inbox ALTER subject SET DEFAULT ssn_of(3)
 query BEGIN
 wait
 bind - s
