@@ -132,6 +132,16 @@ impl ConnectionDeadline {
         }
     }
 
+    /// Fails if the connection's time is over. Otherwise, the task is woken when it is.
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.poll(cx);
+        if matches!(self, Self::Over) {
+            let text = "the client did not authenticate in time";
+            return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+        }
+        Ok(())
+    }
+
     fn answered(&mut self) {
         if let Self::Until { until, renewed: Some(lasts), .. } = self {
             until.as_mut().reset(Instant::now() + *lasts);
@@ -139,7 +149,8 @@ impl ConnectionDeadline {
     }
 }
 
-/// A connection whose reads fail if it times out or is evicted while unauthenticated.
+/// A connection that fails if it times out or is evicted while unauthenticated. From then on, reads
+/// fail, and so do writes that would have to wait.
 #[derive(Debug)]
 pub struct EvictableConnection<S> {
     stream: S,
@@ -152,6 +163,22 @@ impl<S> EvictableConnection<S> {
     pub fn known(stream: S) -> Self {
         Self { stream, stay: ConnectionDeadline::Always, _place: None }
     }
+
+    /// Polls an output operation. A client that does not read must not hold the connection open.
+    fn poll_output<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        operation: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>>
+    where
+        S: Unpin,
+    {
+        let polled = operation(Pin::new(&mut self.stream), cx);
+        if polled.is_pending() {
+            self.stay.check(cx)?;
+        }
+        polled
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for EvictableConnection<S> {
@@ -160,11 +187,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for EvictableConnection<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.stay.poll(cx);
-        if matches!(self.stay, ConnectionDeadline::Over) {
-            let text = "the client did not authenticate in time";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
-        }
+        self.stay.check(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -175,7 +198,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
+        let written = ready!(self.poll_output(cx, |stream, cx| stream.poll_write(cx, bytes)));
         self.stay.answered();
         Poll::Ready(written)
     }
@@ -185,7 +208,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, parts));
+        let written =
+            ready!(self.poll_output(cx, |stream, cx| stream.poll_write_vectored(cx, parts)));
         self.stay.answered();
         Poll::Ready(written)
     }
@@ -195,11 +219,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.poll_output(cx, S::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.poll_output(cx, S::poll_shutdown)
     }
 }
 
@@ -264,6 +288,22 @@ mod tests {
             assert_eq!(client.read_u8().await.expect("an answer"), b'!');
         }
         assert!(guest.read_u8().await.is_err(), "no more questions came");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_does_not_read_is_closed_unless_it_has_authenticated() {
+        let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::LastAnswer);
+        let ((mut guest, _silent), (mut known, _also_silent)) =
+            (came(&guests, 1), came(&guests, 2));
+        guests.knows(address(2));
+        let more_than_the_buffer = [0; 64];
+        tokio::select! {
+            failed = guest.write_all(&more_than_the_buffer) => {
+                assert_eq!(failed.expect_err("timed out").kind(), io::ErrorKind::TimedOut);
+            }
+            ended = known.write_all(&more_than_the_buffer) => panic!("{ended:?}"),
+            () = tokio::time::sleep(100 * LASTS) => panic!("the write still waits"),
+        }
     }
 
     #[tokio::test]
