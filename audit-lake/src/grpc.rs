@@ -260,6 +260,12 @@ pub(crate) fn connections(
     (accept(listener, tls, accepted, stop), ReceiverStream::new(incoming))
 }
 
+fn is_control_plane(stream: &TlsStream<TcpStream>) -> bool {
+    let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let peer = leaf.and_then(|leaf| PeerIdentity::of(leaf).ok());
+    peer.is_some_and(|peer| peer.role == PeerRole::ControlPlane)
+}
+
 async fn accept(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
@@ -272,7 +278,8 @@ async fn accept(
             () = stop.cancelled() => return,
             next = listen::accept(&listener) => next,
         };
-        let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
+        let mut renewed = tls.clone();
+        let acceptor = TlsAcceptor::from(Arc::clone(&renewed.borrow_and_update()));
         let (accepted, stop) = (accepted.clone(), stop.clone());
         let goodbye = async move {
             stop.cancelled().await;
@@ -283,9 +290,17 @@ async fn accept(
         tokio::spawn(async move {
             match handshake.await {
                 Some(Ok(stream)) => {
+                    // C6: only the CA vouches for a control plane node, and a renewal may replace
+                    // the CA. Other peers are also checked against their enrolled keys.
+                    let rests_on_ca = is_control_plane(&stream);
+                    let end = async move {
+                        tokio::select! {
+                            () = goodbye => {}
+                            Ok(()) = renewed.changed(), if rests_on_ca => {}
+                        }
+                    };
                     // A server that stopped needs no more connections.
-                    let _stopped =
-                        accepted.send(Ok(PrefaceTimeout::new(stream).until(goodbye))).await;
+                    let _stopped = accepted.send(Ok(PrefaceTimeout::new(stream).until(end))).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
                 None => tracing::info!(%peer, "TLS handshake timed out"),

@@ -32,6 +32,7 @@ use crate::grpc::admin_service::AdminHandler;
 use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::LeaderForwarder;
+use crate::grpc::listener::ListenerTls;
 pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{listener, message_size};
@@ -41,9 +42,9 @@ use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
-use crate::pki::ca::{CertificateSubject, ServerCertificateResolver};
+pub use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
-pub use crate::pki::keys::KeysError;
+use crate::pki::rotation::{self, KeyRotator};
 use crate::push::ConfigPublisher;
 use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler};
 pub use crate::start_error::StartError;
@@ -57,12 +58,6 @@ pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time that open streams are given to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which this process renews its own certificate, which is valid for
-/// [`OWN_CERTIFICATE_VALID`](crate::pki::ca::OWN_CERTIFICATE_VALID).
-const OWN_CERTIFICATE_EVERY: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
-/// Interval at which the clock is polled for a due renewal. One long timer would not do: after the
-/// machine resumes from suspend, it would still be pending although the certificate has expired.
-const OWN_CERTIFICATE_LOOK: Duration = Duration::from_secs(10);
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
@@ -289,6 +284,7 @@ pub async fn start(
     };
     parts.serve(listener, http)?;
     parts.keep_going();
+    parts.follow_rotations(ca_file.clone());
     parts.check_log(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
     let AppComponents { store, stop, tasks, .. } = parts;
@@ -331,14 +327,11 @@ impl AppComponents {
     }
 
     fn serve(&self, listener: TcpListener, http: Option<HttpListener>) -> Result<(), StartError> {
-        let subject = CertificateSubject::ControlPlane(self.nodes.own.id);
-        let own = self.keys.ca.own(&subject, &self.config.host_names, (self.clock)())?;
-        let presented = Arc::new(ServerCertificateResolver::new(own)?);
-        let tls = listener::tls(&self.keys.ca, Arc::clone(&presented))?;
+        let tls = ListenerTls::new(self.nodes.clone(), self.config.host_names.clone())?;
         let strangers = listener::strangers();
         let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
         let edges = self.edges();
-        let admin = self.admin(&edges);
+        let (admin, cluster) = (self.admin(&edges), self.cluster(&edges));
         let relay = Arc::new(LeaderForwarder {
             nodes: self.nodes.clone(),
             raft: self.leader.raft().clone(),
@@ -364,7 +357,7 @@ impl AppComponents {
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .add_service(message_size::of_nodes(edges, Arc::clone(&relay)))
             .add_service(people)
-            .add_service(message_size::of_cluster(self.cluster(), relay))
+            .add_service(message_size::of_cluster(cluster, relay))
             .add_service(message_size::of_copies(self.replication(process)));
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
@@ -374,7 +367,6 @@ impl AppComponents {
             }
             stop.cancel();
         });
-        self.renew_own(presented, subject);
         Ok(())
     }
 
@@ -421,13 +413,19 @@ impl AppComponents {
         }
     }
 
-    fn cluster(&self) -> ClusterHandler {
+    fn cluster(&self, edges: &EdgeHandler) -> ClusterHandler {
         ClusterHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             ids: self.ids.clone(),
             own: self.nodes.own.clone(),
             data_dir: self.config.data_dir.clone(),
+            rotator: KeyRotator {
+                leader: Arc::clone(&self.leader),
+                nodes: self.nodes.clone(),
+                fleet: Arc::clone(&edges.fleet),
+                token_valid: self.config.token_valid.max(self.config.federated_token_valid),
+            },
         }
     }
 
@@ -439,6 +437,7 @@ impl AppComponents {
             state: self.leader.watch(),
             contact: self.leader.contact().clone(),
             clock: self.clock.clone(),
+            keys: Arc::clone(&self.keys),
             process,
         }
     }
@@ -456,22 +455,15 @@ impl AppComponents {
         });
     }
 
-    fn renew_own(&self, presented: Arc<ServerCertificateResolver>, subject: CertificateSubject) {
-        let (keys, clock) = (Arc::clone(&self.keys), self.clock.clone());
-        let host_names = self.config.host_names.clone();
-        let mut renew_at = clock().plus(OWN_CERTIFICATE_EVERY);
+    /// Starts the tasks that apply the steps of key rotations.
+    fn follow_rotations(&self, ca_file: PathBuf) {
+        self.spawn(rotation::retire_when_due(Arc::clone(&self.leader)));
+        let follow = rotation::follow(Arc::clone(&self.keys), self.leader.watch(), ca_file);
+        let stop = self.stop.clone();
         self.spawn(async move {
-            loop {
-                tokio::time::sleep(OWN_CERTIFICATE_LOOK).await;
-                let now = clock();
-                if now < renew_at {
-                    continue;
-                }
-                renew_at = now.plus(OWN_CERTIFICATE_EVERY);
-                let own = keys.ca.own(&subject, &host_names, now);
-                if let Err(error) = own.and_then(|own| presented.replace(own)) {
-                    tracing::error!(%error, "could not renew this node's certificate");
-                }
+            if let Err(error) = follow.await {
+                tracing::error!(%error, "could not switch to the rotated keys; stopping");
+                stop.cancel();
             }
         });
     }

@@ -11,7 +11,9 @@ use writ_node::token::Audience;
 use crate::app::{ControlPlaneConfig, IdGenerator, StartError, TOKEN_VALID_MAX};
 use crate::grpc::tokens::sign;
 use crate::leader::{LeaderHandle, SubmitError};
-use crate::pki::keys::{ControlPlaneKeys, write_private};
+use crate::pki::key_files::write_private;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::rotation;
 
 /// The first administrator's name, unless the configuration names one.
 const ADMIN: &str = "admin";
@@ -67,7 +69,7 @@ pub(crate) async fn bootstrap(
         let command = Command::Bootstrap {
             cluster: ids.fresh("writ", leader.now()),
             admin: principal,
-            token_key: keys.token.token_key(),
+            token_key: keys.get().current.token.token_key(),
         };
         leader.submit(ActorName::System, command).await?;
     }
@@ -76,9 +78,10 @@ pub(crate) async fn bootstrap(
     }
     // A node that has just joined has no log yet.
     let state = leader.state();
-    if state.last.0 > 0 && !state.token_keys.contains(&keys.token.token_key()) {
+    if state.last.0 > 0 && !keys.belong_to(&state) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
+    keys.follow(&state)?;
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
@@ -88,10 +91,6 @@ pub(crate) async fn bootstrap(
         write_private(&admin_token_file, token.as_bytes())?;
     }
     let ca_file = config.data_dir.join("ca.pem");
-    // Rewritten only if it differs: a client could read it while it is truncated.
-    if !std::fs::read_to_string(&ca_file).is_ok_and(|there| there == keys.ca.pem()) {
-        std::fs::write(&ca_file, keys.ca.pem())
-            .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
-    }
+    rotation::publish_ca(keys, &ca_file)?;
     Ok((ca_file, admin_token_file))
 }

@@ -9,7 +9,7 @@ use writ_node::token::TokenError;
 
 use crate::leader::SubmitError;
 use crate::pki::ca::CaError;
-use crate::pki::keys::KeysError;
+use crate::pki::key_files::KeysError;
 use crate::raft::StoreError;
 
 /// An error that prevents the control plane from starting.

@@ -308,6 +308,7 @@ impl ConfigFollower {
             epoch: self.store.epoch().0,
             held: self.store.signed().cloned(),
             says_all: self.store.bytes() <= SAID_BYTES_MAX,
+            key_version: self.identity.borrow().key_version,
         };
         tell(&send, ToControl::Hello(hello)).await?;
         let mut incoming = EdgeServiceClient::new(channel)
@@ -449,10 +450,15 @@ impl ConfigFollower {
     /// has the latest epoch.
     async fn hear(
         &mut self,
-        v1::Alive { epoch, nodes }: v1::Alive,
+        v1::Alive { epoch, nodes, key_version }: v1::Alive,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<bool, String> {
         learn(&self.node, &self.identity.borrow(), nodes);
+        if key_version > self.identity.borrow().key_version {
+            // The keys were rotated. A renewal brings a certificate from the current CA, and the
+            // CAs to trust.
+            self.renew_at = Timestamp::default();
+        }
         let is_newest = epoch == self.store.epoch().0;
         self.say_known(epoch, send).await?;
         Ok(is_newest)

@@ -31,7 +31,7 @@ pub struct NodeIdentity {
     pub certificate_pem: String,
     /// The private key, PEM (PKCS#8).
     pub key_pem: String,
-    /// The CA that signed the certificate and verifies peers, PEM.
+    /// The CAs that verify peers, PEM. There are several during a key rotation.
     pub ca_pem: String,
     /// The certificate's expiry time.
     pub expires_at: Timestamp,
@@ -41,6 +41,8 @@ pub struct NodeIdentity {
     pub config_key: Vec<u8>,
     /// The control plane event that issued this certificate, or 0 if an earlier version issued it.
     pub event: u64,
+    /// The step of key rotation at which the certificate and the CA were issued.
+    pub key_version: u64,
     /// The known addresses of the control plane's nodes.
     pub places: KnownEndpoints,
 }
@@ -88,6 +90,7 @@ impl NodeIdentity {
             config_key_id,
             config_key,
             event,
+            key_version,
         } = certificate;
         Self {
             certificate_pem,
@@ -97,6 +100,7 @@ impl NodeIdentity {
             config_key_id,
             config_key,
             event,
+            key_version,
             places: KnownEndpoints::default(),
         }
     }

@@ -257,6 +257,12 @@ pub fn issue(claims: &TokenClaims, key_id: &str, pkcs8: &[u8]) -> Result<String,
         .map_err(|_| TokenError::Malformed)
 }
 
+/// Returns the id of the key that `token` names. This does not verify the token.
+pub fn key_id(token: &str) -> Result<String, TokenError> {
+    let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
+    header.kid.ok_or(TokenError::Malformed)
+}
+
 /// A verifier that checks tokens against the keys and principals of one epoch.
 #[derive(Clone, Copy)]
 pub struct TokenVerifier<'a> {
@@ -340,9 +346,8 @@ fn signed_claims<'k>(
     if token.len() > TOKEN_BYTES_MAX {
         return Err(TokenError::Malformed);
     }
-    let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
-    let key_id = header.kid.ok_or(TokenError::Malformed)?;
-    let key = keys.iter().find(|k| k.id == key_id).ok_or(TokenError::Signature)?;
+    let id = key_id(token)?;
+    let key = keys.iter().find(|k| k.id == id).ok_or(TokenError::Signature)?;
     // Time is an input here, so the library must not read the clock. The audience is checked
     // separately, as an `Audience`.
     let mut rules = Validation::new(Algorithm::EdDSA);

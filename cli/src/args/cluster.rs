@@ -35,9 +35,28 @@ pub(crate) enum ClusterCommand {
         node: u64,
     },
     /// Remove a node permanently, even if it is unreachable
+    ///
+    /// The node's disk still holds the cluster's keys. Run `writ cluster rotate-keys` afterwards.
     Remove {
         /// Node ID, as shown by `writ cluster status`
         node: u64,
+    },
+    /// Replace the CA and the token-signing key, without downtime
+    ///
+    /// All control plane nodes must be running. The previous keys stay trusted for an overlap, so
+    /// that existing tokens keep working. Edges and lakes renew their certificates automatically.
+    RotateKeys {
+        /// How long the previous keys stay trusted, such as 1h [default: until all tokens expire]
+        #[arg(long, value_name = "DURATION", value_parser = super::duration_ms)]
+        overlap: Option<u64>,
+        /// End the overlap of the last rotation now, which invalidates all older tokens
+        ///
+        /// It also voids all unused invitations and join tokens.
+        #[arg(long, conflicts_with = "overlap")]
+        finish: bool,
+        /// Rotate a CA from an earlier version, although some clients will need the new ca.pem
+        #[arg(long, conflicts_with = "finish")]
+        force: bool,
     },
     /// Finalize an upgrade and enable the new version's features (irreversible)
     ///

@@ -8,7 +8,7 @@ use writ_proto::v1;
 
 use crate::args::ClusterCommand;
 use crate::client;
-use crate::commands::identities;
+use crate::commands::{identities, key_rotation};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, moment, object, rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
@@ -35,7 +35,12 @@ pub(crate) async fn run(
         }
         ClusterCommand::Remove { node: id } => {
             client::cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "is removed; its ID will not be reused")
+            let said = "is removed; its ID will not be reused. Its disk still holds the cluster's keys: unless you have erased that disk and all its snapshots, run `writ cluster rotate-keys` now";
+            done(settings, id, said)
+        }
+        ClusterCommand::RotateKeys { finish: true, .. } => key_rotation::finish(settings).await,
+        ClusterCommand::RotateKeys { overlap, force, .. } => {
+            key_rotation::rotate(settings, overlap, force).await
         }
         ClusterCommand::Finalize => {
             match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
@@ -126,6 +131,8 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
         "recorded": reply.recorded, "unrecorded": reply.unrecorded, "diverged": reply.diverged,
         "level": reply.level, "upgrade": upgrade,
+        "keys": reply.keys.as_ref().map(key_rotation::to_json),
+        "keys_summary": reply.keys.as_ref().map(key_rotation::summary).unwrap_or_default(),
     });
     let fields = [
         ("Node", "node"),
@@ -140,6 +147,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("Lake error", "unrecorded"),
         ("Replaced log", "diverged"),
         ("Upgrade", "upgrade"),
+        ("Keys", "keys_summary"),
     ];
     // Omit problem fields that are empty.
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");

@@ -14,6 +14,7 @@ pub(crate) mod evidence;
 pub(crate) mod harden;
 pub(crate) mod identities;
 pub(crate) mod identity_providers;
+mod key_rotation;
 pub(crate) mod passwords;
 pub(crate) mod policy;
 mod policy_names;

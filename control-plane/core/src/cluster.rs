@@ -12,6 +12,7 @@ use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, level_raised, needs, needs_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LEVEL};
+use crate::key_rotation::{self, KeyCommand};
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -42,6 +43,8 @@ pub enum ClusterCommand {
     },
     /// Raises the log level to this version's. Earlier versions can no longer start on the log.
     FinalizeUpgrade,
+    /// Performs a step of a key rotation.
+    Keys(KeyCommand),
 }
 
 /// The control plane's node ids and outstanding invitations.
@@ -114,6 +117,7 @@ pub(crate) fn decide(
             needs(state, actor, &[GROUP_ADMINS])?;
             Ok(raised(state).into_iter().collect())
         }
+        ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }
 }
 
@@ -131,4 +135,11 @@ pub(crate) fn invited(state: &mut ControlState, envelope: &EventEnvelope) {
 pub(crate) fn joined(state: &mut ControlState, hash: &EventHash, id: u64) {
     state.log.nodes.invitations.remove(hash);
     state.log.nodes.last = state.log.nodes.last.max(id);
+    key_rotation::membership_changed(state);
+}
+
+pub(crate) fn removed(state: &mut ControlState, id: u64) {
+    state.log.nodes.removed.insert(id);
+    state.log.keys.exposed_to.insert(id);
+    key_rotation::membership_changed(state);
 }

@@ -8,10 +8,11 @@ use crate::event::Event;
 use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
-use crate::{cluster, databases, fleet, restore, scim};
+use crate::{cluster, databases, fleet, key_rotation, restore, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
-/// The match is exhaustive, so that no event kind is forgotten.
+/// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
+/// audit trail.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
     match &envelope.event {
@@ -21,8 +22,10 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LogRestored {} => restore::was_restored(state, at),
         Event::ControlNodeInvited { .. } => cluster::invited(state, envelope),
         Event::ControlNodeJoined { hash, id, .. } => cluster::joined(state, hash, *id),
-        Event::ControlNodeRemoved { id } => _ = state.log.nodes.removed.insert(*id),
-        // These events exist only for the audit trail.
+        Event::ControlNodeRemoved { id } => cluster::removed(state, *id),
+        Event::KeysStaged { token_key, ca } => key_rotation::staged(state, token_key, *ca),
+        Event::KeysRotated { .. } => key_rotation::rotated(state, envelope),
+        Event::KeysRetired {} => key_rotation::retired(state),
         Event::SessionKilled { .. } | Event::LoggedIn { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
 
@@ -68,9 +71,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 
         Event::ApprovalRequested { .. } => approvals::requested(state, envelope),
         Event::ApprovalJoined { id, session } => approvals::joined(state, at, id, session),
-        Event::ApprovalLeft { id, edge, key, reason: why } => {
-            approvals::left(state, id, (edge, key), why);
-        }
+        Event::ApprovalLeft { .. } => approvals::left(state, envelope),
         Event::ApprovalMoved { id, to, first_seat } => approvals::moved(state, id, to, *first_seat),
         Event::ApprovalVoted { id, vote } => approvals::voted(state, id, vote),
         Event::ApprovalGranted { id, usable_until } => approvals::granted(state, id, *usable_until),

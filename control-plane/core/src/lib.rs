@@ -17,6 +17,7 @@ mod evolve;
 pub mod federation;
 pub mod fleet;
 pub mod identity;
+pub mod key_rotation;
 pub mod persistent_map;
 pub mod policy;
 pub mod refusal;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
 
 use crate::event::Event;
+use crate::key_rotation;
 use crate::persistent_map::PersistentMap;
 use crate::state::ControlState;
 
@@ -56,17 +57,22 @@ pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersi
 }
 
 /// Returns events that end all open approvals, invitations and join tokens. Any of them may have
-/// been used, denied or revoked after the backup.
+/// been used, denied or revoked after the backup. The same holds for the overlap of a key rotation.
 pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
     let open = state.approvals.values().filter(|approval| approval.status.can_expire());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
         id: approval.id.clone(),
         reason: REASON.to_owned(),
     });
+    cancelled.chain(unused_secrets_end(state)).chain(key_rotation::end_overlap(state)).collect()
+}
+
+/// Returns events that void all unused invitations and join tokens.
+pub(crate) fn unused_secrets_end(state: &ControlState) -> Vec<Event> {
     let invitations = state.credentials.invitations.keys();
     let invitations = invitations.map(|hash| Event::InvitationWithdrawn { hash: *hash });
     let tokens = state.join_tokens.keys().map(|hash| Event::JoinTokenUsed { hash: *hash });
-    cancelled.chain(invitations).chain(tokens).collect()
+    invitations.chain(tokens).collect()
 }
 
 /// Applies a `LogRestored` event: the events after the backup were not recovered.

@@ -24,12 +24,13 @@ use crate::fleet::{FleetNode, JoinToken};
 use crate::identity::administrators::UserHistory;
 use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
+use crate::key_rotation::KeyRotation;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
 use crate::restore::LostEvents;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
-pub const STATE_FORMAT: u32 = 3;
+pub const STATE_FORMAT: u32 = 4;
 
 /// Metadata about the log itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +48,9 @@ pub struct LogStatus {
     /// The control plane nodes that replicate the log.
     #[serde(default, skip_serializing_if = "ControlNodes::is_untouched")]
     pub nodes: ControlNodes,
+    /// The rotation of the keys that those nodes share.
+    #[serde(default, skip_serializing_if = "KeyRotation::is_untouched")]
+    pub keys: KeyRotation,
 }
 
 /// The control plane's entire state. It is cloned for each batch of events, and clones share

@@ -13,7 +13,7 @@ use prost::Message;
 use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
 
-use crate::pki::keys::{KeysError, write_private};
+use crate::pki::key_files::{KeysError, write_private};
 use crate::raft::StoreError;
 
 mod file_format;
@@ -75,7 +75,7 @@ pub enum BackupError {
     },
     /// The events written after the backup could not be recovered from the lake.
     #[error(
-        "could not recover the events after the backup from the lake at {address}: {reason}. Nothing was restored. Start the lake and try again, or pass --without-lake, which re-enables every principal that was disabled after the backup"
+        "could not recover the events after the backup from the lake at {address}: {reason}. Nothing was restored. If the keys were rotated after this backup, use a later backup. Otherwise start the lake and try again, or pass --without-lake, which re-enables every principal that was disabled after the backup"
     )]
     Lake {
         /// The lake's address.

@@ -20,7 +20,8 @@ use crate::app::ControlPlanePorts;
 use crate::membership::member_identity;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
-use crate::pki::keys::{ControlPlaneKeys, known_token_key, write_private};
+use crate::pki::key_files::write_private;
+use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::{Durability, EventStateMachine, RaftStore};
 
 /// The log directory, relative to the data directory.
@@ -210,22 +211,24 @@ pub async fn restore(
     }
     store.sync().map_err(failed(&log))?;
     let mut state = fold(&store, &log)?;
-    if !state.token_keys.contains(&known_token_key(&data_dir.join(KEYS))?.token_key()) {
+    let (mut unproven, now) = (None, (ports.clock)());
+    let keys = Arc::new(ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?);
+    if !keys.belong_to(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
-    let (mut unproven, now) = (None, (ports.clock)());
     if let Some(lake) = lake {
-        let keys = ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?;
         let end = LogEnd { links: last, epoch: state.epoch };
         let own =
             MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
-        let nodes = PeerConnector { keys: Arc::new(keys), clock: ports.clock.clone(), own };
+        let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
         let taken = take_back(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
         unproven = taken.map_err(failed)?;
         store.sync().map_err(self::failed(&log))?;
         state = fold(&store, &log)?;
     }
+    // This fails if the keys were rotated after the backup.
+    keys.follow(&state)?;
     if lake.is_none() || unproven.is_some() {
         go_on(&store, &state, now).map_err(failed(&log))?;
     }

@@ -28,6 +28,7 @@ pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
 use crate::app::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::value_sealer::ValueSealer;
 
 /// The number of hexadecimal digits in the id of a login or a SCIM resource.
 const ID_DIGITS: usize = 26;
@@ -111,7 +112,7 @@ impl FederationService {
         settings: &ProviderSettings,
         secret: &str,
     ) -> Result<String, LoginError> {
-        self.seal(&secret_purpose(settings), &secret)
+        seal_with(&self.keys.get().stored_values, &secret_purpose(settings), &secret)
     }
 
     /// Downloads the metadata of a new trust's issuer, so that a mistyped URL is reported at once.
@@ -150,7 +151,7 @@ impl FederationService {
         let provider = self.leader.state().credentials.federation.provider(name)?.clone();
         let settings = &provider.settings;
         let open = |sealed: &String| {
-            self.keys.values.open(&secret_purpose(settings), sealed).ok_or_else(|| {
+            self.keys.get().stored_values.open(&secret_purpose(settings), sealed).ok_or_else(|| {
                 LoginError::Internal(format!(
                     "the client secret of {name} cannot be decrypted; add the provider again"
                 ))
@@ -171,9 +172,9 @@ impl FederationService {
         Ok(())
     }
 
+    /// Encrypts login state that the client holds.
     fn seal(&self, purpose: &str, value: &impl Serialize) -> Result<String, LoginError> {
-        let failed = |_| LoginError::Internal("could not encrypt a secret".to_owned());
-        self.keys.values.seal(purpose, value).map_err(failed)
+        seal_with(&self.keys.get().client_values, purpose, value)
     }
 
     fn sign(
@@ -188,7 +189,8 @@ impl FederationService {
             authentication: Some(authentication),
             ..TokenClaims::new(actor, None, Audience::ControlPlane, (now, expires_at), login)
         };
-        let token = token::issue(&claims, &self.keys.token.id, self.keys.token.pkcs8.expose())
+        let key = &self.keys.get().current.token;
+        let token = token::issue(&claims, &key.id, key.pkcs8.expose())
             .map_err(|error| LoginError::Internal(error.to_string()))?;
         Ok(LoginToken { principal: claims.sub, token, expires_at })
     }
@@ -207,4 +209,13 @@ impl FederationService {
         }
         result
     }
+}
+
+fn seal_with(
+    sealer: &ValueSealer,
+    purpose: &str,
+    value: &impl Serialize,
+) -> Result<String, LoginError> {
+    let failed = |_| LoginError::Internal("could not encrypt a secret".to_owned());
+    sealer.seal(purpose, value).map_err(failed)
 }

@@ -81,7 +81,7 @@ impl FederationService {
     /// and its sessions end. If the provider is only unavailable, nothing ends.
     pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
         let mut grant: RefreshGrant =
-            self.keys.values.open(GRANT, refresh_token).ok_or_else(ended)?;
+            self.keys.get().client_values.open(GRANT, refresh_token).ok_or_else(ended)?;
         let state = self.leader.state();
         let via = format!("{} as {}", grant.provider, grant.principal);
         let generation = state.actor(&grant.principal).map(|actor| actor.token_generation());

@@ -136,7 +136,7 @@ impl FederationService {
         code: String,
         issuer: &str,
     ) -> Result<LoginProgress, LoginError> {
-        let attempt = self.keys.values.open::<LoginAttempt>(ATTEMPT, attempt);
+        let attempt = self.keys.get().client_values.open::<LoginAttempt>(ATTEMPT, attempt);
         let attempt = attempt.filter(|attempt| attempt.expires_at > self.leader.now());
         let attempt = attempt.ok_or_else(|| {
             LoginError::Refused("the login has expired; run `writ login` again".to_owned())

@@ -25,6 +25,8 @@ const UNREACHED_MAX: usize = 100;
 /// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
 const APPLIED_WITHIN: Duration = Duration::from_secs(3);
 const APPLIED_POLL: Duration = Duration::from_millis(25);
+/// The longest wait for nodes to renew their certificates during a key rotation.
+const RENEWED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Truncates a string reported by a node to the stored length.
 pub(crate) fn shortened(reason: &str) -> String {
@@ -45,6 +47,7 @@ struct ProcessReport {
     heartbeat: v1::EdgeHeartbeat,
     last_seen: Timestamp,
     software_version: String,
+    key_version: u64,
 }
 
 impl ProcessReport {
@@ -83,6 +86,7 @@ impl ProcessReport {
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
+            key_version: self.key_version.min(newer.key_version),
         }
     }
 }
@@ -189,6 +193,35 @@ impl FleetTracker {
         }
     }
 
+    /// Returns the names of the connected nodes.
+    pub(crate) fn connected_nodes(&self) -> Vec<EdgeId> {
+        let all = self.live.lock();
+        let connected = all.iter().filter(|(_, live)| !live.connections.is_empty());
+        connected.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the names of the nodes that reported in the last few seconds, including those that
+    /// are reconnecting.
+    pub(crate) fn recent_nodes(&self, now: Timestamp) -> Vec<EdgeId> {
+        let all = self.live.lock();
+        let recent = all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= SILENT_MS_MAX);
+        recent.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns true if the node last reported a certificate with at least this key version.
+    pub(crate) fn has_keys(&self, name: &EdgeId, version: u64) -> bool {
+        self.live.lock().get(name).is_some_and(|live| live.said().key_version >= version)
+    }
+
+    /// Waits until all of `nodes` have a certificate with this key version, or for
+    /// [`RENEWED_WITHIN`].
+    pub(crate) async fn wait_for_keys(&self, nodes: &[EdgeId], version: u64) {
+        let deadline = Instant::now() + RENEWED_WITHIN;
+        while Instant::now() < deadline && !nodes.iter().all(|name| self.has_keys(name, version)) {
+            tokio::time::sleep(APPLIED_POLL).await;
+        }
+    }
+
     /// Returns the status of every enrolled node.
     pub(crate) fn list(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
         let mut all = self.live.lock();
@@ -244,10 +277,11 @@ impl NodeReporter<'_> {
     }
 
     pub(crate) fn hello(&self, hello: v1::EdgeHello, now: Timestamp) {
-        let v1::EdgeHello { software_version, epoch, held: _, says_all: _ } = hello;
+        let v1::EdgeHello { software_version, epoch, held: _, says_all: _, key_version } = hello;
         self.says(now, |said| {
             said.software_version = shortened(&software_version);
             said.acknowledged = epoch;
+            said.key_version = key_version;
         });
     }
 

@@ -94,6 +94,8 @@ pub(crate) struct Subscription {
     feed: watch::Receiver<ConfigFeed>,
     sender: FrameSender,
     told: SubscriptionProgress,
+    /// The version of the keys when the node subscribed.
+    key_version: u64,
 }
 
 impl Subscription {
@@ -109,6 +111,7 @@ impl Subscription {
             feed: service.publisher.subscribe(who.environment.as_ref()),
             who,
             sender,
+            key_version: service.keys.get().version(),
             told: SubscriptionProgress { oldest, ..SubscriptionProgress::default() },
         }
     }
@@ -168,7 +171,7 @@ impl Subscription {
 
     /// Handles the node's hello, which reports the configuration that it already holds.
     async fn greet(&mut self, hello: &v1::EdgeHello) {
-        let v1::EdgeHello { software_version: _, epoch, held, says_all } = hello;
+        let v1::EdgeHello { software_version: _, epoch, held, says_all, key_version: _ } = hello;
         self.told.greeted = true;
         let proven = held.as_ref().and_then(|held| self.publisher.proven(held).ok());
         self.told.held = proven.map(ConfigSetVersion::from);
@@ -187,7 +190,7 @@ impl Subscription {
         }
         self.told.ahead = Some(ahead);
         // Epoch 0 prompts the node to upload its configuration.
-        let _ = self.tell(ToEdge::Alive(v1::Alive { epoch: 0, nodes: self.leader.urls() })).await;
+        let _ = self.tell_alive(Epoch(0)).await;
     }
 
     /// Returns the node's position if it holds a set that this control plane signed but the log
@@ -302,8 +305,7 @@ impl Subscription {
             let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
             let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
             silence.reset(now + every + ALIVE_LEEWAY);
-            let alive = v1::Alive { epoch: state.epoch.0, nodes: self.leader.urls() };
-            self.tell(ToEdge::Alive(alive)).await?;
+            self.tell_alive(state.epoch).await?;
         }
         if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
             self.told.offer_again_at = None;
@@ -425,6 +427,14 @@ impl Subscription {
         let message = ToEdge::Changes((*changes).clone());
         self.told.changes = Some(changes);
         self.tell(message).await
+    }
+
+    /// Sends `Alive`. Returns `None` if the keys have changed since the node subscribed. That ends
+    /// the subscription, so the node renews its certificate and authenticates again (C6).
+    async fn tell_alive(&self, Epoch(epoch): Epoch) -> Option<()> {
+        let (nodes, key_version) = (self.leader.urls(), self.keys.get().version());
+        self.tell(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
+        (key_version == self.key_version).then_some(())
     }
 
     async fn tell(&self, message: ToEdge) -> Option<()> {

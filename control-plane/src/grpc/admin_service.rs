@@ -36,6 +36,7 @@ use crate::grpc::{convert, federation, watch_streams};
 use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::membership::cluster_view::{ReplicationProgress, progress};
 use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::rotation;
 use crate::raft::RaftStore;
 
 /// Default lifetime of a join token.
@@ -156,7 +157,7 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = self.caller(request.metadata())?;
         let seal = |id: &PrincipalId, salt, keys: &_| {
-            let sealed = self.keys.vault.seal(id, salt, keys, &self.ids.random);
+            let sealed = self.keys.get().vault.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
         let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
@@ -538,6 +539,7 @@ impl AdminService for AdminHandler {
             unrecorded,
             diverged: state.log.diverged.clone().unwrap_or_default(),
             level: state.log.level,
+            keys: Some(rotation::status(&self.leader, &self.keys, &self.fleet)),
         }))
     }
 

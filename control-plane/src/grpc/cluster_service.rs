@@ -1,5 +1,5 @@
 //! The gRPC service for Raft membership: control plane nodes join, become voters, take over
-//! leadership and leave.
+//! leadership and leave. It also rotates the keys that they share.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,6 +23,7 @@ use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::membership::cluster_view::{ReplicationProgress, progress};
 use crate::membership::member_identity::MemberIdentity;
 use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::rotation::{KeyRotator, RotationError};
 use crate::raft::{self, Types};
 
 /// Default lifetime of a node's invitation.
@@ -38,6 +39,19 @@ pub(crate) struct ClusterHandler {
     pub(crate) ids: IdGenerator,
     pub(crate) own: MemberIdentity,
     pub(crate) data_dir: PathBuf,
+    pub(crate) rotator: KeyRotator,
+}
+
+impl From<RotationError> for Status {
+    fn from(error: RotationError) -> Self {
+        match error {
+            RotationError::Submit(error) => status(&error),
+            RotationError::Keys(_) => Self::internal(error.to_string()),
+            RotationError::Node { .. } | RotationError::NotAnnounced | RotationError::LimitedCa => {
+                Self::failed_precondition(error.to_string())
+            }
+        }
+    }
 }
 
 type MembershipResult<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
@@ -236,6 +250,24 @@ impl ClusterService for ClusterHandler {
         let command = Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade);
         self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
         Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn rotate_keys(
+        &self,
+        request: Request<v1::RotateKeysRequest>,
+    ) -> Result<Response<v1::KeyStatus>, Status> {
+        let caller = self.administrator(request.metadata(), "rotate keys").await?;
+        let v1::RotateKeysRequest { overlap_ms, force } = request.into_inner();
+        let overlap = overlap_ms.map(DurationMs);
+        Ok(Response::new(self.rotator.rotate(caller.name(), overlap, force).await?))
+    }
+
+    async fn retire_keys(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::KeyStatus>, Status> {
+        let caller = self.administrator(request.metadata(), "retire keys").await?;
+        Ok(Response::new(self.rotator.retire(caller.name()).await?))
     }
 
     async fn lead_by_node(

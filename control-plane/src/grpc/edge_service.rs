@@ -27,7 +27,7 @@ use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
 use crate::grpc::{convert, watch_streams};
 use crate::leader::LeaderHandle;
 use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
-use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::keys::{ControlPlaneKeys, KeySet};
 use crate::push::{ConfigPublisher, frames};
 use crate::raft::RaftStore;
 
@@ -170,17 +170,19 @@ impl EdgeHandler {
 
     fn certificate(
         &self,
+        keys: &KeySet,
         certificate_pem: String,
         expires_at: Timestamp,
         event: EventSeq,
     ) -> v1::Certificate {
         v1::Certificate {
             certificate_pem,
-            ca_pem: self.keys.ca.pem().to_owned(),
+            ca_pem: keys.trusted_pem.clone(),
             expires_at_micros: expires_at.0,
             config_key_id: self.keys.config.id.clone(),
             config_key: self.keys.config.public(),
             event: event.0,
+            key_version: keys.version(),
         }
     }
 
@@ -234,7 +236,8 @@ impl EdgeService for EdgeHandler {
         // Signed first: a request that cannot be signed must not use up the token.
         let signing = SigningRequest::read(&csr_pem).map_err(|e| certificate_error(&e))?;
         let subject = CertificateSubject::Node(kind, name.clone());
-        let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
+        let keys = self.keys.get();
+        let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_valid());
         let command = Command::Fleet(fleet::FleetCommand::Enroll {
@@ -247,7 +250,7 @@ impl EdgeService for EdgeHandler {
             key: signing.key(),
         });
         let enrolled = self.submit(name, command).await?;
-        Ok(Response::new(self.certificate(signed, certificate_expires_at, enrolled.last)))
+        Ok(Response::new(self.certificate(&keys, signed, certificate_expires_at, enrolled.last)))
     }
 
     async fn renew(
@@ -260,7 +263,8 @@ impl EdgeService for EdgeHandler {
         // Earlier versions stored host names without canonicalizing them.
         let kept = node.host_names.iter().map(|name| host_names::canonical(name));
         let host_names: Vec<String> = kept.filter(|name| !self.is_ours(name)).collect();
-        let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
+        let keys = self.keys.get();
+        let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_valid());
         let command = Command::Fleet(fleet::FleetCommand::RenewNode {
@@ -268,7 +272,7 @@ impl EdgeService for EdgeHandler {
             key: signing.key(),
         });
         let renewed = self.submit(name, command).await?;
-        Ok(Response::new(self.certificate(signed, certificate_expires_at, renewed.last)))
+        Ok(Response::new(self.certificate(&keys, signed, certificate_expires_at, renewed.last)))
     }
 
     type SubscribeStream = WatchStream<v1::ControlToEdge>;

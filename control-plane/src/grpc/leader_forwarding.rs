@@ -30,9 +30,9 @@ use writ_node::idempotent_retry::{
 };
 
 use crate::app::IdGenerator;
-use crate::leader::{REQUEST, RequestId};
+use crate::leader::{REQUEST, RequestDigest, RequestId};
 use crate::membership::cluster_view::{ClusterView, majority_heard, until};
-use crate::membership::peer_connector::{CHANNEL_LASTS, PeerConnector, REQUESTS_PER_CONNECTION};
+use crate::membership::peer_connector::{CertificateStamp, PeerConnector, REQUESTS_PER_CONNECTION};
 use crate::pki::ca::CertificateSubject;
 use crate::raft::Raft;
 
@@ -156,7 +156,7 @@ pub(crate) struct ForwardingChannel {
     to: u64,
     address: String,
     channel: Channel,
-    at: Instant,
+    stamp: CertificateStamp,
     /// Cloned once for each request in flight.
     requests: Arc<()>,
 }
@@ -190,7 +190,7 @@ fn is_heard(raft: &Raft) -> bool {
 /// Returns the deduplication key of a request: a hash of the sender's request id, the path, the
 /// credentials and the body. C6: the result of one request must never be returned for a different
 /// request that was not decided.
-fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) -> String {
+fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) -> RequestDigest {
     let mut hash = Sha256::new();
     let said = parts.headers.get(http::header::AUTHORIZATION);
     for part in [
@@ -203,7 +203,7 @@ fn known_by(parts: &http::request::Parts, client: &OriginalClient, body: &[u8]) 
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
-    hex::encode(hash.finalize())
+    RequestDigest::of(hash)
 }
 
 /// Returns the id that the sender assigned to the request for retries.
@@ -290,7 +290,9 @@ impl LeaderForwarder {
         let id = match &asked {
             ForwardedBody::Whole(body) => known_by(&parts, &client, body),
             // A stream is never retried.
-            ForwardedBody::Stream(_) => self.ids.secret("stream"),
+            ForwardedBody::Stream(_) => {
+                RequestDigest::of(Sha256::new_with_prefix(self.ids.secret("stream")))
+            }
         };
         let answer = self.ask(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
         if !is_status || !is_lost(&answer) {
@@ -305,7 +307,7 @@ impl LeaderForwarder {
     async fn ask<S>(
         &self,
         service: &mut S,
-        (parts, asked, id): (&http::request::Parts, &mut ForwardedBody, &str),
+        (parts, asked, id): (&http::request::Parts, &mut ForwardedBody, &RequestDigest),
         client: &OriginalClient,
         give_up: Instant,
     ) -> http::Response<Body>
@@ -416,7 +418,7 @@ impl LeaderForwarder {
         &self,
         service: &mut S,
         request: http::Request<Body>,
-        id: &str,
+        id: &RequestDigest,
     ) -> http::Response<Body>
     where
         S: LocalService,
@@ -431,7 +433,7 @@ impl LeaderForwarder {
         &self,
         service: &mut S,
         request: http::Request<Body>,
-        id: &str,
+        id: &RequestDigest,
     ) -> Result<http::Response<Body>, Status>
     where
         S: LocalService,
@@ -474,7 +476,7 @@ impl LeaderForwarder {
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
         let mut open = self.open.lock();
         // Requests in flight keep using the connections that are dropped here.
-        open.retain(|known| known.at.elapsed() < CHANNEL_LASTS);
+        open.retain(|known| self.nodes.is_fresh(&known.stamp));
         let has_room = |known: &&ForwardingChannel| {
             let is_there = known.to == id && known.address == address;
             is_there && Arc::strong_count(&known.requests) <= REQUESTS_PER_CONNECTION
@@ -482,16 +484,11 @@ impl LeaderForwarder {
         if let Some(known) = open.iter().find(has_room) {
             return Ok((known.channel.clone(), Arc::clone(&known.requests)));
         }
+        let stamp = self.nodes.stamp();
         let channel = self.nodes.channel(id, &address).map_err(Status::unavailable)?;
         let requests = Arc::new(());
         let place = Arc::clone(&requests);
-        open.push(ForwardingChannel {
-            to: id,
-            address,
-            channel: channel.clone(),
-            at: Instant::now(),
-            requests,
-        });
+        open.push(ForwardingChannel { to: id, address, channel: channel.clone(), stamp, requests });
         Ok((channel, place))
     }
 }

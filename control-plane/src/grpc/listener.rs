@@ -1,12 +1,12 @@
 //! The TLS listener. A client certificate is optional.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
@@ -17,7 +17,9 @@ use writ_node::handshake_limit::HandshakeLimiter;
 use writ_node::preface_timeout::PrefaceTimeout;
 use writ_node::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
-use crate::pki::ca::{CaError, CertificateAuthority, ServerCertificateResolver};
+use crate::membership::peer_connector::{CertificateStamp, PeerConnector};
+use crate::pki::ca::{CaError, CertificateSubject};
+use crate::pki::keys::ControlPlaneKeys;
 
 /// Maximum number of accepted connections queued for the gRPC server.
 const ACCEPTED_MAX: usize = 256;
@@ -34,29 +36,45 @@ const FLEET_HANDSHAKES_MAX: u64 = 2_000;
 /// Delay after `accept` fails, as it does when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Returns the TLS configuration that serves `presented`. It accepts clients without a certificate,
-/// and rejects clients with an invalid one.
-pub(crate) fn tls(
-    ca: &CertificateAuthority,
-    presented: Arc<ServerCertificateResolver>,
-) -> Result<ServerConfig, CaError> {
-    let failed = |e: &dyn std::fmt::Display| CaError::Authority(e.to_string());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add(ca.der().clone()).map_err(|e| failed(&e))?;
-    let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|e| failed(&e))?;
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| failed(&e))?
-        .with_client_cert_verifier(clients)
-        .with_cert_resolver(presented);
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    // No client resumes sessions, and issuing tickets would slow a fleet-wide reconnect.
-    config.send_tls13_tickets = 0;
-    Ok(config)
+/// The TLS configuration of the listener. Its certificate is replaced when the keys change, and
+/// before it expires.
+pub(crate) struct ListenerTls {
+    node: PeerConnector,
+    host_names: Vec<String>,
+    acceptor: TlsAcceptor,
+    made: CertificateStamp,
+}
+
+impl ListenerTls {
+    /// Issues this node's certificate for `host_names`. The listener accepts clients without a
+    /// certificate, and rejects clients with an invalid one.
+    pub(crate) fn new(node: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
+        let failed = |e: rustls::Error| CaError::Authority(e.to_string());
+        let (made, keys) = (node.stamp(), node.keys.get());
+        let subject = CertificateSubject::ControlPlane(node.own.id);
+        let own = keys.own.ca.own(&subject, &host_names, (node.clock)())?;
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(failed)?
+            .with_client_cert_verifier(keys.handshake_verifier()?)
+            .with_single_cert(own.chain, own.key)
+            .map_err(failed)?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        // No client resumes sessions, and issuing tickets would slow a fleet-wide reconnect.
+        config.send_tls13_tickets = 0;
+        Ok(Self { node, host_names, acceptor: TlsAcceptor::from(Arc::new(config)), made })
+    }
+
+    fn acceptor(&mut self) -> &TlsAcceptor {
+        if !self.node.is_fresh(&self.made) {
+            match Self::new(self.node.clone(), self.host_names.clone()) {
+                Ok(renewed) => *self = renewed,
+                Err(error) => tracing::error!(%error, "could not renew this node's certificate"),
+            }
+        }
+        &self.acceptor
+    }
 }
 
 /// Creates the tracker of unauthenticated connections.
@@ -67,16 +85,40 @@ pub(crate) fn strangers() -> Arc<UnauthenticatedConnections> {
 /// An accepted TLS connection.
 pub(crate) type AcceptedTlsStream = EvictableConnection<PrefaceTimeout<TlsStream<TcpStream>>>;
 
+/// Decides how long a connection may stay open, from its client certificate. Returns `None` to close
+/// it at once.
+///
+/// C6: a connection ends when a rotation replaces its CA, together with its unfinished requests.
+fn admit(
+    stream: TlsStream<TcpStream>,
+    address: SocketAddr,
+    keys: &ControlPlaneKeys,
+    strangers: &Arc<UnauthenticatedConnections>,
+) -> Option<AcceptedTlsStream> {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let stream = PrefaceTimeout::new(stream);
+    if keys.get().trusts(&chain) {
+        return Some(EvictableConnection::known(stream.until(keys.distrusted(chain))));
+    }
+    if let Some(CertificateSubject::ControlPlane(id)) =
+        chain.first().and_then(CertificateSubject::of)
+    {
+        tracing::warn!(%address, "refused node {id}: its certificate is from a CA that has been replaced");
+        return None;
+    }
+    // This includes an edge that missed a rotation. It has time to renew its certificate.
+    Some(strangers.enter(stream, address))
+}
+
 /// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
 /// services. A connection that then stays silent or does not authenticate is closed.
 pub(crate) fn incoming(
     listener: TcpListener,
-    config: ServerConfig,
+    mut tls: ListenerTls,
     strangers: Arc<UnauthenticatedConnections>,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<AcceptedTlsStream>> {
     let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
-    let acceptor = TlsAcceptor::from(Arc::new(config));
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let room = (files / FILES_PER_HANDSHAKE).min(FLEET_HANDSHAKES_MAX);
     let mut handshakes = HandshakeLimiter::with_room(usize::try_from(room).unwrap_or_default());
@@ -96,18 +138,15 @@ pub(crate) fn incoming(
             };
             let (socket, address) = socket;
             let _ = socket.set_nodelay(true);
-            let handshake = handshakes.begin(acceptor.accept(socket));
+            let handshake = handshakes.begin(tls.acceptor().accept(socket));
             let (sender, strangers) = (sender.clone(), Arc::clone(&strangers));
+            let keys = Arc::clone(&tls.node.keys);
             tokio::spawn(async move {
                 match handshake.await {
                     Some(Ok(stream)) => {
-                        let is_certified = stream.get_ref().1.peer_certificates().is_some();
-                        let stream = PrefaceTimeout::new(stream);
-                        let stream = match is_certified {
-                            true => EvictableConnection::known(stream),
-                            false => strangers.enter(stream, address),
-                        };
-                        let _ = sender.send(Ok(stream)).await;
+                        if let Some(stream) = admit(stream, address, &keys, &strangers) {
+                            let _ = sender.send(Ok(stream)).await;
+                        }
                     }
                     Some(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
                     None => tracing::debug!("a TLS handshake took too long"),

@@ -18,7 +18,8 @@ use crate::app::StartError;
 use crate::grpc::admin_service::AdminHandler;
 use crate::grpc::convert::{id, status};
 use crate::grpc::tokens::{Caller, TOKEN_VALID_MAX, bearer, sign};
-use crate::pki::keys::{ControlPlaneKeys, known_token_key};
+use crate::pki::key_files::known_token_key;
+use crate::pki::keys::ControlPlaneKeys;
 
 /// Default lifetime of an invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
@@ -64,6 +65,12 @@ pub(crate) fn invites_node(
     proves(metadata, ProofPurpose::NodeInvitation, keys, now)
 }
 
+/// Returns the keys that verify proofs from a control plane machine. C6: the previous key gets no
+/// overlap here, because every member has the current one.
+fn machine_keys(keys: &ControlPlaneKeys) -> [TokenKey; 1] {
+    [keys.get().current.token.token_key()]
+}
+
 fn proves(
     metadata: &MetadataMap,
     purpose: ProofPurpose,
@@ -71,7 +78,7 @@ fn proves(
     now: Timestamp,
 ) -> bool {
     let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
-    let keys = [keys.token.token_key()];
+    let keys = machine_keys(keys);
     let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
     bearer(metadata).is_ok_and(is_proof)
 }
@@ -95,7 +102,7 @@ impl AdminHandler {
         now: Timestamp,
     ) -> Result<ActorName, Status> {
         let text = bearer(metadata)?;
-        let keys = [self.keys.token.token_key()];
+        let keys = machine_keys(&self.keys);
         if key_proof::verify(text, ProofPurpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
             return Ok(ActorName::System);
         }

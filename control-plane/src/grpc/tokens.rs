@@ -17,6 +17,7 @@ use crate::app::IdGenerator;
 use crate::grpc::admin_service::{AdminHandler, READERS};
 use crate::grpc::convert::{id, invalid, status};
 use crate::leader::LeaderHandle;
+use crate::pki::key_files::SigningKey;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// Maximum lifetime of a token.
@@ -40,6 +41,8 @@ pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bo
 /// A caller that has been authenticated by a token for the control plane.
 pub(crate) struct Caller {
     token: VerifiedToken,
+    /// The id of the key that signed the token.
+    key_id: String,
 }
 
 impl Caller {
@@ -54,7 +57,8 @@ impl Caller {
         let token = verifier
             .verify_known(text, &Audience::ControlPlane, leader.now(), leader.signatures())
             .map_err(|e| Status::unauthenticated(e.to_string()))?;
-        Ok(Self { token })
+        let key_id = token::key_id(text).map_err(|e| Status::unauthenticated(e.to_string()))?;
+        Ok(Self { token, key_id })
     }
 
     pub(crate) fn actor(&self) -> &Actor {
@@ -80,7 +84,9 @@ impl Caller {
 
     /// Checks that the caller's token is still valid in `state` at `now`.
     pub(crate) fn still(&self, state: &ControlState, now: Timestamp) -> Result<(), Status> {
-        let holds = self.token.holds(state, now);
+        let is_trusted = state.token_keys.iter().any(|key| key.id == self.key_id);
+        let holds =
+            if is_trusted { self.token.holds(state, now) } else { Err(TokenError::Signature) };
         holds.map_err(|e| Status::unauthenticated(e.to_string()))
     }
 }
@@ -93,11 +99,11 @@ pub(crate) fn sign(
     (now, expires_at): (Timestamp, Timestamp),
 ) -> Result<String, TokenError> {
     let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
-    signed(keys, &claims)
+    signed(&keys.get().current.token, &claims)
 }
 
-fn signed(keys: &ControlPlaneKeys, claims: &TokenClaims) -> Result<String, TokenError> {
-    token::issue(claims, &keys.token.id, keys.token.pkcs8.expose())
+fn signed(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {
+    token::issue(claims, &key.id, key.pkcs8.expose())
 }
 
 impl AdminHandler {
@@ -187,8 +193,21 @@ impl AdminHandler {
             caller.token.id().clone_into(&mut claims.jti);
             claims.authentication = Some(authentication.clone());
         }
-        let token = signed(&self.keys, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        let token = self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
+    }
+
+    /// Signs a token that `caller` requested.
+    ///
+    /// C6: a token that ends with the caller's session gets the caller's key. Otherwise the holder
+    /// of a stolen key could exchange a forged token for one that outlives the key's retirement.
+    /// Only a service's token gets the current key, and the log lists those.
+    fn sign_for(&self, caller: &Caller, claims: &TokenClaims) -> Result<String, TokenError> {
+        let keys = self.keys.get();
+        match claims.by.is_some() && claims.sub.kind() == PrincipalKind::Service {
+            true => signed(&keys.current.token, claims),
+            false => signed(keys.token_key(&caller.key_id).ok_or(TokenError::Signature)?, claims),
+        }
     }
 }
 

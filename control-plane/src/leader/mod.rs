@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
@@ -16,7 +17,7 @@ use writ_control_core::{
     policy,
 };
 use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
+use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Secret, Timestamp};
 use writ_node::Clock;
 use writ_node::token::SignatureCache;
 
@@ -95,26 +96,44 @@ tokio::task_local! {
     pub(crate) static REQUEST: RequestId;
 }
 
+/// Two values that are the same for each attempt of a request, and differ for any other request.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestDigest {
+    /// The deduplication key. The Raft log stores it.
+    key: String,
+    /// The input of the secrets that the request generates. C6: it cannot be computed from `key`,
+    /// so a node's disk does not reveal invitations or SCIM tokens.
+    secret_seed: Secret<[u8; 32]>,
+}
+
+impl RequestDigest {
+    /// Finishes `hash`, which has been given the whole request.
+    pub(crate) fn of(hash: Sha256) -> Self {
+        let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize().into());
+        Self { key: hex::encode(hash.finalize()), secret_seed }
+    }
+}
+
 /// The id of a request, with a counter of the commands that it has submitted.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestId(Arc<RequestIdState>);
 
 #[derive(Debug)]
 struct RequestIdState {
-    request: String,
+    request: RequestDigest,
     asked: AtomicU32,
     has_written: AtomicBool,
 }
 
 impl RequestId {
-    pub(crate) fn new(id: &str) -> Self {
-        let (request, asked) = (id.to_owned(), AtomicU32::new(0));
+    pub(crate) fn new(id: &RequestDigest) -> Self {
+        let (request, asked) = (id.clone(), AtomicU32::new(0));
         Self(Arc::new(RequestIdState { request, asked, has_written: AtomicBool::new(false) }))
     }
 
-    /// Returns the request's unique id.
-    pub(crate) fn name(&self) -> &str {
-        &self.0.request
+    /// Returns the input of the secrets that the request generates.
+    pub(crate) fn secret_seed(&self) -> &[u8] {
+        self.0.request.secret_seed.expose()
     }
 
     /// Returns true if the request has committed events, which proves that this node was the
@@ -127,7 +146,7 @@ impl RequestId {
     /// that nobody can obtain the result of another actor's request.
     fn next(&self, actor: &ActorName) -> String {
         let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
-        format!("{actor} {} {number}", self.0.request)
+        format!("{actor} {} {number}", self.0.request.key)
     }
 }
 

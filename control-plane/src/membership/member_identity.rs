@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::app::{IdGenerator, StartError};
-use crate::pki::keys::write_private;
+use crate::pki::key_files::write_private;
 use crate::raft::RaftStore;
 
 /// The file's name in the data directory.

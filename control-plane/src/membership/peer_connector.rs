@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint, Identity};
+use writ_model::{DurationMs, Timestamp};
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
 use writ_node::{Clock, peer};
 use writ_proto::v1;
 
 use crate::membership::member_identity::MemberIdentity;
 use crate::pki::ca::CertificateSubject;
-use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::keys::{ControlPlaneKeys, KeySet};
 
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,8 +29,16 @@ const ANSWER_WINDOW_BYTES: u32 = 1024 * 1024;
 /// forwarded over the same connection.
 const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * ANSWER_WINDOW_BYTES;
 
-/// Maximum age of a connection. It is then replaced, because its client certificate expires.
-pub(crate) const CHANNEL_LASTS: Duration = Duration::from_secs(8 * 60 * 60);
+/// The age at which this node replaces a certificate of its own, and the connection that uses it.
+/// It is a third of [`OWN_CERTIFICATE_VALID`](crate::pki::ca::OWN_CERTIFICATE_VALID).
+const OWN_CERTIFICATE_USED: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
+
+/// Records when, and with which keys, this node issued a certificate to itself.
+pub(crate) struct CertificateStamp {
+    /// The wall clock time, because a monotonic clock stops while the machine is suspended.
+    at: Timestamp,
+    keys: Arc<KeySet>,
+}
 
 /// Opens authenticated connections to other control plane nodes and to the lake.
 #[derive(Clone)]
@@ -40,6 +49,16 @@ pub(crate) struct PeerConnector {
 }
 
 impl PeerConnector {
+    /// Returns the stamp for a certificate or a channel that is about to be created.
+    pub(crate) fn stamp(&self) -> CertificateStamp {
+        CertificateStamp { at: (self.clock)(), keys: self.keys.get() }
+    }
+
+    /// Returns false if the certificate or channel with this stamp must be replaced.
+    pub(crate) fn is_fresh(&self, stamp: &CertificateStamp) -> bool {
+        (self.clock)().since(stamp.at) < OWN_CERTIFICATE_USED && self.keys.is_latest(&stamp.keys)
+    }
+
     /// Returns the header that identifies this node and its log in a call to node `to`.
     pub(crate) fn call(&self, to: u64) -> v1::NodeCall {
         v1::NodeCall { log: self.own.log.clone(), from: self.own.id, to }
@@ -50,7 +69,9 @@ impl PeerConnector {
         let name = id.to_string();
         let is_it: EnrollmentCheck = Arc::new(move |peer, _| peer.name == name);
         let expected = ExpectedPeer::enrolled(PeerRole::ControlPlane, is_it);
-        let endpoint = self.endpoint(self.own.id, address, expected)?;
+        // C6: a node that was removed before a rotation holds the previous CA's key.
+        let keys = self.keys.get();
+        let endpoint = self.endpoint(self.own.id, address, expected, keys.current.ca.pem())?;
         let endpoint = endpoint
             .initial_stream_window_size(ANSWER_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -63,7 +84,8 @@ impl PeerConnector {
     /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
     /// the log.
     pub(crate) fn lake(&self, address: &str) -> Result<Channel, String> {
-        Ok(self.endpoint(self.own.recorded_as, address, PeerRole::Lake)?.connect_lazy())
+        let trusted = &self.keys.get().trusted_pem;
+        Ok(self.endpoint(self.own.recorded_as, address, PeerRole::Lake, trusted)?.connect_lazy())
     }
 
     fn endpoint(
@@ -71,15 +93,16 @@ impl PeerConnector {
         id: u64,
         address: &str,
         expected: impl Into<ExpectedPeer>,
+        ca_pem: &str,
     ) -> Result<Endpoint, String> {
         let subject = CertificateSubject::ControlPlane(id);
-        let own = self.keys.ca.own(&subject, &[], (self.clock)()).map_err(|e| e.to_string())?;
+        let own =
+            self.keys.get().own.ca.own(&subject, &[], (self.clock)()).map_err(|e| e.to_string())?;
         let own = Identity::from_pem(own.certificate_pem, own.key_pem);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|e| e.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true);
-        let ca = self.keys.ca.pem().as_bytes();
-        peer::tls(endpoint, ca, expected, Some(own)).map_err(|e| e.to_string())
+        peer::tls(endpoint, ca_pem.as_bytes(), expected, Some(own)).map_err(|e| e.to_string())
     }
 }

@@ -1,17 +1,18 @@
 //! The control plane's certificate authority. A node's certificate establishes its identity.
 
 use std::fmt;
-use std::sync::Arc;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
     SanType, SerialNumber,
 };
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use writ_control_core::{EventHash, NodeKind};
 use writ_model::{DurationMs, EdgeId, Timestamp};
 use writ_node::peer::{PeerIdentity, PeerRole};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::app::RandomSource;
 
@@ -34,6 +35,9 @@ const BEGINS_EARLIER_MICROS: i64 = 5 * 60 * 1_000_000;
 const OWN_BEGINS_EARLIER_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
 /// Maximum size of a certificate signing request, in bytes.
 const CSR_BYTES_MAX: usize = 64 * 1024;
+/// The number of rotations after which a client's copy of the CA certificate stops working. Each one
+/// adds a certificate to every handshake.
+const CROSS_CERTIFICATES_MAX: usize = 3;
 
 /// An error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +124,7 @@ pub struct OwnCertificate {
     pub chain: Vec<CertificateDer<'static>>,
     /// The private key, in PKCS#8 format.
     pub key: PrivateKeyDer<'static>,
-    /// The certificate, in PEM format.
+    /// The certificate chain, in PEM format.
     pub certificate_pem: String,
     /// The private key, in PEM format.
     pub key_pem: String,
@@ -131,6 +135,8 @@ pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
     der: CertificateDer<'static>,
+    /// This CA's key certified by the previous CA, and so on, newest first, in PEM format.
+    cross_certificates: Vec<String>,
     random: RandomSource,
 }
 
@@ -148,18 +154,26 @@ fn moment(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
     time::OffsetDateTime::from_unix_timestamp(at.seconds()).map_err(authority)
 }
 
+/// Returns the parameters of a CA certificate.
+///
+/// All CAs of a cluster have the same name. A cross certificate is then self-issued, and does not
+/// count against the path length limit that CAs from earlier versions have (RFC 5280, 4.2.1.9).
+fn authority_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, CaError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
+    params.not_after = moment(now.plus(CA_CERTIFICATE_VALID))?;
+    Ok(params)
+}
+
 impl CertificateAuthority {
     /// Generates a new authority. Returns its certificate and key, both in PEM format.
     pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
         let key = KeyPair::generate().map_err(authority)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = moment(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
-        params.not_after = moment(now.plus(CA_CERTIFICATE_VALID))?;
-        let certificate = params.self_signed(&key).map_err(authority)?;
+        let certificate = authority_params(cluster, now)?.self_signed(&key).map_err(authority)?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
 
@@ -169,11 +183,54 @@ impl CertificateAuthority {
         key_pem: &str,
         random: RandomSource,
     ) -> Result<Self, CaError> {
-        use rustls_pki_types::pem::PemObject;
         let key = KeyPair::from_pem(key_pem).map_err(authority)?;
         let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(authority)?;
         let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).map_err(authority)?;
-        Ok(Self { issuer, pem: certificate_pem.to_owned(), der, random })
+        let pem = certificate_pem.to_owned();
+        Ok(Self { issuer, pem, der, cross_certificates: Vec::new(), random })
+    }
+
+    /// Certifies the key of the CA that succeeds this one, and returns that CA's cross
+    /// certificates. With them, a client that trusts this CA also accepts the successor's
+    /// certificates. The reverse is not true.
+    pub(crate) fn cross_certify(
+        &self,
+        cluster: &str,
+        successor_key_pem: &str,
+        now: Timestamp,
+    ) -> Result<Vec<String>, CaError> {
+        let key = KeyPair::from_pem(successor_key_pem).map_err(authority)?;
+        let mut params = authority_params(cluster, now)?;
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(self.serial_number());
+        let newest = params.signed_by(&key, &self.issuer).map_err(authority)?.pem();
+        let all = std::iter::once(newest).chain(self.cross_certificates.iter().cloned());
+        Ok(all.take(CROSS_CERTIFICATES_MAX).collect())
+    }
+
+    /// Appends the output of [`Self::cross_certify`] to every certificate that this CA issues.
+    #[must_use]
+    pub(crate) fn with_cross_certificates(self, cross_certificates: Vec<String>) -> Self {
+        Self { cross_certificates, ..self }
+    }
+
+    /// Returns true if the certificate limits the path length, as those of earlier versions do. Go
+    /// and GnuTLS then reject cross certificates, although RFC 5280 permits them.
+    pub(crate) fn limits_path_length(&self) -> bool {
+        let Ok((_, parsed)) = X509Certificate::from_der(&self.der) else { return false };
+        let constraints = parsed.basic_constraints().ok().flatten();
+        constraints.is_some_and(|constraints| constraints.value.path_len_constraint.is_some())
+    }
+
+    fn serial_number(&self) -> SerialNumber {
+        let mut serial = [0; 16];
+        (self.random)(&mut serial);
+        serial[0] &= 0x7f; // a serial number is positive
+        SerialNumber::from_slice(&serial)
+    }
+
+    fn chain_pem(&self, leaf: &rcgen::Certificate) -> String {
+        leaf.pem() + &self.cross_certificates.concat()
     }
 
     /// Returns the CA certificate in PEM format.
@@ -205,14 +262,11 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         params.not_before = moment(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
         params.not_after = moment(now.plus(subject.certificate_valid()))?;
-        let mut serial = [0; 16];
-        (self.random)(&mut serial);
-        serial[0] &= 0x7f; // a serial number is positive
-        params.serial_number = Some(SerialNumber::from_slice(&serial));
+        params.serial_number = Some(self.serial_number());
         Ok(params)
     }
 
-    /// Issues a certificate for the key in `request`. Only the key is taken from the request; the
+    /// Issues a certificate chain for the key in `request`. Only the key is taken from the request; the
     /// control plane chooses the subject and the host names.
     pub fn sign(
         &self,
@@ -224,7 +278,7 @@ impl CertificateAuthority {
         let params = self.params(subject, host_names, now)?;
         let key = &request.0.public_key;
         let certificate = params.signed_by(key, &self.issuer).map_err(authority)?;
-        Ok(certificate.pem())
+        Ok(self.chain_pem(&certificate))
     }
 
     /// Generates a new key and certificate for this process.
@@ -238,50 +292,20 @@ impl CertificateAuthority {
         let mut params = self.params(subject, host_names, now)?;
         params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(authority)?;
+        let certificate_pem = self.chain_pem(&certificate);
+        let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
         Ok(OwnCertificate {
-            certificate_pem: certificate.pem(),
+            chain: chain.collect::<Result<_, _>>().map_err(authority)?,
+            certificate_pem,
             key_pem: key.serialize_pem(),
-            chain: vec![certificate.into()],
             key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
         })
     }
 }
 
-/// The certificate that a listener presents. It is renewed in the background and read at each
-/// handshake.
-#[derive(Debug)]
-pub struct ServerCertificateResolver(parking_lot::RwLock<Arc<rustls::sign::CertifiedKey>>);
-
-impl ServerCertificateResolver {
-    /// Creates a resolver that presents `own`.
-    pub fn new(own: OwnCertificate) -> Result<Self, CaError> {
-        Ok(Self(parking_lot::RwLock::new(certified(own)?)))
-    }
-
-    /// Presents `own` to new connections.
-    pub fn replace(&self, own: OwnCertificate) -> Result<(), CaError> {
-        *self.0.write() = certified(own)?;
-        Ok(())
-    }
-}
-
-fn certified(own: OwnCertificate) -> Result<Arc<rustls::sign::CertifiedKey>, CaError> {
-    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&own.key).map_err(authority)?;
-    Ok(Arc::new(rustls::sign::CertifiedKey::new(own.chain, key)))
-}
-
-impl rustls::server::ResolvesServerCert for ServerCertificateResolver {
-    fn resolve(
-        &self,
-        _hello: rustls::server::ClientHello<'_>,
-    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
-        Some(Arc::clone(&self.0.read()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use x509_parser::prelude::{FromDer, X509Certificate};
+    use std::sync::Arc;
 
     use super::*;
 
@@ -295,7 +319,6 @@ mod tests {
 
     #[test]
     fn a_request_chooses_only_its_key() {
-        use rustls_pki_types::pem::PemObject;
         let key = KeyPair::generate().expect("a key");
         let mut asked = CertificateParams::new(vec!["bank.example".to_owned()]).expect("params");
         let uri = "writ://edge/other".try_into().expect("a uri");

@@ -1,198 +1,236 @@
-//! The control plane's private keys on disk. They are generated once and are readable only by their
-//! owner.
+//! The private keys that a running control plane node uses, and how they follow a rotation.
+//!
+//! [`writ_control_core::key_rotation`] describes the steps of a rotation.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use parking_lot::Mutex;
+use rustls::RootCertStore;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
-use writ_model::config::TokenKey;
+use tokio::sync::watch;
+use writ_control_core::ControlState;
 use writ_model::{Secret, Timestamp};
 
 use crate::app::{IdGenerator, RandomSource};
 use crate::leader::{REQUEST, RequestId};
-use crate::pki::ca::{CaError, CertificateAuthority};
+use crate::pki::ca::{CaError, CertificateSubject};
+use crate::pki::key_files::{
+    KeyGeneration, KeysError, KeysInUse, SigningKey, generation_file, signing_key, write_private,
+};
 use crate::pki::sealing::PasswordSealer;
 use crate::pki::value_sealer::ValueSealer;
 
-const PRIVATE_FILE: u32 = 0o600;
-const PRIVATE_DIRECTORY: u32 = 0o700;
-const SEED_BYTES: usize = 32;
-
-/// An error from loading or creating the keys.
-#[derive(Debug, thiserror::Error)]
-pub enum KeysError {
-    /// A file cannot be read or written.
-    #[error("{path}: {source}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// A key file has invalid content.
-    #[error("{0} is damaged; restore it from a backup")]
-    Damaged(PathBuf),
-    /// The certificate authority could not be created or loaded.
-    #[error(transparent)]
-    Ca(#[from] CaError),
+/// The keys of a node at one step of a rotation.
+pub(crate) struct KeySet {
+    in_use: KeysInUse,
+    /// Every generation on disk. The last one is from the first start.
+    all: Vec<Arc<KeyGeneration>>,
+    /// The generation that signs tokens, and the certificates of edges and lakes.
+    pub(crate) current: Arc<KeyGeneration>,
+    /// The generation that signs this node's own certificates. It is the staged one as soon as the
+    /// node has it, so peers accept the node after the activation even if it missed that event.
+    pub(crate) own: Arc<KeyGeneration>,
+    /// The CA certificates that edges, lakes and clients should trust, in PEM format.
+    pub(crate) trusted_pem: String,
+    /// Encrypts password verifiers. It decrypts with every generation, because the log keeps them.
+    pub(crate) vault: PasswordSealer,
+    /// Encrypts the client secrets in the log. It also decrypts with every generation.
+    pub(crate) stored_values: ValueSealer,
+    /// Encrypts the login state that clients hold. It decrypts only with trusted generations,
+    /// because a holder of a retired key could forge that state.
+    pub(crate) client_values: ValueSealer,
+    /// Accepts certificates from the current CA and its successors.
+    member_verifier: Arc<dyn ClientCertVerifier>,
+    /// Also accepts certificates from the overlapping CAs.
+    fleet_verifier: Arc<dyn ClientCertVerifier>,
 }
 
-/// An Ed25519 key with its id.
-pub(crate) struct SigningKey {
-    /// The key's id, prefixed with its purpose.
-    pub(crate) id: String,
-    /// The key.
-    pub(crate) pair: Ed25519KeyPair,
-    /// PKCS#8, for the token library.
-    pub(crate) pkcs8: Secret<Vec<u8>>,
+/// Returns a verifier that accepts certificates from the CAs of `generations`, and clients without
+/// a certificate.
+fn client_verifier<'a>(
+    generations: impl Iterator<Item = &'a Arc<KeyGeneration>>,
+) -> Result<Arc<dyn ClientCertVerifier>, CaError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(generations.map(|keys| keys.ca.der().clone()));
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+    builder.allow_unauthenticated().build().map_err(|e| CaError::Authority(e.to_string()))
 }
 
-impl SigningKey {
-    /// Returns the raw 32-byte public key.
-    #[must_use]
-    pub(crate) fn public(&self) -> Vec<u8> {
-        self.pair.public_key().as_ref().to_vec()
+fn vault_seeds<'a>(generations: impl Iterator<Item = &'a Arc<KeyGeneration>>) -> Vec<&'a [u8]> {
+    generations.map(|keys| keys.vault_seed.expose().as_slice()).collect()
+}
+
+impl KeySet {
+    fn new(
+        in_use: KeysInUse,
+        all: Vec<Arc<KeyGeneration>>,
+        random: &RandomSource,
+    ) -> Result<Self, KeysError> {
+        let find = |id: &String| all.iter().find(|keys| keys.token.id == *id);
+        let current = in_use.current.as_ref().map_or(all.last(), find);
+        let missing = || KeysError::Missing(in_use.current.clone().unwrap_or_default());
+        let current = current.ok_or_else(missing)?;
+        let trusted = || std::iter::once(current).chain(in_use.overlapping.iter().filter_map(find));
+        let every_seed = vault_seeds(std::iter::once(current).chain(&all));
+        let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
+        Ok(Self {
+            current: Arc::clone(current),
+            own: Arc::clone(in_use.staged.as_ref().and_then(find).unwrap_or(current)),
+            trusted_pem: trusted().map(|keys| keys.ca.pem()).collect(),
+            vault: PasswordSealer::new(&every_seed).map_err(failed)?,
+            stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
+            client_values: ValueSealer::new(&vault_seeds(trusted()), random.clone())
+                .map_err(failed)?,
+            member_verifier: client_verifier(std::iter::once(current))?,
+            fleet_verifier: client_verifier(trusted())?,
+            in_use,
+            all,
+        })
     }
 
-    /// Returns the public key that verifies tokens signed with this key.
-    #[must_use]
-    pub(crate) fn token_key(&self) -> TokenKey {
-        TokenKey { id: self.id.clone(), ed25519_public: self.public() }
+    /// Returns the `KeyRotation::version` of the log that these keys reflect.
+    pub(crate) fn version(&self) -> u64 {
+        self.in_use.version
+    }
+
+    /// Returns the verifier for TLS handshakes. It accepts retired CAs, so that an edge that was
+    /// down during a rotation can renew its certificate. The log binds an edge's name to its key,
+    /// so a forged certificate for that name is useless.
+    pub(crate) fn handshake_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, CaError> {
+        client_verifier(std::iter::once(&self.current).chain(&self.all))
+    }
+
+    /// Returns true if a trusted CA issued `chain`. C6: a control plane node needs the current CA or
+    /// a successor, and gets no overlap.
+    pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        let verifier = match CertificateSubject::of(leaf) {
+            Some(CertificateSubject::Node(..)) => &self.fleet_verifier,
+            Some(CertificateSubject::ControlPlane(_)) | None => &self.member_verifier,
+        };
+        // Without a rotation, the handshake has already verified the chain with the only CA.
+        self.all.len() == 1
+            || verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
+    }
+
+    /// Returns the token key with this id, of any generation.
+    pub(crate) fn token_key(&self, id: &str) -> Option<&SigningKey> {
+        self.all.iter().map(|keys| &keys.token).find(|key| key.id == id)
     }
 }
 
 /// All private keys of the control plane.
 pub(crate) struct ControlPlaneKeys {
-    /// Signs certificates.
-    pub(crate) ca: CertificateAuthority,
     /// Signs configurations.
     pub(crate) config: SigningKey,
-    /// Signs tokens.
-    pub(crate) token: SigningKey,
-    /// Encrypts password verifiers.
-    pub(crate) vault: PasswordSealer,
-    /// Encrypts client secrets and the state of federated logins.
-    pub(crate) values: ValueSealer,
-}
-
-/// Atomically writes a file that only its owner may read.
-pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeysError> {
-    let attempt = || {
-        let beside = path.with_extension("new");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(PRIVATE_FILE);
-        let mut file = options.open(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
-    };
-    attempt().map_err(|source| KeysError::File { path: path.to_owned(), source })
-}
-
-fn read(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KeysError::File { path: path.to_owned(), source }),
-    }
-}
-
-fn text(path: &Path, bytes: Vec<u8>) -> Result<String, KeysError> {
-    String::from_utf8(bytes).map_err(|_| KeysError::Damaged(path.to_owned()))
-}
-
-fn seed_file(dir: &Path, purpose: &str) -> PathBuf {
-    dir.join(format!("{purpose}.seed"))
-}
-
-fn known_seed(path: &Path) -> Result<Option<[u8; SEED_BYTES]>, KeysError> {
-    let Some(text) = read(path)? else { return Ok(None) };
-    let mut seed = [0; SEED_BYTES];
-    hex::decode_to_slice(text.trim_ascii(), &mut seed)
-        .map_err(|_| KeysError::Damaged(path.to_owned()))?;
-    Ok(Some(seed))
-}
-
-/// Reads the seed file for `purpose`, and generates it if it does not exist.
-fn seed(dir: &Path, purpose: &str, random: &RandomSource) -> Result<[u8; SEED_BYTES], KeysError> {
-    let path = seed_file(dir, purpose);
-    if let Some(seed) = known_seed(&path)? {
-        return Ok(seed);
-    }
-    let mut seed = [0; SEED_BYTES];
-    random(&mut seed);
-    write_private(&path, hex::encode(seed).as_bytes())?;
-    Ok(seed)
-}
-
-/// Loads the token signing key. Fails if no control plane has generated it yet.
-pub(crate) fn known_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
-    let path = seed_file(dir, "token");
-    let seed = known_seed(&path)?.ok_or_else(|| {
-        let source = io::Error::from(io::ErrorKind::NotFound);
-        KeysError::File { path, source }
-    })?;
-    signing_key(dir, "token", seed)
-}
-
-fn signing_key(dir: &Path, purpose: &str, seed: [u8; SEED_BYTES]) -> Result<SigningKey, KeysError> {
-    let damaged = || KeysError::Damaged(seed_file(dir, purpose));
-    let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| damaged())?;
-    let pkcs8 = pair.to_pkcs8().map_err(|_| damaged())?.as_ref().to_vec();
-    let digest = Sha256::digest(pair.public_key().as_ref());
-    let id = format!("{purpose}-{}", hex::encode(&digest[..8]));
-    Ok(SigningKey { id, pair, pkcs8: Secret::new(pkcs8) })
+    set: watch::Sender<Arc<KeySet>>,
+    /// Serializes changes, each of which writes files and then replaces `set`.
+    changing: Mutex<()>,
+    dir: PathBuf,
+    random: RandomSource,
 }
 
 impl ControlPlaneKeys {
-    /// Returns `prefix-` followed by 256 unguessable bits. A retried request gets the same secret
-    /// on every node, so that it matches what the first attempt wrote to the log.
-    pub(crate) fn secret(&self, prefix: &str, ids: &IdGenerator) -> String {
-        let of_request = |request: &RequestId| {
-            // Ed25519 signatures are deterministic and require the private key.
-            let signature = self.token.pair.sign(format!("{prefix} {}", request.name()).as_bytes());
-            format!("{prefix}-{}", hex::encode(Sha256::digest(signature.as_ref())))
-        };
-        REQUEST.try_with(of_request).unwrap_or_else(|_| ids.secret(prefix))
-    }
-
-    /// Loads the keys under `dir`, and generates any that are missing.
+    /// Loads the keys under `dir`, and generates them if there are none.
     pub(crate) fn load_or_make(
         dir: &Path,
         now: Timestamp,
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(PRIVATE_DIRECTORY)
-            .create(dir)
-            .map_err(|source| KeysError::File { path: dir.to_owned(), source })?;
-        let (key_path, certificate_path) = (dir.join("ca.key"), dir.join("ca.pem"));
-        let (certificate, key) = match (read(&certificate_path)?, read(&key_path)?) {
-            (Some(certificate), Some(key)) => {
-                (text(&certificate_path, certificate)?, text(&key_path, key)?)
-            }
-            (Some(_), None) => return Err(KeysError::Damaged(key_path)),
-            // The certificate is written last: a key without one was never used.
-            (None, _) => {
-                let (certificate, key) = CertificateAuthority::generate("control plane", now)?;
-                write_private(&key_path, key.as_bytes())?;
-                write_private(&certificate_path, certificate.as_bytes())?;
-                (certificate, key)
-            }
-        };
-        let vault_seed = seed(dir, "vault", random)?;
-        let damaged = |_| KeysError::Damaged(seed_file(dir, "vault"));
+        let all = KeyGeneration::load_all(dir, now, random)?.into_iter().map(Arc::new).collect();
         Ok(Self {
-            ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
-            config: signing_key(dir, "config", seed(dir, "config", random)?)?,
-            token: signing_key(dir, "token", seed(dir, "token", random)?)?,
-            vault: PasswordSealer::new(&vault_seed).map_err(damaged)?,
-            values: ValueSealer::new(&vault_seed, random.clone()).map_err(damaged)?,
+            config: signing_key(dir, "config", random)?,
+            set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all, random)?)),
+            changing: Mutex::default(),
+            dir: dir.to_owned(),
+            random: random.clone(),
         })
+    }
+
+    /// Returns the keys that are in use now.
+    pub(crate) fn get(&self) -> Arc<KeySet> {
+        Arc::clone(&self.set.borrow())
+    }
+
+    /// Returns true if `set` is still the result of [`Self::get`].
+    pub(crate) fn is_latest(&self, set: &Arc<KeySet>) -> bool {
+        Arc::ptr_eq(&self.set.borrow(), set)
+    }
+
+    /// Completes when a rotation has ended the trust in the certificate `chain`.
+    pub(crate) fn distrusted(
+        &self,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> impl Future<Output = ()> + use<> {
+        let mut set = self.set.subscribe();
+        async move { _ = set.wait_for(|set| !set.trusts(&chain)).await }
+    }
+
+    /// Returns true if the log in `state` has the token key of any generation on disk.
+    pub(crate) fn belong_to(&self, state: &ControlState) -> bool {
+        self.get().all.iter().any(|keys| state.token_keys.contains(&keys.token.token_key()))
+    }
+
+    /// Returns `prefix-` followed by 256 unguessable bits. A retried request gets the same secret
+    /// on every node, so that it matches what the first attempt wrote to the log.
+    pub(crate) fn secret(&self, prefix: &str, ids: &IdGenerator) -> String {
+        let of_request = |request: &RequestId| {
+            // Ed25519 signatures are deterministic and require the private key.
+            let message = [prefix.as_bytes(), b" ", request.secret_seed()].concat();
+            let signature = self.get().current.token.pair.sign(&message);
+            format!("{prefix}-{}", hex::encode(Sha256::digest(signature.as_ref())))
+        };
+        REQUEST.try_with(of_request).unwrap_or_else(|_| ids.secret(prefix))
+    }
+
+    /// Generates the keys of the next rotation, in their storage format.
+    pub(crate) fn generate(&self, now: Timestamp) -> Result<Secret<Vec<u8>>, KeysError> {
+        Ok(self.get().current.successor(now, &self.random)?)
+    }
+
+    /// Parses the output of [`Self::generate`].
+    pub(crate) fn parse(&self, stored: &[u8]) -> Result<KeyGeneration, KeysError> {
+        KeyGeneration::parse(&self.dir, stored, &self.random)
+    }
+
+    /// Durably stores the output of [`Self::generate`] as the staged generation.
+    pub(crate) fn stage(&self, stored: &[u8]) -> Result<(), KeysError> {
+        let _changing = self.changing.lock();
+        let (keys, before) = (Arc::new(self.parse(stored)?), self.get());
+        write_private(&generation_file(&self.dir, &keys.token.id), stored)?;
+        let in_use = KeysInUse { staged: Some(keys.token.id.clone()), ..before.in_use.clone() };
+        self.replace(in_use, std::iter::once(keys).chain(before.all.iter().cloned()).collect())
+    }
+
+    /// Applies the activations and retirements in `state`. It ignores a state that is older than
+    /// the keys on disk, as that of a new node is.
+    pub(crate) fn follow(&self, state: &ControlState) -> Result<(), KeysError> {
+        let _changing = self.changing.lock();
+        let (log, before) = (&state.log.keys, self.get());
+        if log.version <= before.version() {
+            return Ok(());
+        }
+        let staged = log.staged.as_ref().map(|staged| staged.token_key_id.clone());
+        let is_earlier = |id: &String| ![log.current.as_ref(), staged.as_ref()].contains(&Some(id));
+        let overlapping = state.token_keys.iter().map(|key| key.id.clone()).filter(is_earlier);
+        let in_use = KeysInUse {
+            version: log.version,
+            current: log.current.clone(),
+            overlapping: overlapping.collect(),
+            staged,
+        };
+        self.replace(in_use, before.all.clone())
+    }
+
+    fn replace(&self, in_use: KeysInUse, all: Vec<Arc<KeyGeneration>>) -> Result<(), KeysError> {
+        let set = KeySet::new(in_use, all, &self.random)?;
+        set.in_use.save(&self.dir)?;
+        self.set.send_replace(Arc::new(set));
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use writ_control_core::EventHash;
 use writ_model::EventSeq;
 use writ_proto::v1;
 
-use crate::pki::keys::SigningKey;
+use crate::pki::key_files::SigningKey;
 
 /// The domain separation prefix. The same key signs configurations, which use a different prefix.
 const PURPOSE: &[u8] = b"writ event log head\0";

@@ -3,7 +3,9 @@
 
 pub mod ca;
 pub(crate) mod client_ca;
+pub(crate) mod key_files;
 pub(crate) mod keys;
 pub(crate) mod log_head;
+pub(crate) mod rotation;
 pub(crate) mod sealing;
 pub(crate) mod value_sealer;

@@ -14,33 +14,70 @@ const SEALING: &[u8] = b"writ vault: password keys";
 /// The key derivation label of the secret for mock salts.
 const MOCK_SALTS: &[u8] = b"writ vault: mock salts";
 
-/// Encrypts and decrypts password verifiers with keys derived from one seed.
+/// Encrypts and decrypts password verifiers with keys derived from the vault seeds.
 pub(crate) struct PasswordSealer {
-    key: LessSafeKey,
+    keys: SealingKeys,
     mock_salts: Secret<[u8; KEY_BYTES]>,
 }
 
-pub(super) fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
+fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose);
     let mut key = [0; KEY_BYTES];
     key.copy_from_slice(tag.as_ref());
     key
 }
 
+/// AES-256-GCM keys for one purpose. The first key encrypts, and any of them decrypts.
+pub(super) struct SealingKeys(Vec<LessSafeKey>);
+
+impl SealingKeys {
+    /// Derives one key from each seed.
+    pub(super) fn new(seeds: &[&[u8]], purpose: &[u8]) -> Result<Self, Unspecified> {
+        let key = |seed: &&[u8]| UnboundKey::new(&AES_256_GCM, &derived(seed, purpose));
+        let keys = seeds.iter().map(|seed| key(seed).map(LessSafeKey::new));
+        keys.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns a random nonce followed by the ciphertext.
+    pub(super) fn seal(
+        &self,
+        associated: &[u8],
+        mut bytes: Vec<u8>,
+        random: &RandomSource,
+    ) -> Result<Vec<u8>, Unspecified> {
+        let mut nonce = [0; NONCE_LEN];
+        random(&mut nonce);
+        let (key, unique) =
+            (self.0.first().ok_or(Unspecified)?, Nonce::assume_unique_for_key(nonce));
+        key.seal_in_place_append_tag(unique, Aad::from(associated), &mut bytes)?;
+        Ok([&nonce[..], &bytes].concat())
+    }
+
+    /// Returns the plaintext, or `None` if no key authenticates `sealed` with `associated`.
+    pub(super) fn open(&self, associated: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
+        self.0.iter().find_map(|key| {
+            let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            Some(key.open_in_place(nonce, Aad::from(associated), &mut bytes).ok()?.to_vec())
+        })
+    }
+}
+
 /// Returns the associated data that binds a ciphertext to one principal and salt, so that it does
 /// not decrypt for any other.
-fn belonging(principal: &PrincipalId, salt: Salt) -> Aad<Vec<u8>> {
-    Aad::from([principal.to_string().as_bytes(), &[0], &salt.0].concat())
+fn belonging(principal: &PrincipalId, salt: Salt) -> Vec<u8> {
+    [principal.to_string().as_bytes(), &[0], &salt.0].concat()
 }
 
 impl PasswordSealer {
-    pub(crate) fn new(seed: &[u8]) -> Result<Self, Unspecified> {
-        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &derived(seed, SEALING))?);
-        Ok(Self { key, mock_salts: Secret::new(derived(seed, MOCK_SALTS)) })
+    /// The first of `seeds` encrypts, and all of them decrypt. The last one must never change.
+    pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
+        let mock_salts = Secret::new(derived(seeds.last().ok_or(Unspecified)?, MOCK_SALTS));
+        Ok(Self { keys: SealingKeys::new(seeds, SEALING)?, mock_salts })
     }
 
-    /// Returns the secret from which mock salts are derived. It is stable for as long as the seed
-    /// is.
+    /// Returns the secret from which mock salts are derived. A key rotation does not change it,
+    /// because that would reveal which salts are real.
     pub(crate) fn mock_salts(&self) -> Secret<[u8; KEY_BYTES]> {
         self.mock_salts.clone()
     }
@@ -53,12 +90,9 @@ impl PasswordSealer {
         random: &RandomSource,
     ) -> Result<SealedKeys, Unspecified> {
         let PasswordKeys { stored_key, server_key } = keys;
-        let mut nonce = [0; NONCE_LEN];
-        random(&mut nonce);
-        let mut sealed = [&stored_key.expose()[..], server_key.expose()].concat();
+        let sealed = [&stored_key.expose()[..], server_key.expose()].concat();
         let aad = belonging(principal, salt);
-        self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)?;
-        Ok(SealedKeys([&nonce[..], &sealed].concat()))
+        self.keys.seal(&aad, sealed, random).map(SealedKeys)
     }
 
     fn open(
@@ -67,10 +101,7 @@ impl PasswordSealer {
         salt: Salt,
         sealed: &SealedKeys,
     ) -> Option<PasswordKeys> {
-        let (nonce, sealed) = sealed.0.split_first_chunk::<NONCE_LEN>()?;
-        let mut bytes = sealed.to_vec();
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let opened = self.key.open_in_place(nonce, belonging(principal, salt), &mut bytes).ok()?;
+        let opened = self.keys.open(&belonging(principal, salt), &sealed.0)?;
         let (stored_key, rest) = opened.split_first_chunk::<KEY_BYTES>()?;
         let server_key: &[u8; KEY_BYTES] = rest.try_into().ok()?;
         Some(PasswordKeys {
@@ -92,7 +123,7 @@ impl PasswordSealer {
             if keys.is_none() {
                 tracing::error!(
                     %principal, number = password.number,
-                    "could not decrypt a password; check that keys/vault.seed belongs to this cluster, or set the password again"
+                    "could not decrypt a password; check that the key directory belongs to this cluster, or set the password again"
                 );
             }
             keys
@@ -114,7 +145,7 @@ mod tests {
     #[test]
     fn what_is_sealed_opens_where_it_belongs_and_nowhere_else() {
         let random: RandomSource = Arc::new(|bytes: &mut [u8]| bytes.fill(7));
-        let vault = PasswordSealer::new(&[1; 32]).expect("a vault");
+        let vault = PasswordSealer::new(&[&[1; 32]]).expect("a vault");
         let keys = PasswordKeys {
             stored_key: Secret::new([8; KEY_BYTES]),
             server_key: Secret::new([9; KEY_BYTES]),
@@ -134,7 +165,7 @@ mod tests {
         assert_eq!(passwords(&vault, "service:batch", salt, &sealed), [keys]);
         let mut altered = sealed.clone();
         *altered.0.last_mut().expect("a byte") ^= 1;
-        let other = PasswordSealer::new(&[2; 32]).expect("a vault");
+        let other = PasswordSealer::new(&[&[2; 32]]).expect("a vault");
         for (vault, principal, salt, keys) in [
             (&vault, "service:other", salt, &sealed),
             (&vault, "service:batch", Salt([4; 16]), &sealed),

@@ -1,7 +1,6 @@
 //! Encrypts values that are stored outside the control plane's key directory: client secrets in the
 //! log, and the login state that clients hold.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,21 +8,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::app::RandomSource;
-use crate::pki::sealing::derived;
+use crate::pki::sealing::SealingKeys;
 
 /// The key derivation label. It must not be used for anything else.
 const LABEL: &[u8] = b"writ vault: sealed values";
 
 /// Encrypts and authenticates values. A value opens only for the purpose that it was sealed for.
 pub(crate) struct ValueSealer {
-    key: LessSafeKey,
+    keys: SealingKeys,
     random: RandomSource,
 }
 
 impl ValueSealer {
-    pub(crate) fn new(seed: &[u8], random: RandomSource) -> Result<Self, Unspecified> {
-        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &derived(seed, LABEL))?);
-        Ok(Self { key, random })
+    /// The first of `seeds` encrypts, and all of them decrypt.
+    pub(crate) fn new(seeds: &[&[u8]], random: RandomSource) -> Result<Self, Unspecified> {
+        Ok(Self { keys: SealingKeys::new(seeds, LABEL)?, random })
     }
 
     /// Returns `value` as opaque URL-safe text.
@@ -32,20 +31,14 @@ impl ValueSealer {
         purpose: &str,
         value: &impl Serialize,
     ) -> Result<String, Unspecified> {
-        let mut bytes = serde_json::to_vec(value).map_err(|_| Unspecified)?;
-        let mut nonce = [0; NONCE_LEN];
-        (self.random)(&mut nonce);
-        let unique = Nonce::assume_unique_for_key(nonce);
-        self.key.seal_in_place_append_tag(unique, Aad::from(purpose), &mut bytes)?;
-        Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))
+        let bytes = serde_json::to_vec(value).map_err(|_| Unspecified)?;
+        Ok(URL_SAFE_NO_PAD.encode(self.keys.seal(purpose.as_bytes(), bytes, &self.random)?))
     }
 
     /// Returns the value, or `None` if `text` was altered, or sealed for another purpose or cluster.
     pub(crate) fn open<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
-        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (nonce, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        serde_json::from_slice(self.key.open_in_place(nonce, Aad::from(purpose), sealed).ok()?).ok()
+        let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
+        serde_json::from_slice(&self.keys.open(purpose.as_bytes(), &sealed)?).ok()
     }
 }
 
@@ -58,7 +51,8 @@ mod tests {
     #[test]
     fn a_value_opens_only_for_its_purpose_and_key() {
         let sealer = |seed: u8| {
-            ValueSealer::new(&[seed; 32], Arc::new(|bytes: &mut [u8]| bytes.fill(7))).expect("key")
+            ValueSealer::new(&[&[seed; 32]], Arc::new(|bytes: &mut [u8]| bytes.fill(7)))
+                .expect("key")
         };
         let sealed = sealer(1).seal("login", &"secret").expect("sealed");
         assert_eq!(sealer(1).open("login", &sealed), Some("secret".to_owned()));

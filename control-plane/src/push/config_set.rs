@@ -302,7 +302,7 @@ fn resources(
                 },
             );
         }
-        let vault = &keys.vault;
+        let vault = &keys.get().vault;
         let here = |known: &ServicePasswords| known.list.iter().any(|p| p.is_for(environment));
         let with = state.passwords.iter().filter(|(_, known)| here(known));
         config.passwords =

@@ -46,7 +46,7 @@ impl World {
             ControlPlaneKeys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
-        let token_key = world.keys.token.token_key();
+        let token_key = world.keys.get().current.token.token_key();
         world.run(ActorName::System, Command::Bootstrap { cluster, admin, token_key });
         let environment = Environment {
             name: prod(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
@@ -26,7 +26,7 @@ use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use super::state_machine::Snapshot;
 use super::{RaftVote, SnapshotRef, Types, codec, wire};
-use crate::membership::peer_connector::{CHANNEL_LASTS, PeerConnector};
+use crate::membership::peer_connector::{CertificateStamp, PeerConnector};
 use crate::membership::peer_tracker::PeerReport;
 
 /// Timeout for another node to persist the entries sent to it.
@@ -53,8 +53,8 @@ enum TrafficClass {
     Large,
 }
 
-/// A cached client, with its address and creation time.
-type CachedPeerClient = (ReplicationClient, String, Instant);
+/// A cached client, with its address and the stamp of its certificate.
+type CachedPeerClient = (ReplicationClient, String, CertificateStamp);
 
 /// A cache of connections to the other nodes. They are kept open because a new leader has no time
 /// to connect across regions.
@@ -76,15 +76,16 @@ impl PeerNetwork {
         load: TrafficClass,
     ) -> Result<ReplicationClient, Unreachable<Types>> {
         let mut open = self.open.lock();
-        if let Some((client, to, at)) = open.get(&(id, load))
+        if let Some((client, to, stamp)) = open.get(&(id, load))
             && to == address
-            && at.elapsed() < CHANNEL_LASTS
+            && self.nodes.is_fresh(stamp)
         {
             return Ok(client.clone());
         }
+        let stamp = self.nodes.stamp();
         let channel = self.nodes.channel(id, address).map_err(unreachable)?;
         let client = ReplicationServiceClient::new(channel);
-        open.insert((id, load), (client.clone(), address.to_owned(), Instant::now()));
+        open.insert((id, load), (client.clone(), address.to_owned(), stamp));
         Ok(client)
     }
 

@@ -19,6 +19,8 @@ use super::state_machine::{Snapshot, SnapshotMeta};
 use super::{PeerTracker, Raft, RaftStore, SnapshotRef, codec, wire};
 use crate::membership::member_identity::MemberIdentity;
 use crate::pki::ca::CertificateSubject;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::rotation;
 
 /// The implementation of `ReplicationService`.
 pub(crate) struct ReplicationHandler {
@@ -28,6 +30,7 @@ pub(crate) struct ReplicationHandler {
     pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) contact: PeerTracker,
     pub(crate) clock: Clock,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
     /// A random id of this process, generated at each start.
     pub(crate) process: Vec<u8>,
 }
@@ -174,6 +177,16 @@ impl ReplicationService for ReplicationHandler {
             level: LEVEL,
             now_micros: (self.clock)().0,
         }))
+    }
+
+    async fn install_keys(
+        &self,
+        request: Request<v1::InstallKeysRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.check(&request, request.get_ref().call.as_ref())?;
+        let keys = request.into_inner().keys;
+        rotation::install(&self.keys, self.state.clone(), &keys).await.map_err(failed)?;
+        Ok(Response::new(v1::Empty {}))
     }
 
     async fn install(

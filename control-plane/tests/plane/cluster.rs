@@ -23,8 +23,8 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::backups::back_up_at;
 use crate::world::*;
 
-type Intercept = Box<dyn FnMut(Request<()>) -> Result<Request<()>, Status> + Send>;
-type Cluster = ClusterServiceClient<InterceptedService<Channel, Intercept>>;
+pub(crate) type Intercept = Box<dyn FnMut(Request<()>) -> Result<Request<()>, Status> + Send>;
+pub(crate) type Cluster = ClusterServiceClient<InterceptedService<Channel, Intercept>>;
 
 /// Returns an unused port.
 pub(crate) fn free_port() -> u16 {
@@ -68,7 +68,7 @@ impl Clients {
         AdminServiceClient::with_interceptor(self.channel(url), bearer(&self.token))
     }
 
-    fn cluster(&self, url: &str) -> Cluster {
+    pub(crate) fn cluster(&self, url: &str) -> Cluster {
         ClusterServiceClient::with_interceptor(self.channel(url), bearer(&self.token))
     }
 
@@ -120,7 +120,7 @@ impl Clients {
         None
     }
 
-    async fn status(&self, url: &str) -> v1::ClusterStatusReply {
+    pub(crate) async fn status(&self, url: &str) -> v1::ClusterStatusReply {
         let status = self.admin(url).cluster_status(v1::Empty {}).await;
         status.expect("it answers").into_inner()
     }
@@ -137,17 +137,17 @@ impl Clients {
 }
 
 /// A node with its directory and port.
-struct Node {
-    dir: TempDir,
+pub(crate) struct Node {
+    pub(crate) dir: TempDir,
     running: Option<RunningControlPlane>,
     port: u16,
     id: u64,
     /// The offset of the node's clock, in microseconds.
-    ahead: Arc<AtomicI64>,
+    pub(crate) ahead: Arc<AtomicI64>,
 }
 
 impl Node {
-    async fn start(&mut self) -> Result<(), StartError> {
+    pub(crate) async fn start(&mut self) -> Result<(), StartError> {
         let config = ControlPlaneConfig::loopback(self.dir.path().join("control"), self.port);
         let (right, ahead) = (ports().clock, Arc::clone(&self.ahead));
         let clock = Arc::new(move || Timestamp(right().0 + ahead.load(Ordering::Relaxed)));
@@ -155,24 +155,24 @@ impl Node {
         Ok(())
     }
 
-    async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.running.take().expect("it runs").shutdown().await;
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("https://localhost:{}", self.port)
     }
 }
 
-struct Three {
+pub(crate) struct Three {
     /// The first node.
-    world: World,
-    clients: Clients,
-    others: Vec<Node>,
+    pub(crate) world: World,
+    pub(crate) clients: Clients,
+    pub(crate) others: Vec<Node>,
 }
 
 impl Three {
-    async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let world = World::new().await;
         world.shop().await;
         let clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
@@ -184,7 +184,7 @@ impl Three {
         three
     }
 
-    fn first(&self) -> String {
+    pub(crate) fn first(&self) -> String {
         self.world.running.url("localhost")
     }
 
@@ -192,7 +192,7 @@ impl Three {
         [self.first(), self.others[0].url(), self.others[1].url()]
     }
 
-    async fn join(&mut self) -> u64 {
+    pub(crate) async fn join(&mut self) -> u64 {
         let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
         let (first, its) = (self.first(), self.world.dir.path().join("control"));
         let place = dir.path().join("control");

@@ -7,6 +7,7 @@ mod cluster;
 mod doors;
 mod faults;
 mod follow;
+mod key_rotation;
 mod lake;
 mod lasting;
 mod nodes;

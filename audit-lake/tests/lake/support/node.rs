@@ -97,6 +97,7 @@ impl Authority {
             config_key_id: "k1".into(),
             config_key: self.config_key.public_key().as_ref().to_vec(),
             event: 1,
+            key_version: 0,
         };
         let mut identity = certificate.encode_length_delimited_to_vec();
         identity.extend(key.encode_length_delimited_to_vec());

@@ -1,7 +1,7 @@
 //! Applies approval events to the state. The functions are total, and give the same result for logs
 //! written by any version (C1, C2).
 
-use writ_model::{ApprovalId, EdgeId, Timestamp};
+use writ_model::{ApprovalId, Timestamp};
 
 use super::approval::{Approval, ApprovalStatus, Vote};
 use super::waiters::{Waiter, WaiterList, WaitingSession};
@@ -70,12 +70,8 @@ pub(crate) fn joined(
     approval.seats.push(seat);
 }
 
-pub(crate) fn left(
-    state: &mut ControlState,
-    id: &ApprovalId,
-    (edge, key): (&EdgeId, &str),
-    reason: &str,
-) {
+pub(crate) fn left(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::ApprovalLeft { id, edge, key, reason } = &envelope.event else { return };
     let Some(approval) = known(state, id) else { return };
     approval.seats.leave(edge, key, reason);
     settle(approval);

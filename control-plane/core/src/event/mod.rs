@@ -235,6 +235,18 @@ pub enum Event {
     ControlNodeRemoved {
         id: u64,
     },
+    /// New keys were announced. `ca` is the SHA-256 of their CA certificate.
+    KeysStaged {
+        token_key: TokenKey,
+        ca: EventHash,
+    },
+    /// The staged keys now sign. The previous keys stay trusted until `overlap_ends`.
+    KeysRotated {
+        token_key_id: String,
+        overlap_ends: Timestamp,
+    },
+    /// The previous keys are no longer trusted.
+    KeysRetired {},
     /// The lake's records under a node's name differ from the node's own: there were two writers,
     /// or one side was rolled back.
     ///

@@ -27,6 +27,7 @@ impl Event {
             | Self::TokenKeyAdded { .. }
             | Self::TokenRevoked { .. }
             | Self::EpochPassed { .. } => true,
+            Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
             Self::ClusterBootstrapped { .. }
             | Self::LoginsProposed { .. }
             | Self::JoinTokenIssued { .. }
@@ -168,6 +169,7 @@ impl Event {
             | Self::ScimGroupSet { .. }
             | Self::ScimResourceDeleted { .. }
             | Self::LoggedIn { .. } => 6,
+            Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
         }
     }
 

@@ -11,6 +11,7 @@ mod fleet;
 mod identities;
 mod invitations;
 mod joining;
+mod key_rotation;
 mod leaving;
 mod log;
 mod operations;

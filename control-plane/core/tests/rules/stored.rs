@@ -51,7 +51,7 @@ fn the_same_logs_give_the_same_states() {
     // Where this changes, raise STATE_FORMAT: kept states of the old form must not be read as the new one.
     expect_test::expect![[r#"
         (
-            3,
+            4,
             [
                 "baf0834a85bdc028123b935bfb164e29256f0c93582e56f25677b357cd2d90d5",
                 "10ac1f1a848ba87e3a7ea482023d23ac82b6261da2ed7e5e9cfc032be86fb232",

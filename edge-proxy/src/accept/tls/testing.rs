@@ -32,6 +32,7 @@ pub(crate) fn listener() -> (ServerTlsProvider, CertificateDer<'static>) {
         expires_at: Timestamp(0),
         config_key_id: String::new(),
         config_key: Vec::new(),
+        key_version: 0,
     }));
     (ServerTlsProvider::new(identity).expect("a listener"), certificate.der().clone())
 }

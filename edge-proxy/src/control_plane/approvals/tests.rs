@@ -175,6 +175,7 @@ impl World {
             config_key_id: String::new(),
             config_key: Vec::new(),
             event: 0,
+            key_version: 0,
             places: writ_node::endpoints::KnownEndpoints::default(),
         };
         let (_, identity) = watch::channel(Arc::new(identity));

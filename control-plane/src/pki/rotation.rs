@@ -1,0 +1,251 @@
+//! Runs a key rotation on the leader, and follows it on every node.
+//!
+//! [`writ_control_core::key_rotation`] describes the steps. Private keys never enter the log. The
+//! leader sends them to the address of each member, so a removed node cannot ask for them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::sync::watch;
+use writ_control_core::cluster::ClusterCommand;
+use writ_control_core::key_rotation::{KeyCommand, StagedKeys};
+use writ_control_core::{ActorName, ControlState, Event};
+use writ_model::{DurationMs, EdgeId};
+use writ_proto::v1;
+use writ_proto::v1::replication_service_client::ReplicationServiceClient;
+
+use crate::fleet::FleetTracker;
+use crate::leader::{CommandOutcome, LeaderHandle, SubmitError};
+use crate::membership::peer_connector::PeerConnector;
+use crate::pki::key_files::KeysError;
+use crate::pki::keys::ControlPlaneKeys;
+
+/// The time that a node waits for the log to announce the keys that it received.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(5);
+/// The time that the leader waits for a node to store new keys.
+const INSTALLED_WITHIN: Duration = Duration::from_secs(10);
+/// The interval at which the leader checks whether the overlap has ended.
+const OVERLAP_POLL: Duration = Duration::from_secs(1);
+
+/// The reason that a step of a rotation failed. The keys in use are unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RotationError {
+    /// The log refused the step, or could not be written.
+    #[error(transparent)]
+    Submit(#[from] SubmitError),
+    /// A member did not confirm that it stored the new keys.
+    #[error(
+        "the keys were not rotated, because node {id} did not receive them: {reason}. Start or upgrade that node, or remove it with `writ cluster remove {id}`"
+    )]
+    Node {
+        /// The member's id.
+        id: u64,
+        /// The cause.
+        reason: String,
+    },
+    /// Some clients would reject certificates from the new CA.
+    #[error(
+        "this cluster's CA is from an earlier version. After its first rotation, clients built on Go or GnuTLS cannot verify Writ until they have the new ca.pem. Prepare to distribute that file, then add --force"
+    )]
+    LimitedCa,
+    /// A node received keys that are not the staged ones.
+    #[error("the log does not announce these keys")]
+    NotAnnounced,
+    /// This node could not generate or store keys.
+    #[error(transparent)]
+    Keys(#[from] KeysError),
+}
+
+/// Runs the steps of a rotation on the leader.
+pub(crate) struct KeyRotator {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) nodes: PeerConnector,
+    pub(crate) fleet: Arc<FleetTracker>,
+    /// The lifetime of a user's token.
+    pub(crate) token_valid: DurationMs,
+}
+
+impl KeyRotator {
+    /// Stages and activates new keys. Without `overlap`, the previous keys stay trusted until every
+    /// token has expired. `force` accepts that some clients need the new CA certificate at once.
+    pub(crate) async fn rotate(
+        &self,
+        by: ActorName,
+        overlap: Option<DurationMs>,
+        force: bool,
+    ) -> Result<v1::KeyStatus, RotationError> {
+        let (keys, now) = (&self.nodes.keys, self.leader.now());
+        if keys.get().current.ca.limits_path_length() && !force {
+            return Err(RotationError::LimitedCa);
+        }
+        let needed = || self.leader.state().overlap_for_all_tokens(now, self.token_valid);
+        let stored = keys.generate(now)?;
+        let new = keys.parse(stored.expose())?;
+        let stage = KeyCommand::Stage {
+            token_key: new.token.token_key(),
+            ca: new.ca_digest(),
+            overlap: overlap.unwrap_or_else(needed),
+        };
+        // A repeated request receives the results of its earlier attempts first, in order. That is
+        // routine: the activation closes the connection on which a follower forwarded the request.
+        let staged = loop {
+            let outcome = self.submit(by.clone(), stage.clone()).await?;
+            match outcome.events.last() {
+                Some(Event::KeysStaged { token_key, .. }) if token_key.id != new.token.id => {}
+                Some(Event::KeysRotated { .. }) => {
+                    return self.settle(&outcome, &self.fleet.recent_nodes(now)).await;
+                }
+                _ => break outcome,
+            }
+        };
+        self.distribute(stored.expose()).await?;
+        // Edges must know the key before it signs a token.
+        self.fleet.wait_for_epoch(staged.epoch).await;
+        let overlap = overlap.unwrap_or_else(needed);
+        self.advance(by, KeyCommand::Activate { token_key_id: new.token.id, overlap }).await
+    }
+
+    /// Ends the overlap now.
+    pub(crate) async fn retire(&self, by: ActorName) -> Result<v1::KeyStatus, RotationError> {
+        // A client that trusts only the current CA would reject an edge that has not renewed yet.
+        let version = self.nodes.keys.get().version();
+        self.fleet.wait_for_keys(&self.fleet.connected_nodes(), version).await;
+        self.advance(by, KeyCommand::Retire).await
+    }
+
+    /// Submits an activation or a retirement, and waits for its effect.
+    async fn advance(
+        &self,
+        by: ActorName,
+        step: KeyCommand,
+    ) -> Result<v1::KeyStatus, RotationError> {
+        let connected = self.fleet.connected_nodes();
+        self.settle(&self.submit(by, step).await?, &connected).await
+    }
+
+    /// Waits until the edges and lakes in `nodes` have applied a step.
+    async fn settle(
+        &self,
+        step: &CommandOutcome,
+        nodes: &[EdgeId],
+    ) -> Result<v1::KeyStatus, RotationError> {
+        let keys = &self.nodes.keys;
+        keys.follow(&self.leader.state())?;
+        self.fleet.wait_for_keys(nodes, keys.get().version()).await;
+        self.fleet.wait_for_epoch(step.epoch).await;
+        Ok(status(&self.leader, keys, &self.fleet))
+    }
+
+    async fn submit(&self, by: ActorName, step: KeyCommand) -> Result<CommandOutcome, SubmitError> {
+        self.leader.submit(by, ClusterCommand::Keys(step).into()).await
+    }
+
+    /// Stores the staged keys on every member, including learners.
+    async fn distribute(&self, stored: &[u8]) -> Result<(), RotationError> {
+        let mut members = self.leader.standing().borrow().nodes.clone();
+        let joined = self.leader.state().log.nodes.clone();
+        if joined.is_admitted(joined.last) && !members.contains_key(&joined.last) {
+            let reason = "it is still joining, or it was dropped by a restore".to_owned();
+            return Err(RotationError::Node { id: joined.last, reason });
+        }
+        members.remove(&self.nodes.own.id);
+        let send = members.iter().map(async |(id, address)| {
+            let sent =
+                tokio::time::timeout(INSTALLED_WITHIN, self.send(*id, address, stored)).await;
+            let sent = sent.unwrap_or_else(|_| Err("it did not answer".to_owned()));
+            sent.map_err(|reason| RotationError::Node { id: *id, reason })
+        });
+        try_join_all(send).await?;
+        install(&self.nodes.keys, self.leader.watch(), stored).await
+    }
+
+    async fn send(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
+        let request =
+            v1::InstallKeysRequest { call: Some(self.nodes.call(id)), keys: stored.to_vec() };
+        let mut node = ReplicationServiceClient::new(self.nodes.channel(id, address)?);
+        node.install_keys(request).await.map(drop).map_err(|status| status.message().to_owned())
+    }
+}
+
+/// Stores keys from the leader, once this node's log announces them as staged.
+pub(crate) async fn install(
+    keys: &ControlPlaneKeys,
+    mut state: watch::Receiver<Arc<ControlState>>,
+    stored: &[u8],
+) -> Result<(), RotationError> {
+    let new = keys.parse(stored)?;
+    let expected = Some(StagedKeys { ca: new.ca_digest(), token_key_id: new.token.id });
+    let announced = state.wait_for(|state| state.log.keys.staged == expected);
+    let announced = tokio::time::timeout(ANNOUNCED_WITHIN, announced).await;
+    let announced = announced.ok().and_then(Result::ok).map(|state| Arc::clone(&state));
+    keys.follow(announced.as_deref().ok_or(RotationError::NotAnnounced)?)?;
+    Ok(keys.stage(stored)?)
+}
+
+/// Describes the keys for `writ cluster status`.
+pub(crate) fn status(
+    leader: &LeaderHandle,
+    keys: &ControlPlaneKeys,
+    fleet: &FleetTracker,
+) -> v1::KeyStatus {
+    let (state, members) = (leader.state(), leader.standing().borrow().nodes.clone());
+    let rotation = &state.log.keys;
+    let enrolled = state.nodes.iter().map(|(name, _)| name).filter(|_| rotation.version > 0);
+    let outdated = enrolled.filter(|name| !fleet.has_keys(name, rotation.version));
+    v1::KeyStatus {
+        rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
+        overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
+        exposed_to: rotation.exposed_to.iter().copied().collect(),
+        ca_sha256: keys.get().current.ca_digest().0.to_vec(),
+        outdated: outdated.map(ToString::to_string).collect(),
+        holders: members.iter().map(|(id, address)| format!("{id} ({address})")).collect(),
+    }
+}
+
+/// Writes the trusted CA certificates to `path`, unless it already has them.
+pub(crate) fn publish_ca(keys: &ControlPlaneKeys, path: &Path) -> Result<(), KeysError> {
+    let pem = &keys.get().trusted_pem;
+    if std::fs::read_to_string(path).is_ok_and(|there| there == *pem) {
+        return Ok(());
+    }
+    // Clients read the file at any time, so it is replaced atomically.
+    let temporary = path.with_extension("new");
+    let written = std::fs::write(&temporary, pem).and_then(|()| std::fs::rename(&temporary, path));
+    written.map_err(|source| KeysError::File { path: path.to_owned(), source })
+}
+
+/// Applies each step of a rotation to this node's keys and to `ca_file`. Returns an error if the
+/// node cannot switch keys. It must then stop, because it would trust retired ones.
+pub(crate) async fn follow(
+    keys: Arc<ControlPlaneKeys>,
+    mut state: watch::Receiver<Arc<ControlState>>,
+    ca_file: PathBuf,
+) -> Result<(), KeysError> {
+    let mut applied = 0;
+    loop {
+        let changed = state.wait_for(|state| state.log.keys.version != applied).await;
+        let Ok(newest) = changed.map(|state| Arc::clone(&state)) else { return Ok(()) };
+        keys.follow(&newest)?;
+        if let Err(error) = publish_ca(&keys, &ca_file) {
+            tracing::error!(%error, "could not write the CA certificates for clients");
+        }
+        applied = newest.log.keys.version;
+    }
+}
+
+/// Retires the previous keys when their overlap ends.
+pub(crate) async fn retire_when_due(leader: Arc<LeaderHandle>) {
+    let mut state = leader.watch();
+    while state.wait_for(|state| state.log.keys.overlap_ends.is_some()).await.is_ok() {
+        leader.leads().await;
+        if leader.state().log.keys.overlap_ends.is_some_and(|ends| ends <= leader.log_time()) {
+            let retire = ClusterCommand::Keys(KeyCommand::Retire).into();
+            if let Err(error) = leader.submit(ActorName::System, retire).await {
+                tracing::warn!(%error, "could not retire the previous keys; will try again");
+            }
+        }
+        tokio::time::sleep(OVERLAP_POLL).await;
+    }
+}
