@@ -36,6 +36,22 @@ pub enum Command {
     Cluster(cluster::ClusterCommand),
 }
 
+impl Command {
+    /// Returns true if a repeated request may be given this command's earlier result.
+    ///
+    /// That is safe only if the request determines the command. C6: a login depends on what the
+    /// provider says now, and a refusal on the caller's rights now, so they are decided every time.
+    #[must_use]
+    pub fn is_deduplicated(&self) -> bool {
+        use federation::FederationCommand::{EndLogin, LogInUser, LogInWorkload};
+        !matches!(
+            self,
+            Self::Federation(LogInUser { .. } | LogInWorkload { .. } | EndLogin { .. })
+                | Self::Identity(identity::IdentityCommand::NoteRefused { .. })
+        )
+    }
+}
+
 impl From<identity::IdentityCommand> for Command {
     fn from(command: identity::IdentityCommand) -> Self {
         Self::Identity(command)

@@ -319,7 +319,8 @@ impl LeaderHandle {
         actor: ActorName,
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
-        let request = REQUEST.try_with(|request| request.next(&actor)).ok();
+        let key = |request: &RequestId| command.is_deduplicated().then(|| request.next(&actor));
+        let request = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };
         let policies = self.compile(&submission).await?;
         let (answer, answered) = oneshot::channel();

@@ -156,3 +156,23 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
     world.run(confirm()).await;
     edge.until(|config| trusted(config).as_deref() == Some(ca_pem.as_str())).await;
 }
+
+/// Logins use the same path: a repeated request id must not skip a decision or its event.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_is_recorded_each_time_although_the_request_id_is_the_same() {
+    let world = World::new().await;
+    let mut dana = world.person("user:dana", &["developers"], "").await;
+    for _ in 0..2 {
+        let mut request = tonic::Request::new(v1::Command { command: Some(policies("// mine")) });
+        let header = writ_node::idempotent_retry::REQUEST_HEADER;
+        request.metadata_mut().insert(header, "the same".parse().expect("ASCII"));
+        dana.submit(request).await.expect_err("not an administrator");
+    }
+    let all = v1::ListEventsRequest { from: 1, follow: false };
+    let mut events = world.admin().list_events(all).await.expect("listed").into_inner();
+    let mut refusals = 0;
+    while let Some(event) = events.message().await.expect("an event") {
+        refusals += usize::from(event.kind == "command_refused");
+    }
+    assert_eq!(refusals, 2);
+}
