@@ -96,6 +96,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::auth::login(&settings, &login).await,
+        Command::Logout => commands::auth::logout(&settings).await,
         Command::Whoami => commands::auth::whoami(&settings).await,
         Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
         Command::Token(token) => commands::auth::token(&settings, token).await,

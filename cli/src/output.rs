@@ -73,6 +73,20 @@ pub(crate) fn rows(format: OutputFormat, columns: &[(&str, &str)], rows: &[Value
     }
 }
 
+/// Like [`rows`], but wraps long cells instead of truncating them. Use it for anything that a
+/// reader confirms.
+pub(crate) fn whole_rows(
+    format: OutputFormat,
+    columns: &[(&str, &str)],
+    all: &[Value],
+    none: &str,
+) {
+    match format {
+        OutputFormat::Table if !all.is_empty() => say!("{}", table_of(columns, all, word)),
+        _ => rows(format, columns, all, none),
+    }
+}
+
 /// Prints one object: as JSON, or as `title  value` lines of the `fields` that are not empty.
 pub(crate) fn object(format: OutputFormat, fields: &[(&str, &str)], value: &Value) {
     match format {
@@ -131,6 +145,14 @@ pub(crate) fn grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
 }
 
 fn table(columns: &[(&str, &str)], rows: &[Value]) -> String {
+    table_of(columns, rows, cell)
+}
+
+fn table_of(
+    columns: &[(&str, &str)],
+    rows: &[Value],
+    cell: fn(Option<&Value>) -> String,
+) -> String {
     let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();
     let cells = rows
         .iter()

@@ -28,6 +28,11 @@ class Machine:
     def query(self, sql):
         return self.writ("connect", "shop", "--", "-XAt", "-c", sql).stdout.strip()
 
+    def expire_token(self):
+        """Makes the next command renew the saved token."""
+        [path] = [path for path in self.config.rglob("*") if path.is_file() and "refresh_token" in path.read_text()]
+        path.write_text(re.sub(r"eyJ[\w-]+\.[\w-]+\.[\w-]+", "expired", path.read_text()))
+
     def start(self, *args, until_output):
         """Starts `writ`. Returns the process, its log file, and the first match of `until_output` in that file."""
         name = f"{self.name}-{next(numbers)}"

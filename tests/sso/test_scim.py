@@ -18,6 +18,7 @@ from .people import Employee, connect, events, is_closed, second_administrator_c
 pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.lake]
 
 ENTERPRISE = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:User"
+OBJECT_ID = "8aa1a0c0-c4c3-4bc0-b4a5-2ef676900159"
 
 
 def scim(dev, method, path, body=None, expect=None, token=None):
@@ -91,18 +92,22 @@ def test_the_requests_of_entra_id(dev):
                     {"op": "Add", "path": f"{ENTERPRISE}:manager", "value": "7"}, {"op": "Replace", "path": "title", "value": "Dr"})
     assert (changed["emails"], changed["name"]) == ([{"type": "work", "value": "a@example.com"}], {"familyName": "Lee", "givenName": "Ann"})
     assert search(dev, "/Users", filter=f'externalId eq "{user.subject}" and emails[type eq "work"]')["totalResults"] == 1
-    group = scim(dev, "POST", "/Groups", {"displayName": "Support", "externalId": "8aa1a0c0"}, 201)["id"]
+    group = scim(dev, "POST", "/Groups", {"displayName": "Support", "externalId": OBJECT_ID}, 201)["id"]
     members = [{"$ref": None, "value": changed["id"]}]
     patch(dev, f"/Groups/{group}", {"op": "Add", "path": "members", "value": members})
     found = search(dev, "/Groups", excludedAttributes="members", filter=f'id eq "{group}" and members eq "{changed["id"]}"')["Resources"]
     assert [("members" in it, it["displayName"]) for it in found] == [(False, "Support")]
-    second_administrator_confirms(dev, "map", "sample", "8aa1a0c0", "support")
+    second_administrator_confirms(dev, "map", "sample", OBJECT_ID, "support")
     assert principal(dev, user.id)["groups"] == ["support"]
+    # A group that is named after the mapped ID grants nothing.
+    scim(dev, "POST", "/Groups", {"displayName": OBJECT_ID, "members": members}, 201)
     patch(dev, f"/Groups/{group}", {"op": "Remove", "path": "members", "value": members})
     assert principal(dev, user.id)["groups"] == []
     for text, disabled in ("False", True), ("True", False):
         patch(dev, path, {"op": "Replace", "path": "active", "value": text})
         assert principal(dev, user.id)["disabled"] == disabled
+    assert not patch(dev, path, {"op": "Replace", "value": {"urn:ietf:params:scim:schemas:core:2.0:User": {"active": False}}})["active"]
+    patch(dev, path, {"op": "Replace", "path": "active", "value": True})
     scim(dev, "DELETE", path, expect=204)
     assert principal(dev, user.id)["disabled"]
 
@@ -141,10 +146,12 @@ def test_scim_cannot_take_over_a_user_or_undo_an_administrator(dev):
     path = provision(dev, user)
     patch(dev, path, {"op": "replace", "path": "externalId", "value": thief.subject})
     assert f"You are {thief.id}." in thief.log_in().stdout
+    patch(dev, path, {"op": "replace", "path": "active", "value": False})
+    assert principal(dev, thief.id)["disabled"], "the user who logs in with the new externalId"
     dev.writ("identities", "disable", user.id, token="ADMIN")
-    for active in False, True:
+    for active in True, False, True:
         patch(dev, path, {"op": "replace", "path": "active", "value": active})
-    assert principal(dev, user.id)["disabled"]
+        assert principal(dev, user.id)["disabled"]
 
 
 def test_pages_cover_all_users(dev):
@@ -183,3 +190,18 @@ def test_the_listener_needs_tls_except_on_loopback(dev):
     with pytest.raises(urllib.error.HTTPError, match="401"):
         urllib.request.urlopen(f"https://localhost:{port}/scim/v2/Users", context=ssl.create_default_context(cafile=certificate), timeout=30)
     server.terminate()
+
+
+def test_a_login_survives_a_key_rotation_only_if_it_is_renewed_during_the_overlap(dev):
+    """The last test of this module, because it invalidates the tokens in `dev.env`."""
+    active, absent = Employee(dev, ["Platform"]), Employee(dev)
+    active.log_in()
+    absent.log_in()
+    active.writ("cluster", "rotate-keys")
+    active.expire_token()
+    active.writ("cluster", "rotate-keys", "--finish")
+    for user in active, absent:
+        user.expire_token()
+    assert active.id in active.writ("whoami").stdout
+    assert "writ login" in absent.writ("whoami", check=False).stderr
+    scim(dev, "GET", "/Users", expect=200)

@@ -264,3 +264,25 @@ def test_a_workload_logs_in_with_its_platforms_token(dev):
     dev.writ("identity-providers", "remove-workload", "deploy", token="ADMIN")
     assert "no workload rule matches" in job.writ("whoami", check=False).stderr
     server.shutdown()
+
+
+def test_logout_ends_the_sessions_and_revokes_copies_of_the_login(dev):
+    user, thief = Employee(dev), Machine(dev)
+    user.log_in()
+    listener, settings = user.listen()
+    session = connect(settings)
+    assert one(session) == 2000
+    shutil.copytree(user.config, thief.config)
+    assert "sessions of this login have ended" in user.writ("logout").stdout
+    until("the session to end", lambda: is_closed(session))
+    thief.expire_token()
+    assert "writ login" in thief.writ("whoami", check=False).stderr
+    listener.terminate()
+
+
+def test_the_second_administrator_sees_the_whole_proposal(dev):
+    claim = "sub=repo:acme/" + "a-long-name-" * 8 + ":*"
+    dev.writ("identities", "add", "service:long", token="ADMIN")
+    dev.writ("identity-providers", "add-workload", "long", "--issuer", dev.env["WRIT_OIDC_ISSUER"], "--audience", "writ", "--claim", claim,
+             "--service", "service:long", token="ADMIN")
+    assert claim.removeprefix("sub=") in dev.writ("identity-providers", "list", token="ADMIN").stdout

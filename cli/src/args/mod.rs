@@ -94,6 +94,10 @@ pub(crate) enum Command {
     /// An invitation registers a key on this machine, which also renews your token. A token in
     /// WRIT_TOKEN is checked and saved.
     Login(LoginArgs),
+    /// Log out, and delete the saved token and login key
+    ///
+    /// With single sign-on, this also ends the sessions that you opened with this login.
+    Logout,
     /// Show the principal that you are logged in as
     Whoami,
     /// Connect to a database with psql, or open a local port for other tools
@@ -229,7 +233,7 @@ pub(crate) struct LoginArgs {
     /// Authenticate again, even if you are still signed in at the provider
     #[arg(long, conflicts_with_all = ["invitation", "device"])]
     pub(crate) fresh: bool,
-    /// Log out: delete the saved token and this machine's login key
+    /// Same as `writ logout`
     #[arg(long)]
     pub(crate) forget: bool,
 }

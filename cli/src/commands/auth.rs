@@ -1,4 +1,4 @@
-//! `writ login`, `writ whoami` and `writ token`.
+//! `writ login`, `writ logout`, `writ whoami` and `writ token`.
 
 use std::io::IsTerminal;
 
@@ -10,7 +10,7 @@ use super::databases::done;
 use crate::args::{LoginArgs, TokenCommand};
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::login_key::LoginKey;
-use crate::output::{OutputFormat, distance, moment, now_micros, object, rows, sentence};
+use crate::output::{OutputFormat, distance, moment, note, now_micros, object, rows, sentence};
 use crate::settings::{ClientSettings, SavedLogin, stored_path};
 use crate::{client, federated_login, login_key};
 
@@ -18,8 +18,7 @@ use crate::{client, federated_login, login_key};
 /// token, this machine's login key, the identity provider, a pasted token.
 pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Result<CommandOutcome> {
     if login.forget {
-        let _lock = federated_login::lock_saved_login().await?;
-        return forget();
+        return logout(settings).await;
     }
     let ca = settings.ca()?;
     let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
@@ -48,6 +47,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     } else if let Some(reply) = federated_login::log_in(settings, login).await? {
         by_provider(place, reply)
     } else {
+        note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
         by_token(settings, place, paste("token")?).await?
     };
     let _lock = federated_login::lock_saved_login().await?;
@@ -73,7 +73,7 @@ async fn by_token(
 fn by_provider(place: SavedLogin, reply: v1::FederatedLoginReply) -> (SavedLogin, String, i64) {
     let v1::FederatedLoginReply { principal, token, expires_at_micros, refresh_token, .. } = reply;
     if refresh_token.is_empty() {
-        crate::output::note(
+        note(
             "The identity provider issued no refresh token, so this login cannot be renewed. An administrator can enable refresh tokens there.",
         );
     }
@@ -94,13 +94,37 @@ fn by_key(place: SavedLogin, key: String, reply: v1::LogInReply) -> (SavedLogin,
     (stored, name, expires_at_micros)
 }
 
-fn forget() -> Result<CommandOutcome> {
+/// Deletes the saved login. A single sign-on login is also revoked, which ends its sessions.
+pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> {
+    let _lock = federated_login::lock_saved_login().await?;
+    let SavedLogin { control_plane, ca, refresh_token, .. } = SavedLogin::load()?;
+    let mut is_revoked = false;
+    if let (Some(control_plane), Some(ca), Some(refresh_token)) = (control_plane, ca, refresh_token)
+    {
+        // The refresh token goes only to the control plane that issued it.
+        let issuer = ClientSettings::of(control_plane, ca, String::new());
+        let revoke = async {
+            let request = v1::RefreshLoginRequest { refresh_token };
+            Ok::<_, Failure>(client::anonymous(&issuer).await?.log_out(request).await?)
+        };
+        let failed = |error: &Failure| note(&format!("Your login could not be revoked: {error}"));
+        is_revoked = revoke.await.inspect_err(failed).is_ok();
+    }
+    delete_saved_login()?;
+    let text = match is_revoked {
+        true => "You are logged out, and the sessions of this login have ended.",
+        false => "You are logged out on this machine.",
+    };
+    sentence(settings.format, text, &json!({ "revoked": is_revoked }));
+    Ok(CommandOutcome::Done)
+}
+
+fn delete_saved_login() -> Result<()> {
     let path = stored_path()
         .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
     match std::fs::remove_file(&path) {
-        Ok(()) => Ok(CommandOutcome::Done),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(CommandOutcome::Done),
-        Err(error) => Err(file(&path, error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file(&path, error)),
+        _ => Ok(()),
     }
 }
 

@@ -220,7 +220,12 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("ROLE", "username"),
         ("TLS", "tls"),
     ];
-    rows(settings.format, &columns, &list, "no databases yet; add one with `writ databases add`");
+    rows(
+        settings.format,
+        &columns,
+        &list,
+        "no databases that you may use; check your groups with `writ whoami`, or add one with `writ databases add`",
+    );
     Ok(CommandOutcome::Done)
 }
 

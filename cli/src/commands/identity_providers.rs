@@ -12,7 +12,7 @@ use super::databases::done;
 use crate::args::{AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result, file};
-use crate::output::{moment, note, rows, sentence};
+use crate::output::{moment, note, sentence, text, whole_rows};
 use crate::settings::ClientSettings;
 
 /// Runs a `writ identity-providers` subcommand.
@@ -56,9 +56,7 @@ pub(crate) async fn run(
         Subcommand::RemoveWorkload { name } => {
             (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
         }
-        Subcommand::Confirm { change } => {
-            (format!("change {change} is confirmed"), Change::Confirm(change))
-        }
+        Subcommand::Confirm { change } => return confirm(settings, change).await,
         Subcommand::Reject { change } => {
             (format!("change {change} is discarded"), Change::Reject(change))
         }
@@ -67,6 +65,17 @@ pub(crate) async fn run(
     let Ok(number) = reply.waiting.parse::<u64>() else { return done(settings, &what, reply) };
     sentence(settings.format, &pending(number), &json!({ "pending_change": number }));
     Ok(CommandOutcome::Done)
+}
+
+/// Confirms a proposal, and prints what it was.
+async fn confirm(settings: &ClientSettings, change: u64) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let proposals = admin.list_trusts(v1::Empty {}).await?.into_inner().proposals;
+    let trust = proposals.into_iter().find(|it| it.number == change).and_then(|it| it.trust);
+    let row = row(trust.unwrap_or_default(), "");
+    let [kind, name, details] = ["kind", "name", "details"].map(|key| text(row.get(key)));
+    let what = format!("change {change} is confirmed: {kind} {name}, {details}");
+    done(settings, &what, submit(&mut admin, Change::Confirm(change)).await?)
 }
 
 fn pending(change: u64) -> String {
@@ -159,7 +168,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let columns =
         [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details"), ("STATUS", "status")];
     let none = "no identity providers yet; add one with `writ identity-providers add`";
-    rows(settings.format, &columns, &list, none);
+    whole_rows(settings.format, &columns, &list, none);
     Ok(CommandOutcome::Done)
 }
 

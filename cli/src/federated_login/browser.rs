@@ -57,6 +57,11 @@ impl Callback {
         start: v1::StartLoginReply,
     ) -> Result<v1::FederatedLoginReply> {
         let v1::StartLoginReply { attempt, url, state, .. } = start;
+        if self.port != CALLBACK_PORT {
+            note(&format!(
+                "Port {CALLBACK_PORT} is in use. If your provider rejects the redirect URI, free that port or run `writ login --device`."
+            ));
+        }
         let (sender, mut redirects) = mpsc::channel(1);
         let router = Router::new().route("/callback", get(receive)).with_state((state, sender));
         let stop = CancellationToken::new();

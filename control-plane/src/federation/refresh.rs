@@ -95,7 +95,8 @@ impl FederationService {
                 Ok(LoginProgress::Done { token, refresh_token: Some(self.seal(GRANT, &grant)?) })
             }
             Err(refused @ LoginError::Refused(_)) if grant.ends_on_refusal(self.leader.now()) => {
-                self.submit(FederationCommand::EndLogin { login: grant.login }).await?;
+                let end = FederationCommand::EndLogin { login: grant.login, usable_until: None };
+                self.submit(end).await?;
                 Err(refused)
             }
             Err(temporary) => {
@@ -105,6 +106,14 @@ impl FederationService {
                 Ok(LoginProgress::Interrupted { refresh_token, problem: temporary.to_string() })
             }
         }
+    }
+
+    /// Revokes all tokens of a login, and ends its sessions.
+    pub(crate) async fn log_out(&self, refresh_token: &str) -> Result<(), LoginError> {
+        let grant: RefreshGrant =
+            self.keys.get().client_values.open(GRANT, refresh_token).ok_or_else(ended)?;
+        let (login, usable_until) = (grant.login, Some(grant.expires_at));
+        self.submit(FederationCommand::EndLogin { login, usable_until }).await
     }
 
     async fn renew(&self, grant: &mut RefreshGrant) -> Result<LoginToken, LoginError> {

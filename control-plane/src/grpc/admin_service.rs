@@ -254,6 +254,14 @@ impl AdminService for AdminHandler {
         Ok(Response::new(self.sso.refresh(&request.get_ref().refresh_token).await?.into()))
     }
 
+    async fn log_out(
+        &self,
+        request: Request<v1::RefreshLoginRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.sso.log_out(&request.get_ref().refresh_token).await?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
     async fn log_in_workload(
         &self,
         request: Request<v1::LogInWorkloadRequest>,

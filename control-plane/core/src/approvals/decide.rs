@@ -310,7 +310,11 @@ fn may_vote<'a>(
     let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
     let ActorName::Principal(id) = actor else { return no("only users may vote") };
     is_approver(state, id, at, approval)?;
-    if approval.votes.iter().any(|v| v.approver == *id && state.is_current(v)) {
+    if approval
+        .votes
+        .iter()
+        .any(|v| state.may_be_same_person(&v.approver, id) && state.is_current(v))
+    {
         return no("they have already voted; another approver is required");
     }
     Ok(id)
@@ -344,9 +348,20 @@ fn is_approver(
     if behind.any(|involved| approver.involves(involved)) {
         return no("the statement runs on their behalf");
     }
+    let requesters = || [&request.principal].into_iter().chain(&approval.involved);
+    let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
+    if people.any(|other| state.may_be_same_person(id, other)) {
+        return no(
+            "the requester has the same name and may be the same person; ask another approver",
+        );
+    }
+    if requesters().any(|user| state.alone_vouches_for(id, user)) {
+        return no(
+            "they alone assigned the requester's groups and could be using that account; ask another approver, or have someone else confirm the requester (`writ identities confirm`)",
+        );
+    }
     // Anyone who issued the requester's token or password may have opened this session.
-    let mut programs = [&request.principal].into_iter().chain(&approval.involved);
-    if programs.any(|program| state.may_be_behind(id, program, at)) {
+    if requesters().any(|program| state.may_be_behind(id, program, at)) {
         return no(
             "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
         );
@@ -354,6 +369,7 @@ fn is_approver(
     if !state.is_member(id, &groups) {
         return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
     }
+    state.vouched(id, &groups)?;
     state.confirmed(id, at)
 }
 

@@ -20,6 +20,8 @@ const CONDITIONS_MAX: usize = 16;
 const ACR_BYTES_MAX: usize = 256;
 const METHOD_BYTES_MAX: usize = 32;
 const METHODS_MAX: usize = 8;
+/// The time by which `auth_time` may be later than `iat`, because a provider has several clocks.
+const SKEW_SECONDS_MAX: i64 = 60;
 
 /// The claims of a JWT, or of a provider's UserInfo response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -67,8 +69,11 @@ impl Claims {
     pub fn authentication(&self) -> AuthenticationFacts {
         let acr = self.text("acr").filter(|acr| acr.len() <= ACR_BYTES_MAX);
         let amr = self.values("amr").into_iter().filter(|method| method.len() <= METHOD_BYTES_MAX);
+        let seconds = |claim: &str| self.0.get(claim).and_then(Value::as_i64);
+        // A time in the future would satisfy every rule about a recent login.
+        let latest = seconds("iat").map_or(i64::MAX, |iat| iat.saturating_add(SKEW_SECONDS_MAX));
         AuthenticationFacts {
-            auth_time: self.0.get("auth_time").and_then(Value::as_i64).unwrap_or(0).max(0),
+            auth_time: seconds("auth_time").filter(|at| (0..=latest).contains(at)).unwrap_or(0),
             acr: acr.unwrap_or_default().to_owned(),
             amr: amr.take(METHODS_MAX).collect(),
         }
@@ -103,6 +108,13 @@ impl ClaimConditions {
                     "invalid condition {claim}={wanted}; `*` is allowed only at the end, after `/` or `:`"
                 )));
             }
+            // `repo:*` and `project_path:*` match every customer of the platform.
+            if prefix.and_then(|it| it.strip_suffix(':')).is_some_and(|it| !it.contains([':', '/']))
+            {
+                return Err(Refusal::Invalid(format!(
+                    "the condition {claim}={wanted} is too broad; name your organization before the `*`"
+                )));
+            }
         }
         Ok(())
     }
@@ -131,6 +143,12 @@ impl IdentityProvider {
 
     /// Returns the ID for a new user. The ID is only a name: it never selects an existing account.
     pub(super) fn user_id(&self, claims: &Claims) -> Result<PrincipalId, Refusal> {
+        user_id_from_name(self.user_name(claims)?)
+            .map_err(|error| Refusal::Login(format!("your user name cannot be used: {error}")))
+    }
+
+    /// Returns the user's name as the provider sent it.
+    pub(super) fn user_name<'a>(&self, claims: &'a Claims) -> Result<&'a str, Refusal> {
         let verified = claims.values("email_verified");
         let default = if verified == ["true"] { "email" } else { "preferred_username" };
         let claim = self.settings.name_claim.as_deref().unwrap_or(default);
@@ -144,8 +162,7 @@ impl IdentityProvider {
                 "your email address is not verified; verify it at the identity provider".to_owned(),
             ));
         }
-        user_id_from_name(name)
-            .map_err(|error| Refusal::Login(format!("the `{claim}` claim is not a name: {error}")))
+        Ok(name)
     }
 
     /// Returns the mappings that apply to the user.

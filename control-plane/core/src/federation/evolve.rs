@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp};
 
 use super::trust::{Trust, TrustRemoval};
+use super::vouching::Vouching;
 use super::{ExternalAccount, Federation, IdentityProvider, TrustProposal, account_key};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash};
@@ -59,7 +60,8 @@ pub(crate) fn added(
             let issuer = provider.settings.issuer.url.clone();
             // The next login withdraws the groups that a previous account granted.
             let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
-            let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
+            let (granted, vouching) = (granted.unwrap_or_default(), Vouching::Confirmed);
+            let account = ExternalAccount { issuer, subject, granted, vouching };
             administrators::remember(state, at, &user, false);
             // C6: a login key would keep working after the provider has disabled the account.
             invitation::shut_out(state, &user);

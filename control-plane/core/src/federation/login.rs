@@ -22,6 +22,8 @@ use crate::state::ControlState;
 const ENDED_LOGIN_LISTED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a display name from a provider, in characters.
 const DISPLAY_NAME_CHARS_MAX: usize = 200;
+/// The maximum length of a claim in an error message, in characters.
+const CLAIM_CHARS_SHOWN: usize = 120;
 
 pub(super) fn log_in_user(
     state: &ControlState,
@@ -58,8 +60,11 @@ pub(super) fn log_in_user(
     } else {
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
-    let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
-    if state.credentials.federation.accounts.get(&id) != Some(&account) {
+    let known = state.credentials.federation.accounts.get(&id);
+    let vouching = known.map(|known| known.vouching.clone()).unwrap_or_default();
+    let account =
+        ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted, vouching };
+    if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
     events.extend(login.map(|login| Event::LoggedIn {
@@ -82,7 +87,10 @@ fn unclaimed_id(
     claims: &Claims,
 ) -> Result<PrincipalId, Refusal> {
     let id = provider.user_id(claims)?;
-    let is_first = provider.first_administrator.as_ref() == Some(&id) && !state.ever_logged_in(&id);
+    // Different names can give the same ID, so compare the name too.
+    let is_first = provider.first_administrator.as_ref() == Some(&id)
+        && provider.user_name(claims)?.to_lowercase() == id.name()
+        && !state.ever_logged_in(&id);
     if is_first || !state.principals.contains_key(&id) {
         return Ok(id);
     }
@@ -117,7 +125,7 @@ impl Federation {
     /// rules name different services.
     pub fn workload(&self, claims: &Claims) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
         let mut matching = self.workloads.iter().filter(|(_, rule)| rule.matches(claims));
-        let first = matching.next().ok_or_else(no_workload_rule)?;
+        let first = matching.next().ok_or_else(|| no_workload_rule(claims))?;
         if matching.any(|(_, other)| other.service != first.1.service) {
             return Err(Refusal::Login(
                 "the token matches the workload rules of several services; an administrator must narrow them".to_owned(),
@@ -127,10 +135,14 @@ impl Federation {
     }
 }
 
-fn no_workload_rule() -> Refusal {
-    Refusal::Login(
-        "no workload rule matches the token's issuer, audience and claims; an administrator can compare them with `writ identity-providers list`".to_owned(),
-    )
+fn no_workload_rule(claims: &Claims) -> Refusal {
+    // The claims are not verified yet, so they are shortened and quoted.
+    let shown =
+        |claim| claims.values(claim).join(" ").chars().take(CLAIM_CHARS_SHOWN).collect::<String>();
+    let [issuer, audience, subject] = ["iss", "aud", "sub"].map(shown);
+    Refusal::Login(format!(
+        "no workload rule matches the token (iss {issuer:?}, aud {audience:?}, sub {subject:?}); an administrator can compare its claims with `writ identity-providers list`"
+    ))
 }
 
 pub(super) fn log_in_workload(
@@ -140,7 +152,7 @@ pub(super) fn log_in_workload(
     login: &str,
 ) -> Result<Vec<Event>, Refusal> {
     let rule = state.credentials.federation.workloads.get(name).filter(|rule| rule.matches(claims));
-    let service = &rule.ok_or_else(no_workload_rule)?.service;
+    let service = &rule.ok_or_else(|| no_workload_rule(claims))?.service;
     state.actor(service)?;
     Ok(vec![Event::LoggedIn {
         id: service.clone(),
@@ -151,10 +163,16 @@ pub(super) fn log_in_workload(
     }])
 }
 
-pub(super) fn end(state: &ControlState, at: Timestamp, login: &str) -> Vec<Event> {
+pub(super) fn end(
+    state: &ControlState,
+    at: Timestamp,
+    login: &str,
+    usable_until: Option<Timestamp>,
+) -> Vec<Event> {
     let id = login.to_owned();
     if state.credentials.tokens.revoked.contains_key(&id) {
         return Vec::new();
     }
-    vec![Event::TokenRevoked { id, expires_at: at.plus(ENDED_LOGIN_LISTED) }]
+    let expires_at = at.plus(ENDED_LOGIN_LISTED).max(usable_until.unwrap_or_default());
+    vec![Event::TokenRevoked { id, expires_at }]
 }

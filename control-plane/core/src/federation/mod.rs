@@ -10,6 +10,7 @@ pub(crate) mod evolve;
 mod login;
 pub(crate) mod memberships;
 pub mod trust;
+pub mod vouching;
 
 use std::collections::BTreeSet;
 
@@ -18,6 +19,7 @@ use writ_model::{EventSeq, PrincipalId, ProviderName, Timestamp, WorkloadName};
 
 use self::claims::Claims;
 use self::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, WorkloadRule};
+use self::vouching::Vouching;
 use crate::decide::{CommandContext, needs_system};
 use crate::event::{ActorName, Event};
 use crate::persistent_map::PersistentMap;
@@ -44,8 +46,9 @@ pub enum FederationCommand {
     LogInWorkload { rule: WorkloadName, claims: Claims, login: String },
     /// Applies a SCIM request. The token in the request authorizes it.
     Provision { request: ScimCommand },
-    /// Revokes all tokens of one login, and ends its sessions.
-    EndLogin { login: String },
+    /// Revokes all tokens of one login, and ends its sessions. `usable_until` is the expiry of its
+    /// refresh token, if the provider would still accept that token.
+    EndLogin { login: String, usable_until: Option<Timestamp> },
 }
 
 /// An OpenID Connect provider through which users log in.
@@ -70,6 +73,9 @@ pub struct ExternalAccount {
     pub subject: String,
     /// The mappings that applied at the last login or refresh.
     pub granted: BTreeSet<GroupMapping>,
+    /// The parties that have stated that the account belongs to a separate person.
+    #[serde(default, skip_serializing_if = "Vouching::is_provider")]
+    pub vouching: Vouching,
 }
 
 /// A trust that waits for a second administrator.
@@ -159,9 +165,9 @@ pub(crate) fn decide(
             needs_system(actor)?;
             scim::decide(state, at, request)
         }
-        FederationCommand::EndLogin { login } => {
+        FederationCommand::EndLogin { login, usable_until } => {
             needs_system(actor)?;
-            Ok(login::end(state, at, login))
+            Ok(login::end(state, at, login, *usable_until))
         }
     }
 }

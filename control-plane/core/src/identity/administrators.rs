@@ -68,6 +68,7 @@ impl ControlState {
         self.is_member(id, &[GROUP_ADMINS])
             && (has_key || self.credentials.federation.accounts.contains_key(id))
             && self.confirmed(id, at).is_ok()
+            && self.vouched(id, &[GROUP_ADMINS]).is_ok()
     }
 
     /// Returns true if `by` is the system or is still an administrator. Invitations and join tokens
@@ -103,10 +104,20 @@ pub(crate) fn in_person<'a>(
     if id.kind() == PrincipalKind::User {
         // A user whose invitation is unconfirmed does not count as a second administrator.
         state.confirmed(id, at)?;
+        state.vouched(id, &[GROUP_ADMINS])?;
         return Ok(id);
     }
     let needs = format!("{GROUP_ADMINS} as a user, not as a service or agent");
     Err(Refusal::Forbidden { actor: actor.to_string(), needs })
+}
+
+/// Returns the refusal for an administrator who tries to confirm their own action, which they
+/// took as `first`.
+pub(crate) fn needs_someone_else(actor: &ActorName, first: &ActorName) -> Refusal {
+    let namesake =
+        if actor == first { "" } else { " (users with the same name count as one person)" };
+    let needs = format!("{GROUP_ADMINS}, and someone other than {first} must do it{namesake}");
+    Refusal::Forbidden { actor: actor.to_string(), needs }
 }
 
 /// Checks that the administrator `actor` may confirm a change that `proposer` made with the CLI
@@ -117,9 +128,8 @@ pub(crate) fn may_confirm(
     proposer: &ActorName,
     command: &str,
 ) -> Result<(), Refusal> {
-    if proposer == actor {
-        let needs = format!("{GROUP_ADMINS}, and someone other than {actor} must do it");
-        return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
+    if state.may_be_same_actor(proposer, actor) {
+        return Err(needs_someone_else(actor, proposer));
     }
     // Otherwise the change would rest on only one current administrator.
     if !state.answers_for_what_it_gave(proposer) {

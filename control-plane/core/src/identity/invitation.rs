@@ -11,10 +11,10 @@ use writ_model::{DurationMs, PrincipalId, Timestamp};
 use super::credential_issuers::CredentialIssuers;
 use super::tokens::TokenRegistry;
 use super::{administrators, principals, tokens};
-use crate::GROUP_ADMINS;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::federation::Federation;
+use crate::federation::vouching;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -152,11 +152,16 @@ pub(crate) fn invite(
 
 /// Confirms an invitation, before or after it was used. The caller must be an administrator other
 /// than the issuer, or the invited user, logged in with a confirmed key.
+///
+/// If `name` is a principal's ID, confirms that user's account at an identity provider instead.
 pub(crate) fn confirm(
     state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     name: &str,
 ) -> Result<Vec<Event>, Refusal> {
+    if let Ok(user) = name.parse() {
+        return vouching::confirm(state, (actor, at), &user);
+    }
     let CredentialRegistry { invitations, keys, .. } = &state.credentials;
     let out = invitations.iter().filter(|(_, known)| known.expires_at > at);
     let out = out.map(|(hash, i)| (hash, &i.principal, &i.by, i.stood_for));
@@ -179,9 +184,8 @@ pub(crate) fn confirm(
     if confirmed {
         return Ok(Vec::new());
     }
-    if by == actor {
-        let needs = format!("{GROUP_ADMINS}, and someone other than {by} must do it");
-        return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
+    if state.may_be_same_actor(by, actor) {
+        return Err(administrators::needs_someone_else(actor, by));
     }
     Ok(vec![Event::InvitationConfirmed { hash: *hash }])
 }

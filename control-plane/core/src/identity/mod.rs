@@ -8,7 +8,9 @@ use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
 use crate::event::{Event, EventHash};
+use crate::federation::vouching;
 use crate::refusal::Refusal;
+use crate::scim;
 use crate::state::ControlState;
 
 pub mod administrators;
@@ -113,15 +115,18 @@ pub(crate) fn decide(
         }
         IdentityCommand::DisablePrincipal { id } => {
             administers()?;
-            principals::disable(state, id)
+            Ok([principals::disable(state, id)?, scim::overridden(state, id)].concat())
         }
         IdentityCommand::EnablePrincipal { id } => {
             administers()?;
-            principals::enable(state, id)
+            Ok([principals::enable(state, id)?, scim::overridden(state, id)].concat())
         }
         IdentityCommand::SetGroups { id, groups } => {
             gives_groups(groups)?;
-            principals::set_groups(state, at, id, groups)
+            let mut events = principals::set_groups(state, at, id, groups)?;
+            let gains = !groups.is_subset(&principals::principal(state, id)?.groups);
+            events.extend(vouching::assigned(state, by, id).filter(|_| gains));
+            Ok(events)
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
             in_person()?;

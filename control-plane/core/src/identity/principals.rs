@@ -177,8 +177,9 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
 
 /// Applies a `PrincipalAdded` event.
 pub(crate) fn added(state: &mut ControlState, envelope: &EventEnvelope, principal: &Principal) {
-    // The first administrator begins with a token and has no key.
-    if envelope.actor == ActorName::System {
+    // The first administrator begins with a token and has no key. The system adds other users only
+    // for an identity provider.
+    if envelope.actor == ActorName::System && state.credentials.federation.providers.is_empty() {
         administrators::remember(state, envelope.at, &principal.id, true);
     }
     state.principals.insert(principal.id.clone(), principal.clone());

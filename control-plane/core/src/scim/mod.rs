@@ -96,15 +96,22 @@ pub struct ScimDirectory {
     by_principal: PersistentMap<PrincipalId, String>,
 }
 
+fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}
+
 impl ScimResource {
     fn text(&self, attribute: &str) -> Option<&str> {
         self.attributes.get(attribute)?.as_str()
     }
 
-    /// Returns true if a mapping refers to this group, by its name or its `externalId`.
+    /// Returns true if a mapping refers to this group. A UUID refers to the `externalId`, and any
+    /// other value to the name. C6: never both, because a group's owner could rename it to the ID
+    /// of another group.
     fn is_mapped_by(&self, mapping: &GroupMapping) -> bool {
-        let name = Some(mapping.provider_group.as_str());
-        self.text("displayName") == name || self.text("externalId") == name
+        let value = mapping.provider_group.as_str();
+        self.text(if is_uuid(value) { "externalId" } else { "displayName" }) == Some(value)
     }
 
     fn name_key(&self) -> String {
@@ -183,6 +190,18 @@ pub(crate) fn decide(
         ResourceKind::User => users::decide(context, id, write),
         ResourceKind::Group => groups::decide(context, id, write),
     }
+}
+
+/// Returns the events that record that an administrator has enabled or disabled `principal`, so
+/// that SCIM no longer enables them.
+pub(crate) fn overridden(state: &ControlState, principal: &PrincipalId) -> Vec<Event> {
+    let event = |(name, provider): (&ProviderName, &IdentityProvider)| {
+        let id = provider.directory.by_principal.get(principal)?;
+        let user = provider.directory.users.get(id).filter(|user| user.disabled_by_scim)?;
+        let user = ScimUser { disabled_by_scim: false, ..user.clone() };
+        Some(Event::ScimUserSet { provider: name.clone(), id: id.clone(), user })
+    };
+    state.credentials.federation.providers.iter().filter_map(event).collect()
 }
 
 /// Applies a SCIM event to the state.

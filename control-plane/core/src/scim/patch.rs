@@ -48,7 +48,11 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
             (Some(path), _) => targets.push((action, path, value)),
             // Without a path, each key of the value is one.
             (None, Value::Object(all)) if action != PatchAction::Remove => {
-                targets.extend(all.iter().map(|(path, value)| (action, path.as_str(), value)));
+                // The attributes may also be nested under the URN of their schema.
+                let (nested, plain) =
+                    (member(value, &kind.urn()).and_then(Value::as_object), all.iter());
+                let all = plain.chain(nested.into_iter().flatten());
+                targets.extend(all.map(|(path, value)| (action, path.as_str(), value)));
             }
             (None, _) => return Err(refusal("noTarget", "the operation needs a path")),
         }

@@ -9,6 +9,7 @@ use super::schema::ResourceKind::User;
 use super::{ScimResource, ScimUser, ScimWrite, WriteContext, no_resource, patch, refusal};
 use crate::event::Event;
 use crate::federation::claims::user_id_from_name;
+use crate::federation::vouching::Vouching;
 use crate::federation::{ExternalAccount, memberships};
 use crate::identity::principals;
 use crate::refusal::Refusal;
@@ -27,7 +28,7 @@ pub(super) fn decide(
             let attributes = &known()?.resource.attributes;
             (Some(known()?), patch::apply(User, attributes, &patch::parse(User, body)?)?)
         }
-        ScimWrite::Delete => return delete(context, id, &known()?.principal),
+        ScimWrite::Delete => return delete(context, id, known()?),
     };
     let created = before.map_or(context.at, |user| user.resource.created);
     let resource = ScimResource { attributes, created, modified: context.at };
@@ -53,6 +54,9 @@ pub(super) fn decide(
         }
         Some(true) | None => {}
     }
+    if active == Some(false) {
+        events.extend(context.disable_account_owner(&resource, &principal)?);
+    }
     if !events.is_empty() || before.is_none_or(|it| it.resource.attributes != resource.attributes) {
         let user = ScimUser { resource, principal, disabled_by_scim };
         events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
@@ -66,6 +70,20 @@ impl WriteContext<'_> {
     pub(super) fn owns(&self, user: &PrincipalId) -> bool {
         let account = self.state.credentials.federation.accounts.get(user);
         account.is_some_and(|account| account.issuer == self.provider.settings.issuer.url)
+    }
+
+    /// Disables the user who logs in with the resource's `externalId`, unless that is `principal`.
+    /// They differ if the provider first sent a wrong `externalId` and later corrected it.
+    fn disable_account_owner(
+        &self,
+        resource: &ScimResource,
+        principal: &PrincipalId,
+    ) -> Result<Vec<Event>, Refusal> {
+        let federation = &self.state.credentials.federation;
+        let issuer = &self.provider.settings.issuer.url;
+        let owner = resource.text("externalId").and_then(|id| federation.user(issuer, id));
+        let other = owner.filter(|owner| *owner != principal);
+        other.map_or(Ok(Vec::new()), |owner| principals::disable(self.state, owner))
     }
 }
 
@@ -95,7 +113,7 @@ fn find_or_create(
         return Err(refusal(
             "uniqueness",
             format!(
-                "{id} already exists in Writ with another account; send the user's subject as externalId, or link them with `writ identity-providers link {provider_name} {id}`"
+                "{id} already exists in Writ with another account; send the user's subject as externalId, or link them with `writ identity-providers link {provider_name} {id} --subject SUBJECT`"
             ),
         ));
     }
@@ -108,17 +126,19 @@ fn find_or_create(
         token_generation: 0,
     };
     let mut events = principals::add_principal(state, &principal)?;
-    let account = ExternalAccount { issuer, subject, granted: BTreeSet::new() };
+    let vouching = Vouching::Provider;
+    let account = ExternalAccount { issuer, subject, granted: BTreeSet::new(), vouching };
     events.push(Event::ExternalAccountSet { id: id.clone(), account });
     Ok((id, events))
 }
 
 /// Disables the principal and takes away its mapped groups. The principal stays, because the audit
 /// log names it.
-fn delete(context: WriteContext<'_>, id: &str, user: &PrincipalId) -> Result<Vec<Event>, Refusal> {
-    let mut events = Vec::new();
+fn delete(context: WriteContext<'_>, id: &str, known: &ScimUser) -> Result<Vec<Event>, Refusal> {
+    let user = &known.principal;
+    let mut events = context.disable_account_owner(&known.resource, user)?;
     if context.owns(user) {
-        events = principals::disable(context.state, user)?;
+        events.extend(principals::disable(context.state, user)?);
         events.extend(memberships::regrant(context.state, context.at, [(user, BTreeSet::new())])?);
     }
     events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });

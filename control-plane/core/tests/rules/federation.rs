@@ -12,7 +12,8 @@ use writ_control_core::{ActorName, Command, Event, Refusal};
 use writ_model::config::TokenKey;
 use writ_model::{EventSeq, Principal};
 
-use crate::world::{World, groups, kinds, person, principal};
+use crate::invitations::set_groups;
+use crate::world::{World, groups, kinds, person, principal, request, vote};
 
 const ADMIN: &str = "user:admin";
 const EVE: &str = "user:eve@example.com";
@@ -179,6 +180,81 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
     assert!(matches!(linked.last(), Some(Event::LoggedIn { id, .. }) if id.name() == "ben"));
 }
 
+/// Logs in `NAME@example.com` with one group at the provider. Returns the user's ID.
+fn employee(world: &mut World, name: &str, provider_group: &str) -> String {
+    let email = format!("{name}@example.com");
+    let claims = json!({ "sub": name, "email": email, "groups": [provider_group] });
+    world.ok(ActorName::System, login("okta", &claims));
+    format!("user:{email}")
+}
+
+/// Has `approver` approve a new request of `requester`.
+fn approves(world: &mut World, approver: &str, requester: &str) -> Result<(), String> {
+    let (number, mut asked) = (world.log.len(), request(requester, &[]));
+    asked.idempotency_key = format!("st-{number}");
+    let id = world.request(&format!("apr-{number}"), asked);
+    world.try_run(person(approver), vote(&id, true)).map(drop).map_err(|no| no.to_string())
+}
+
+#[test]
+fn an_ordinary_user_does_not_count_as_a_second_administrator() {
+    let mut world = company();
+    let user = employee(&mut world, "kim", "Engineering");
+    assert_eq!(kinds(&world.ok(person(ADMIN), add(provider("entra")))), ["trust_added"]);
+    // The only administrator needs nobody to confirm an assignment.
+    world.ok(person(ADMIN), set_groups(&user, &["dba"]));
+    approves(&mut world, &user, "user:dana").expect("confirmed");
+}
+
+#[test]
+fn one_administrator_cannot_promote_a_second_account_to_a_second_person() {
+    let mut world = company();
+    let (other, puppet) =
+        (employee(&mut world, "kim", "Platform"), employee(&mut world, "sock", "None"));
+    world.ok(person(ADMIN), set_groups(ADMIN, &["admins", "dba"]));
+    world.ok(person(ADMIN), set_groups(&puppet, &["admins", "dba"]));
+    world.ok(person(ADMIN), add(provider("evil")));
+    let proposal = world.state.last;
+    let said = world.refused(person(&puppet), confirm(proposal)).to_string();
+    assert!(said.contains("only one administrator assigned"), "{said}");
+    assert_eq!(approves(&mut world, &puppet, ADMIN), Err(said));
+    let said = approves(&mut world, ADMIN, &puppet).expect_err("the administrator's own account");
+    assert!(said.contains("alone assigned the requester's groups"), "{said}");
+
+    let vouch = || IdentityCommand::ConfirmInvitation { invitation: puppet.clone() }.into();
+    world.refused(person(ADMIN), vouch());
+    world.refused(person(&puppet), vouch());
+    world.ok(person(&other), vouch());
+    employee(&mut world, "sock", "None");
+    approves(&mut world, &puppet, ADMIN).expect("control: confirmed, also after the next login");
+    world.ok(person(&puppet), confirm(proposal));
+}
+
+#[test]
+fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
+    let mut world = company();
+    let (ben, kim) =
+        (employee(&mut world, "ben", "Engineering"), employee(&mut world, "kim", "Platform"));
+    let said = approves(&mut world, "user:ben", &ben).expect_err("the same name");
+    assert!(said.contains("may be the same person"), "{said}");
+    approves(&mut world, "user:carol", &ben).expect("control: another name");
+
+    let admin = employee(&mut world, "admin", "Platform");
+    world.ok(person(ADMIN), add(provider("entra")));
+    let proposal = world.state.last;
+    assert!(matches!(world.refused(person(&admin), confirm(proposal)), Refusal::Forbidden { .. }));
+    world.ok(person(&kim), confirm(proposal));
+}
+
+#[test]
+fn an_authentication_time_in_the_future_is_ignored() {
+    let auth_time = |at: i64| {
+        let claims = json!({ "iat": 1_000, "auth_time": at });
+        serde_json::from_value::<Claims>(claims).expect("claims").authentication().auth_time
+    };
+    assert_eq!([auth_time(900), auth_time(1_030), auth_time(9_000)], [900, 1_030, 0]);
+}
+
 #[test]
 fn removing_the_other_administrators_does_not_skip_the_confirmation() {
     let mut world = company();
@@ -191,14 +267,18 @@ fn removing_the_other_administrators_does_not_skip_the_confirmation() {
 fn the_configured_administrator_is_claimed_once() {
     let mut world = World::empty();
     let token_key = TokenKey { id: "t1".into(), ed25519_public: vec![1; 32] };
-    let admin = principal(EVE, &["admins"], None);
+    let id = "user:eve_lee@example.com";
+    let admin = principal(id, &["admins"], None);
     let (name, settings) = ("okta".parse().expect("name"), Box::new(settings("okta")));
     let first = FederationCommand::BootstrapProvider { name, settings, admin: admin.id.clone() };
     world.ok(ActorName::System, Command::Bootstrap { cluster: "c".into(), admin, token_key });
     world.ok(ActorName::System, first.clone().into());
-    world.ok(ActorName::System, login("okta", &json!({})));
-    assert_eq!(user(&world, EVE).groups, groups(&["admins"]));
-    assert!(refusal(&mut world, login("okta", &json!({ "sub": "2" }))).contains("already exists"));
+    let alike = login("okta", &json!({ "sub": "3", "email": "eve+lee@example.com" }));
+    assert!(refusal(&mut world, alike).contains("already exists"));
+    world.ok(ActorName::System, login("okta", &json!({ "email": "Eve_Lee@example.com" })));
+    assert_eq!(user(&world, id).groups, groups(&["admins"]));
+    let second = login("okta", &json!({ "sub": "2", "email": "eve_lee@example.com" }));
+    assert!(refusal(&mut world, second).contains("already exists"));
     assert!(refusal(&mut world, first.into()).contains("already in use"));
 }
 
@@ -215,7 +295,13 @@ fn workload(claims: &[(&str, &str)]) -> Trust {
 #[test]
 fn a_workload_must_match_issuer_audience_and_every_claim() {
     let mut world = World::new();
-    for wide in [&[][..], &[("aud", "writ")], &[("sub", "*")], &[("sub", "repo:acme*")]] {
+    for wide in [
+        &[][..],
+        &[("aud", "writ")],
+        &[("sub", "*")],
+        &[("sub", "repo:*")],
+        &[("sub", "repo:acme*")],
+    ] {
         assert!(matches!(world.refused(person(ADMIN), add(workload(wide))), Refusal::Invalid(_)));
     }
     world.ok(person(ADMIN), add(workload(&[("sub", "repo:acme/*"), ("protected", "true")])));
