@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+pub(crate) use writ_node::error_chain as chain;
+
 use crate::output::printable;
 
 /// The result of a command.
@@ -51,6 +53,12 @@ impl fmt::Display for Failure {
     }
 }
 
+impl From<writ_lake_client::LakeError> for Failure {
+    fn from(error: writ_lake_client::LakeError) -> Self {
+        Self::no(error.0)
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message();
@@ -71,20 +79,6 @@ impl From<tonic::Status> for Failure {
             _ => Self::no(message),
         }
     }
-}
-
-/// Formats an error and its sources on one line, without repetitions.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let said = cause.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
-        }
-        source = cause.source();
-    }
-    text
 }
 
 /// Creates a failure for an operation on the file at `path`.

@@ -1,21 +1,17 @@
 //! A PostgreSQL client with TLS, used to connect to the lake's SQL endpoint and to edges.
 
-use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Socket;
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
-use writ_node::peer;
+use writ_lake_client::RustlsConnector;
+pub(crate) use writ_lake_client::explain;
 use writ_node::peer::PeerRole;
 
-use crate::failure::{Failure, Result, chain, file};
+use crate::failure::{Failure, Result, chain};
 
+/// The application name that servers see.
+const APPLICATION: &str = "writ";
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -110,8 +106,18 @@ fn decode(text: &str) -> Option<String> {
 /// Connects to a plane, whose certificate must have `role`. The connection closes when the client
 /// is dropped.
 pub(crate) async fn connect(target: &PgTarget, role: PeerRole) -> Result<tokio_postgres::Client> {
+    connect_as(target, role, APPLICATION).await
+}
+
+/// Like [`connect`], with another application name.
+pub(crate) async fn connect_as(
+    target: &PgTarget,
+    role: PeerRole,
+    application: &str,
+) -> Result<tokio_postgres::Client> {
     let Some(ca) = &target.ca else { return plain(target).await };
     let mut config = config(target);
+    config.application_name(application);
     config.ssl_mode(tokio_postgres::config::SslMode::Require);
     let connected = config.connect(RustlsConnector::new(ca, role)?).await;
     let (client, connection) = connected.map_err(|error| failed(target, &error))?;
@@ -128,7 +134,7 @@ pub(crate) async fn start_tls(
 ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>> {
     let failed = |error: &dyn std::error::Error| Failure::no(format!("{host}: {}", chain(error)));
     let name = ServerName::try_from(host.to_owned()).map_err(|error| failed(&error))?;
-    let connector = TlsConnector::from(RustlsConnector::new(ca, role)?.0);
+    let connector = TlsConnector::from(RustlsConnector::new(ca, role)?.config());
     connector.connect(name, stream).await.map_err(|error| failed(&error))
 }
 
@@ -152,96 +158,9 @@ fn config(target: &PgTarget) -> tokio_postgres::Config {
         .user(&target.user)
         .password(&target.password)
         .dbname(&target.dbname)
-        .application_name("writ")
+        .application_name(APPLICATION)
         .connect_timeout(CONNECT_TIMEOUT);
     config
-}
-
-/// Formats a server error as message, detail, hint and SQLSTATE, or any other error with its
-/// sources.
-pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
-    let Some(said) = error.as_db_error() else { return chain(error) };
-    let more = [said.detail(), said.hint()].into_iter().flatten();
-    let text = more.fold(said.message().to_owned(), |text, more| format!("{text}; {more}"));
-    format!("{text} ({})", said.code().code())
-}
-
-/// A rustls connector that trusts one CA and requires one peer role.
-#[derive(Clone)]
-struct RustlsConnector(Arc<rustls::ClientConfig>);
-
-impl RustlsConnector {
-    fn new(ca: &Path, role: PeerRole) -> Result<Self> {
-        let pem = std::fs::read(ca).map_err(|error| file(ca, error))?;
-        let verifier = peer::verifier(&pem, role).map_err(|error| file(ca, error))?;
-        let builder = rustls::ClientConfig::builder().dangerous();
-        let config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
-        Ok(Self(Arc::new(config)))
-    }
-}
-
-impl MakeTlsConnect<Socket> for RustlsConnector {
-    type Stream = RustlsStream;
-    type TlsConnect = RustlsHandshake;
-    type Error = rustls::pki_types::InvalidDnsNameError;
-    fn make_tls_connect(
-        &mut self,
-        host: &str,
-    ) -> std::result::Result<RustlsHandshake, Self::Error> {
-        let name = ServerName::try_from(host)?.to_owned();
-        Ok(RustlsHandshake { name, config: Arc::clone(&self.0) })
-    }
-}
-
-struct RustlsHandshake {
-    name: ServerName<'static>,
-    config: Arc<rustls::ClientConfig>,
-}
-
-impl TlsConnect<Socket> for RustlsHandshake {
-    type Stream = RustlsStream;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<RustlsStream>> + Send>>;
-    fn connect(self, stream: Socket) -> Self::Future {
-        Box::pin(async move {
-            let stream = TlsConnector::from(self.config).connect(self.name, stream).await?;
-            Ok(RustlsStream(Box::new(stream)))
-        })
-    }
-}
-
-struct RustlsStream(Box<tokio_rustls::client::TlsStream<Socket>>);
-
-impl TlsStream for RustlsStream {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
-    }
-}
-
-impl AsyncRead for RustlsStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for RustlsStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0).poll_write(cx, buf)
-    }
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_flush(cx)
-    }
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_shutdown(cx)
-    }
 }
 
 #[cfg(test)]

@@ -39,6 +39,21 @@ use writ_proto::v1;
 /// A source of the current time. Only composition roots create one that reads the system clock.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
+/// Formats an error and its sources on one line, without repetitions.
+#[must_use]
+pub fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let said = cause.to_string();
+        if !text.contains(&said) {
+            text = format!("{text}: {said}");
+        }
+        source = cause.source();
+    }
+    text
+}
+
 /// A node's name and the settings for connecting to its control plane.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {

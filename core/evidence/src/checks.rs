@@ -11,7 +11,7 @@ use crate::tables::{AccessRow, AccountRow, PopulationTables, ServerDay, ServerRo
 use crate::text::SharedStr;
 
 /// The kind of test, which determines how its items are interpreted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TestKind {
     /// Tests whether the audit log can be relied on.

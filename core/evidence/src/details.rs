@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::checks::{self, TestDefinition};
 use crate::moment::Moment;
@@ -11,7 +11,7 @@ use crate::tables::{AccountRow, PopulationTables};
 const UNIDENTIFIED: &str = "Unidentified";
 
 /// One exception or review item. If several rows match an item, the earliest is used.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ItemDetail {
     /// The time of the event. For a state, such as a dormant account, the end of the period.
     pub time: Moment,

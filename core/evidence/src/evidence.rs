@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use writ_audit::MerkleHash;
 
 use crate::checkpoints::{CheckpointRange, IntegrityError};
@@ -31,7 +31,7 @@ const COUNTER_TESTS: [&str; 2] = ["nobody-went-around", "server-count-usable"];
 const GAP_NAMES_MAX: usize = 3;
 
 /// The verdict of one test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TestStatus {
     /// The population was not empty, the evidence was sufficient, and nothing was found. This is the only passing status.

@@ -32,7 +32,7 @@ struct Subtree {
 
 /// A Merkle tree built from left to right.
 #[derive(Debug, Default)]
-pub(crate) struct MerkleTree {
+pub struct MerkleTree {
     size: u64,
     subtrees: Vec<Subtree>,
     proofs: BTreeMap<u64, InclusionProof>,
@@ -41,17 +41,19 @@ pub(crate) struct MerkleTree {
 
 impl MerkleTree {
     /// Creates a tree that collects inclusion proofs for the `chosen` leaves.
-    pub(crate) fn proving(chosen: BTreeSet<u64>) -> Self {
+    #[must_use]
+    pub fn proving(chosen: BTreeSet<u64>) -> Self {
         Self { chosen, ..Self::default() }
     }
 
     /// Returns the number of leaves.
-    pub(crate) fn size(&self) -> u64 {
+    #[must_use]
+    pub fn size(&self) -> u64 {
         self.size
     }
 
     /// Appends a subtree of 2^`level` leaves. Returns `None` if it is misaligned.
-    pub(crate) fn push(&mut self, level: u32, hash: MerkleHash) -> Option<()> {
+    pub fn push(&mut self, level: u32, hash: MerkleHash) -> Option<()> {
         let count = 1_u64 << level.min(LEVEL_MAX);
         if level > LEVEL_MAX || !self.size.is_multiple_of(count) {
             return None;
@@ -92,7 +94,8 @@ impl MerkleTree {
     }
 
     /// Returns the proofs of the chosen leaves.
-    pub(crate) fn proofs(mut self) -> Vec<InclusionProof> {
+    #[must_use]
+    pub fn proofs(mut self) -> Vec<InclusionProof> {
         while let Some(right) = self.subtrees.pop() {
             let Some(left) = self.subtrees.pop() else { break };
             let joined = self.join(left, right);

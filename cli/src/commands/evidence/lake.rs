@@ -1,29 +1,24 @@
 //! Reads records and checkpoints from the lake through SQL, with an auditor's privileges. The lake logs each query.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures::TryStreamExt;
-use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
-use writ_audit::{
-    ChainHash, Checkpoint, CheckpointHash, ControlEvent, KeyId, MerkleFrontier, MerkleHash, Record,
-    RecordBody, Retirement, SignedCheckpoint, SignedRetirement, SourceHead,
-};
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, Record, RecordBody};
 use writ_evidence::checkpoints::BEFORE_US;
 use writ_evidence::moment::DAY_US;
 use writ_evidence::tables::PeriodSettings as Period;
 use writ_evidence::{
     Anchor, CheckpointRange, Evidence, ExportOptions, Moment, PackWriter, StoredRecord,
 };
-use writ_model::Timestamp;
+use writ_lake_client::LakeReader;
+use writ_lake_client::columns::{bytes, hash, number, strange, text, time};
 
 use super::directory::StagingDirectory;
 use crate::args::LakeAddress;
 use crate::commands::audit;
 use crate::failure::{Failure, Result};
 use crate::output::note;
-use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// Number of records fetched per query.
@@ -35,45 +30,11 @@ const SIGNED_WITHIN: Duration = Duration::from_secs(60);
 const ASKED_EVERY: Duration = Duration::from_secs(1);
 /// Time allowed for late records to arrive after the period ends, in microseconds.
 const AFTER_US: i64 = DAY_US;
-/// Selects checkpoints without their source heads.
-const CHECKPOINT: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
-
-/// A connection to a lake.
-pub(super) struct LakeReader {
-    client: tokio_postgres::Client,
+/// A connection to a lake, for one export.
+pub(super) struct EvidenceReader {
+    lake: LakeReader,
     /// Included in the first query, so that the audit log records the purpose.
     purpose: String,
-}
-
-/// Returns the error for a missing or malformed column.
-fn strange(what: &str) -> Failure {
-    Failure::no(format!(
-        "the lake's response has no valid {what}; upgrade the lake if it runs an older version"
-    ))
-}
-
-fn text<'r>(row: &'r SimpleQueryRow, column: &str) -> Result<&'r str> {
-    row.try_get(column).ok().flatten().ok_or_else(|| strange(column))
-}
-
-fn number(row: &SimpleQueryRow, column: &str) -> Result<u64> {
-    text(row, column)?.parse().map_err(|_| strange(column))
-}
-
-/// Decodes hexadecimal digits, with or without PostgreSQL's `bytea` prefix.
-fn bytes(text: &str, column: &str) -> Result<Vec<u8>> {
-    hex::decode(text.strip_prefix("\\x").unwrap_or(text)).map_err(|_| strange(column))
-}
-
-fn hash(text: &str, column: &str) -> Result<[u8; 32]> {
-    bytes(text, column)?.try_into().map_err(|_| strange(column))
-}
-
-/// Parses a UTC timestamp column.
-fn time(row: &SimpleQueryRow, column: &str) -> Result<Timestamp> {
-    let text = text(row, column)?;
-    let moment: Moment = text.trim_end_matches("+00").parse().map_err(|_| strange(column))?;
-    Ok(Timestamp(moment.micros()))
 }
 
 /// Converts a row to a record. The lake redacts events that contain database addresses.
@@ -102,7 +63,7 @@ fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
     Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes()) })
 }
 
-impl LakeReader {
+impl EvidenceReader {
     /// Connects as the signed-in user, who must be allowed to read all records.
     pub(super) async fn connect(
         settings: &ClientSettings,
@@ -115,34 +76,7 @@ impl LakeReader {
                 "you can read only records that are {scope}, but evidence needs all records; members of `auditors` and `admins` may export it"
             )));
         }
-        Ok(Self { client, purpose: format!("writ evidence: {purpose}") })
-    }
-
-    /// Streams the rows of a query to `take`.
-    async fn each(
-        &self,
-        query: &str,
-        mut take: impl FnMut(&SimpleQueryRow) -> Result<()>,
-    ) -> Result<()> {
-        let failed = |error: tokio_postgres::Error| Failure::no(pg_client::explain(&error));
-        let mut answer = pin!(self.client.simple_query_raw(query).await.map_err(failed)?);
-        while let Some(message) = answer.try_next().await.map_err(failed)? {
-            if let SimpleQueryMessage::Row(row) = message {
-                take(&row)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the first number in the query's result, if any.
-    async fn one(&self, query: &str) -> Result<Option<u64>> {
-        let mut found = None;
-        let take = |row: &SimpleQueryRow| {
-            found = found.or(row.get(0).and_then(|number| number.parse().ok()));
-            Ok(())
-        };
-        self.each(query, take).await?;
-        Ok(found)
+        Ok(Self { lake: LakeReader::new(client), purpose: format!("writ evidence: {purpose}") })
     }
 
     /// Returns the principal that this connection is authenticated as.
@@ -150,79 +84,10 @@ impl LakeReader {
         let mut user = None;
         let take = |row: &SimpleQueryRow| {
             user = row.get(0).map(str::to_owned);
-            Ok(())
+            Ok::<_, Failure>(())
         };
-        self.each("SELECT current_user", take).await?;
+        self.lake.each("SELECT current_user", take).await?;
         Ok(user)
-    }
-
-    /// Returns the first checkpoint that matches `condition`, and the lake's public key.
-    async fn checkpoint(
-        &self,
-        condition: &str,
-    ) -> Result<Option<(SignedCheckpoint, Option<String>)>> {
-        let mut found = None;
-        let take = |row: &SimpleQueryRow| {
-            let previous: Option<&str> = row.try_get("previous").ok().flatten();
-            let content = Checkpoint {
-                lake: text(row, "lake")?.to_owned(),
-                number: number(row, "number")?,
-                tree_size: number(row, "tree_size")?,
-                root: MerkleHash(hash(text(row, "root")?, "root")?),
-                heads: Vec::new(),
-                at: time(row, "time")?,
-                previous: previous
-                    .map(|previous| hash(previous, "previous").map(CheckpointHash))
-                    .transpose()?,
-            };
-            let (key, signature) = (KeyId(text(row, "key")?.to_owned()), text(row, "signature")?);
-            let signed =
-                SignedCheckpoint { content, key, signature: bytes(signature, "signature")? };
-            found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
-            Ok(())
-        };
-        self.each(&format!("{CHECKPOINT} {condition} LIMIT 1"), take).await?;
-        Ok(found)
-    }
-
-    /// Returns the proof for records removed by retention, if any were removed.
-    async fn retired(&self) -> Result<Option<Retirement>> {
-        if self.one("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
-            return Ok(None);
-        }
-        let mut found = None;
-        let take = |row: &SimpleQueryRow| {
-            let proof = bytes(text(row, "proof")?, "proof")?;
-            found = Some(SignedRetirement::decode(&proof).map_err(|_| strange("proof"))?);
-            Ok(())
-        };
-        self.each("SELECT proof FROM retirement", take).await?;
-        let signed = found.ok_or_else(|| strange("proof for the records removed by retention"))?;
-        Ok(Some(signed.content))
-    }
-
-    /// Returns each source's last record among the first `records`, including removed ones.
-    async fn heads(&self, records: u64, gone: Option<&Retirement>) -> Result<Vec<SourceHead>> {
-        let mut heads = Vec::new();
-        let query = format!(
-            "SELECT r.source, r.seq, r.chain FROM records r JOIN (SELECT max(lake_index) AS last FROM records WHERE lake_index < {records} GROUP BY source) l ON r.lake_index = l.last"
-        );
-        let take = |row: &SimpleQueryRow| {
-            heads.push(SourceHead {
-                source: text(row, "source")?.to_owned(),
-                seq: number(row, "seq")?,
-                chain: ChainHash(hash(text(row, "chain")?, "chain")?),
-            });
-            Ok(())
-        };
-        self.each(&query, take).await?;
-        for head in gone.into_iter().flat_map(|gone| &gone.heads) {
-            if !heads.iter().any(|later| later.source == head.source) {
-                heads.push(head.clone());
-            }
-        }
-        heads.sort_by(|one, other| one.source.cmp(&other.source));
-        Ok(heads)
     }
 
     /// Waits for a checkpoint that covers all current records and is dated `end` or later.
@@ -230,11 +95,11 @@ impl LakeReader {
         let purpose = self.purpose.replace('\'', "''");
         // The lake logs this query with the user's name.
         let count = format!("SELECT max(lake_index) + 1, '{purpose}' AS purpose FROM records");
-        let records = self.one(&count).await?.unwrap_or(0);
+        let records = self.lake.one(&count).await?.unwrap_or(0);
         // This query is itself logged, so a new checkpoint will follow.
         let signed = format!("SELECT max(tree_size) FROM checkpoints WHERE time >= '{end}'");
         let begun = Instant::now();
-        while self.one(&signed).await?.unwrap_or(0) < records {
+        while self.lake.one(&signed).await?.unwrap_or(0) < records {
             if begun.elapsed() > SIGNED_WITHIN {
                 return Err(Failure::no(
                     "timed out waiting for a signed checkpoint; only members of `auditors` and `admins` may read checkpoints",
@@ -248,7 +113,7 @@ impl LakeReader {
     /// Returns an anchor for the latest checkpoint.
     pub(super) async fn anchor(&self) -> Result<Anchor> {
         self.signed(Moment::at(0)).await?;
-        let newest = self.checkpoint("ORDER BY number DESC").await?;
+        let newest = self.lake.checkpoint("ORDER BY number DESC").await?;
         let (signed, _) = newest.ok_or_else(|| Failure::no("the lake has no records"))?;
         Ok(Anchor::of(&signed.content, &signed.key))
     }
@@ -256,7 +121,7 @@ impl LakeReader {
     /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
     pub(super) async fn seals(&self, period: &Period) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.signed(period.period_end).await?;
-        let retired = self.retired().await?;
+        let retired = self.lake.retired().await?;
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| strange("proof"))?.unwrap_or_default();
@@ -264,9 +129,9 @@ impl LakeReader {
         let after = period.period_end.plus(AFTER_US);
         let left = format!("tree_size >= {}", gone.size());
         let first = format!("WHERE time < '{before}' AND {left} ORDER BY number DESC");
-        let first = self.checkpoint(&first).await?;
+        let first = self.lake.checkpoint(&first).await?;
         if first.is_none() && gone.size() > 0 {
-            let next = self.checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
+            let next = self.lake.checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
             let since = next.map_or_else(String::new, |(next, _)| {
                 format!("; the log is complete from {}", Moment::from(next.content.at).short())
             });
@@ -274,16 +139,20 @@ impl LakeReader {
                 "retention has removed records of this period{since}; choose a later --from"
             )));
         }
-        let last =
-            match self.checkpoint(&format!("WHERE time >= '{after}' ORDER BY number")).await? {
-                None => self.checkpoint("ORDER BY number DESC").await?,
-                last => last,
-            };
+        let last = match self
+            .lake
+            .checkpoint(&format!("WHERE time >= '{after}' ORDER BY number"))
+            .await?
+        {
+            None => self.lake.checkpoint("ORDER BY number DESC").await?,
+            last => last,
+        };
         let (mut last, key) = last.ok_or_else(|| Failure::no("the lake has no records"))?;
-        last.content.heads = self.heads(last.content.tree_size, retired.as_ref()).await?;
+        last.content.heads = self.lake.heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
         if let Some(first) = &mut first {
-            first.content.heads = self.heads(first.content.tree_size, retired.as_ref()).await?;
+            first.content.heads =
+                self.lake.heads(first.content.tree_size, retired.as_ref()).await?;
         }
         let key = key.map(|key| key.parse().map_err(|_| strange("public_key"))).transpose()?;
         Ok((CheckpointRange { first, last, key }, gone))
@@ -313,7 +182,7 @@ impl LakeReader {
                  CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
                  FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
             );
-            self.each(&query, |row| pack.push(stored(row)?).map_err(failed)).await?;
+            self.lake.each(&query, |row| pack.push(stored(row)?).map_err(failed)).await?;
             from = to;
             if said.elapsed() >= SAID_EVERY {
                 said = Instant::now();

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use serde_json::json;
 use writ_audit::PublicKey;
+use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
 use writ_evidence::sample::{Population, sample};
 use writ_evidence::verify::{self, TrustRoots, VerificationReport};
 use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers};
@@ -20,10 +21,6 @@ use crate::settings::ClientSettings;
 
 /// This program's name and version, as recorded in packs.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
-/// Default thresholds. FedRAMP requires each provider to set its own.
-const DORMANT_DAYS: u32 = 90;
-const LEAVER_HOURS: u32 = 24;
-const REVIEW_DAYS: u32 = 92;
 
 const FORMAT_1_REFUSAL: &str = "This is a format 1 pack, and this command cannot verify its reports. \
     Run verify-evidence.py to verify the whole pack, or pass --records-only to verify the rest.";
@@ -40,7 +37,7 @@ pub(crate) async fn run(
         }
         args::Evidence::Anchor { lake } => {
             let anchor =
-                lake::LakeReader::connect(settings, &lake, "anchor").await?.anchor().await?;
+                lake::EvidenceReader::connect(settings, &lake, "anchor").await?.anchor().await?;
             sentence(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
             Ok(CommandOutcome::Done)
         }
@@ -134,7 +131,7 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let beside = StagingDirectory::of(&export.out)?;
     let period = &setup.settings;
     let purpose = format!("export for {} to {}", period.period_start, period.period_end);
-    let lake = lake::LakeReader::connect(settings, &export.lake, &purpose).await?;
+    let lake = lake::EvidenceReader::connect(settings, &export.lake, &purpose).await?;
     let (seals, gone) = lake.seals(period).await?;
     if setup.preparer.is_none() {
         setup.preparer = lake.current_user().await?;

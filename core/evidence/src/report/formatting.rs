@@ -1,5 +1,8 @@
 //! Formats numbers and untrusted text for the report. Invisible characters are escaped and long values are truncated.
 
+pub(super) use writ_model::text::grouped;
+use writ_model::text::is_visible;
+
 use std::collections::BTreeSet;
 
 use crate::text::SharedStr;
@@ -13,10 +16,7 @@ const NAMES_SHOWN_MAX: usize = 6;
 pub(crate) fn visible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
-        // Combining marks are printable only after a letter.
-        let is_seen = matches!(letter, ' '..='~')
-            || ['a', letter].iter().collect::<String>().escape_debug().nth(1) == Some(letter);
-        if is_seen { out.push(letter) } else { out.extend(letter.escape_unicode()) }
+        if is_visible(letter) { out.push(letter) } else { out.extend(letter.escape_unicode()) }
     }
     out
 }
@@ -28,18 +28,6 @@ pub(super) fn short(text: &str) -> String {
         short.push('…');
     }
     visible(&short)
-}
-
-pub(super) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
 }
 
 pub(super) fn count(number: usize, one: &str, many: &str) -> String {

@@ -142,19 +142,32 @@ pub(crate) fn result_text(outcome: &TestResult) -> String {
 
 fn result_span(outcome: &TestResult) -> TextSpan {
     let items = outcome.found.items.len();
-    match outcome.status {
-        TestStatus::NoExceptions => piece(TextStyle::Good, "No exceptions noted"),
-        TestStatus::ExceptionsNoted if outcome.kind == TestKind::Completeness => {
-            piece(TextStyle::Bad, formatting::count(items, "gap noted", "gaps noted"))
-        }
-        TestStatus::ExceptionsNoted => {
-            piece(TextStyle::Bad, formatting::count(items, "exception noted", "exceptions noted"))
-        }
-        TestStatus::Inconclusive => piece(TextStyle::Look, "Inconclusive"),
-        TestStatus::NotTested => piece(TextStyle::Soft, "No occurrences"),
-        TestStatus::ManualReview if items == 0 => piece(TextStyle::Soft, "Nothing to review"),
-        TestStatus::ManualReview => {
-            piece(TextStyle::Look, formatting::count(items, "item to review", "items to review"))
+    let tone = match outcome.status {
+        TestStatus::NoExceptions => TextStyle::Good,
+        TestStatus::ExceptionsNoted => TextStyle::Bad,
+        TestStatus::NotTested => TextStyle::Soft,
+        TestStatus::ManualReview if items == 0 => TextStyle::Soft,
+        TestStatus::Inconclusive | TestStatus::ManualReview => TextStyle::Look,
+    };
+    piece(tone, outcome.status.describe(outcome.kind, items))
+}
+
+impl TestStatus {
+    /// Returns the result of a test of this `kind` that found `items` items, such as "2 gaps noted".
+    #[must_use]
+    pub fn describe(self, kind: TestKind, items: usize) -> String {
+        match self {
+            Self::NoExceptions => "No exceptions noted".to_owned(),
+            Self::ExceptionsNoted if kind == TestKind::Completeness => {
+                formatting::count(items, "gap noted", "gaps noted")
+            }
+            Self::ExceptionsNoted => {
+                formatting::count(items, "exception noted", "exceptions noted")
+            }
+            Self::Inconclusive => "Inconclusive".to_owned(),
+            Self::NotTested => "No occurrences".to_owned(),
+            Self::ManualReview if items == 0 => "Nothing to review".to_owned(),
+            Self::ManualReview => formatting::count(items, "item to review", "items to review"),
         }
     }
 }

@@ -1,0 +1,84 @@
+//! Reads signed checkpoints, and the proof for records that retention has removed.
+
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::{
+    ChainHash, Checkpoint, CheckpointHash, KeyId, MerkleHash, Retirement, SignedCheckpoint,
+    SignedRetirement, SourceHead,
+};
+
+use crate::columns::{bytes, hash, number, strange, text, time};
+use crate::{LakeError, LakeReader, Result};
+
+/// Selects checkpoints without their source heads.
+const CHECKPOINT: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
+
+impl LakeReader {
+    /// Returns the first checkpoint that matches `condition`, and the lake's public key.
+    pub async fn checkpoint(
+        &self,
+        condition: &str,
+    ) -> Result<Option<(SignedCheckpoint, Option<String>)>> {
+        let mut found = None;
+        let take = |row: &SimpleQueryRow| {
+            let previous: Option<&str> = row.try_get("previous").ok().flatten();
+            let content = Checkpoint {
+                lake: text(row, "lake")?.to_owned(),
+                number: number(row, "number")?,
+                tree_size: number(row, "tree_size")?,
+                root: MerkleHash(hash(text(row, "root")?, "root")?),
+                heads: Vec::new(),
+                at: time(row, "time")?,
+                previous: previous
+                    .map(|previous| hash(previous, "previous").map(CheckpointHash))
+                    .transpose()?,
+            };
+            let (key, signature) = (KeyId(text(row, "key")?.to_owned()), text(row, "signature")?);
+            let signed =
+                SignedCheckpoint { content, key, signature: bytes(signature, "signature")? };
+            found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
+            Ok::<_, LakeError>(())
+        };
+        self.each(&format!("{CHECKPOINT} {condition} LIMIT 1"), take).await?;
+        Ok(found)
+    }
+
+    /// Returns the proof for records removed by retention, if any were removed.
+    pub async fn retired(&self) -> Result<Option<Retirement>> {
+        if self.one("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
+            return Ok(None);
+        }
+        let mut found = None;
+        let take = |row: &SimpleQueryRow| {
+            let proof = bytes(text(row, "proof")?, "proof")?;
+            found = Some(SignedRetirement::decode(&proof).map_err(|_| strange("proof"))?);
+            Ok::<_, LakeError>(())
+        };
+        self.each("SELECT proof FROM retirement", take).await?;
+        let signed = found.ok_or_else(|| strange("proof for the records removed by retention"))?;
+        Ok(Some(signed.content))
+    }
+
+    /// Returns each source's last record among the first `records`, including removed ones.
+    pub async fn heads(&self, records: u64, gone: Option<&Retirement>) -> Result<Vec<SourceHead>> {
+        let mut heads = Vec::new();
+        let query = format!(
+            "SELECT r.source, r.seq, r.chain FROM records r JOIN (SELECT max(lake_index) AS last FROM records WHERE lake_index < {records} GROUP BY source) l ON r.lake_index = l.last"
+        );
+        let take = |row: &SimpleQueryRow| {
+            heads.push(SourceHead {
+                source: text(row, "source")?.to_owned(),
+                seq: number(row, "seq")?,
+                chain: ChainHash(hash(text(row, "chain")?, "chain")?),
+            });
+            Ok::<_, LakeError>(())
+        };
+        self.each(&query, take).await?;
+        for head in gone.into_iter().flat_map(|gone| &gone.heads) {
+            if !heads.iter().any(|later| later.source == head.source) {
+                heads.push(head.clone());
+            }
+        }
+        heads.sort_by(|one, other| one.source.cmp(&other.source));
+        Ok(heads)
+    }
+}

@@ -1,0 +1,90 @@
+//! A client of the lake's SQL endpoint, for the CLI and the console. It reads rows, checkpoints and
+//! inclusion proofs with the rights of the token that it connected with.
+
+mod checkpoints;
+pub mod columns;
+mod proof;
+mod tls;
+
+use std::pin::pin;
+
+use futures::TryStreamExt;
+use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
+use writ_node::error_chain;
+
+pub use proof::{RecordProof, SubtreeCache};
+pub use tls::RustlsConnector;
+
+/// An error from the lake, or about its response. The text is one line for a user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LakeError(pub String);
+
+/// The result of reading from the lake.
+pub type Result<T, E = LakeError> = std::result::Result<T, E>;
+
+/// Formats a server error as message, detail, hint and SQLSTATE, or any other error with its
+/// sources.
+#[must_use]
+pub fn explain(error: &tokio_postgres::Error) -> String {
+    let Some(said) = error.as_db_error() else { return error_chain(error) };
+    let more = [said.detail(), said.hint()].into_iter().flatten();
+    let text = more.fold(said.message().to_owned(), |text, more| format!("{text}; {more}"));
+    format!("{text} ({})", said.code().code())
+}
+
+/// A connection to a lake.
+pub struct LakeReader {
+    client: tokio_postgres::Client,
+}
+
+impl LakeReader {
+    /// Wraps a connection to the lake's SQL endpoint.
+    #[must_use]
+    pub fn new(client: tokio_postgres::Client) -> Self {
+        Self { client }
+    }
+
+    /// Returns true if the connection has ended.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+
+    /// Returns all rows of a query.
+    pub async fn rows(&self, query: &str) -> Result<Vec<SimpleQueryRow>> {
+        let messages = self.client.simple_query(query).await.map_err(|e| LakeError(explain(&e)))?;
+        let row = |message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        };
+        Ok(messages.into_iter().filter_map(row).collect())
+    }
+
+    /// Streams the rows of a query to `take`.
+    pub async fn each<E: From<LakeError>>(
+        &self,
+        query: &str,
+        mut take: impl FnMut(&SimpleQueryRow) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let failed = |error: tokio_postgres::Error| LakeError(explain(&error));
+        let mut answer = pin!(self.client.simple_query_raw(query).await.map_err(failed)?);
+        while let Some(message) = answer.try_next().await.map_err(failed)? {
+            if let SimpleQueryMessage::Row(row) = message {
+                take(&row)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first number in the query's result, if any.
+    pub async fn one(&self, query: &str) -> Result<Option<u64>> {
+        let mut found = None;
+        let take = |row: &SimpleQueryRow| {
+            found = found.or(row.get(0).and_then(|number| number.parse().ok()));
+            Ok::<_, LakeError>(())
+        };
+        self.each(query, take).await?;
+        Ok(found)
+    }
+}

@@ -1,0 +1,137 @@
+//! Builds and checks the proof that a record is in a signed checkpoint.
+//!
+//! The lake stores leaves but no inner nodes, so a proof needs every earlier leaf. The roots of whole
+//! blocks of leaves are cached, and only the first proof reads them all.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio_postgres::SimpleQueryRow;
+use writ_audit::merkle::{self, verify_inclusion};
+use writ_audit::{MerkleFrontier, MerkleHash, PublicKey, SignedCheckpoint};
+use writ_evidence::merkle::MerkleTree;
+
+use crate::columns::{bytes, hash, strange, text};
+use crate::{LakeError, LakeReader, Result};
+
+/// The height of a cached subtree, and its number of leaves.
+const BLOCK_LEVEL: u32 = 10;
+const BLOCK_LEAVES: u64 = 1 << BLOCK_LEVEL;
+/// The maximum number of blocks that one query reads.
+const BLOCKS_PER_QUERY: u64 = 64;
+
+/// The roots of whole blocks of leaves, by block number. A wrong entry can fail a proof, but cannot
+/// forge one.
+#[derive(Default)]
+pub struct SubtreeCache(Mutex<BTreeMap<u64, MerkleHash>>);
+
+/// A record with the path from its leaf to a checkpoint's root.
+#[derive(Debug)]
+pub struct RecordProof {
+    /// The record's position in the lake.
+    pub index: u64,
+    /// The record's canonical bytes.
+    pub record: Vec<u8>,
+    /// The sibling hashes from the leaf to the root.
+    pub path: Vec<MerkleHash>,
+    /// The first checkpoint that covers the record.
+    pub checkpoint: SignedCheckpoint,
+    /// The key that the lake says it signs with.
+    pub key: PublicKey,
+}
+
+impl RecordProof {
+    /// Returns the record's leaf hash.
+    #[must_use]
+    pub fn leaf(&self) -> MerkleHash {
+        merkle::leaf(&self.record)
+    }
+
+    /// Checks the path and the checkpoint's signature.
+    pub fn verify(&self) -> Result<()> {
+        let checkpoint =
+            self.checkpoint.verify(&[self.key]).map_err(|e| LakeError(e.to_string()))?;
+        verify_inclusion(self.leaf(), self.index, checkpoint.tree_size, &self.path, checkpoint.root)
+            .map_err(|error| LakeError(error.to_string()))
+    }
+}
+
+impl LakeReader {
+    /// Returns the unverified proof for the record at `index`, or `None` if no checkpoint covers it
+    /// yet. A call that is cancelled keeps its progress in `cache`.
+    pub async fn prove(&self, index: u64, cache: &SubtreeCache) -> Result<Option<RecordProof>> {
+        let covering = format!("WHERE tree_size > {index} ORDER BY number");
+        let Some((mut checkpoint, key)) = self.checkpoint(&covering).await? else {
+            return Ok(None);
+        };
+        let key = key.and_then(|key| key.parse().ok()).ok_or_else(|| strange("public_key"))?;
+        let (size, retired) = (checkpoint.content.tree_size, self.retired().await?);
+        checkpoint.content.heads = self.heads(size, retired.as_ref()).await?;
+        let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
+        let removed = removed.map_err(|_| strange("proof"))?.unwrap_or_default();
+        let rows =
+            self.rows(&format!("SELECT record FROM records WHERE lake_index = {index}")).await?;
+        let record =
+            bytes(text(rows.first().ok_or_else(|| strange("record"))?, "record")?, "record")?;
+        let path = self.path((index, size), &removed, cache).await?;
+        let mut proof = RecordProof { index, record, path, checkpoint, key };
+        if proof.verify().is_err() {
+            // The cache is outdated if the lake was restored from a copy.
+            cache.0.lock().clear();
+            proof.path = self.path((index, size), &removed, cache).await?;
+        }
+        Ok(Some(proof))
+    }
+
+    /// Returns the path of leaf `index` in the tree of `size` leaves.
+    async fn path(
+        &self,
+        (index, size): (u64, u64),
+        removed: &MerkleFrontier,
+        cache: &SubtreeCache,
+    ) -> Result<Vec<MerkleHash>> {
+        let mut tree = MerkleTree::proving([index].into());
+        let misaligned = || strange("proof");
+        for (_, level, root) in removed.subtrees() {
+            tree.push(level, root).ok_or_else(misaligned)?;
+        }
+        let is_opaque = |block| block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
+        let cached = |block| cache.0.lock().get(&block).copied().filter(|_| is_opaque(block));
+        while tree.size() < size {
+            let (from, block) = (tree.size(), tree.size() / BLOCK_LEAVES);
+            let is_aligned = from.is_multiple_of(BLOCK_LEAVES);
+            if let Some(root) = cached(block).filter(|_| is_aligned) {
+                tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
+                continue;
+            }
+            let last = block + if is_aligned { BLOCKS_PER_QUERY } else { 1 };
+            let end = (block + 1..last).find(|next| cached(*next).is_some()).unwrap_or(last);
+            let leaves = self.leaves(from, size.min(end * BLOCK_LEAVES)).await?;
+            for (block, leaves) in (block..).zip(leaves.chunks(BLOCK_LEAVES as usize)) {
+                if leaves.len() as u64 == BLOCK_LEAVES {
+                    cache.0.lock().insert(block, merkle::root(leaves));
+                }
+                leaves.iter().try_for_each(|leaf| tree.push(0, *leaf)).ok_or_else(misaligned)?;
+            }
+        }
+        Ok(tree.proofs().pop().ok_or_else(misaligned)?.path)
+    }
+
+    async fn leaves(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {
+        let mut leaves = Vec::new();
+        let take = |row: &SimpleQueryRow| {
+            leaves.push(MerkleHash(hash(text(row, "leaf")?, "leaf")?));
+            Ok::<_, LakeError>(())
+        };
+        let query = format!(
+            "SELECT leaf FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
+        );
+        self.each(&query, take).await?;
+        match leaves.len() as u64 == to - from {
+            true => Ok(leaves),
+            false => Err(LakeError(format!(
+                "the lake lacks records between {from} and {to}; run `writ audit verify`"
+            ))),
+        }
+    }
+}
