@@ -459,6 +459,19 @@ fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
     }
 }
 
+/// Returns a function that gives the time at which the loss of audit records was last noticed, or 0.
+fn last_gap_micros(metrics: Arc<EdgeMetrics>, clock: writ_node::Clock) -> impl Fn() -> i64 {
+    let noticed = parking_lot::Mutex::new((0, 0));
+    move || {
+        let losses = metrics.records_lost.get() + metrics.spool_losses.get();
+        let mut noticed = noticed.lock();
+        if losses != noticed.0 {
+            *noticed = (losses, clock().0);
+        }
+        noticed.1
+    }
+}
+
 fn follow_ports(
     (ports, port): (&EdgePorts, u16),
     databases: &Arc<DatabaseRegistry>,
@@ -472,6 +485,7 @@ fn follow_ports(
     let (databases, served) = (Arc::clone(databases), Arc::clone(databases));
     let sessions = Arc::clone(sessions);
     let (metrics, spool, swept) = (Arc::clone(metrics), spool.clone(), Arc::clone(&sessions));
+    let last_gap = last_gap_micros(Arc::clone(&metrics), Arc::clone(&ports.clock));
     FollowPorts {
         clock: Arc::clone(&ports.clock),
         apply: Arc::new(move |config| {
@@ -493,6 +507,7 @@ fn follow_ports(
                 unreached,
                 grounds: sessions.grounds(),
                 port: port.into(),
+                last_gap_micros: last_gap(),
             }
         }),
     }

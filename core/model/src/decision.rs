@@ -17,6 +17,8 @@ pub struct HoldTerms {
     pub expires: DurationMs,
     /// The reason for the hold, shown to the requester and the approvers.
     pub reason: String,
+    /// True if each approver must log in at the identity provider again to approve.
+    pub step_up: bool,
 }
 
 /// The explanation of a denial.

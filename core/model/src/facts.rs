@@ -391,6 +391,13 @@ pub struct StatementFacts {
 }
 
 impl StatementFacts {
+    /// Returns the names of the objects that are defined, altered or dropped, and of the relations
+    /// that are written without any column.
+    pub fn changed_objects(&self) -> impl Iterator<Item = String> {
+        let whole = self.writes.iter().filter(|relation| relation.columns.is_empty());
+        self.defines.iter().cloned().chain(whole.map(|it| format!("{}.{}", it.schema, it.name)))
+    }
+
     /// Returns true if every write provably affects few existing rows.
     #[must_use]
     pub fn is_bounded(&self) -> bool {

@@ -112,6 +112,10 @@ text_id!(
     WorkloadName
 );
 text_id!(
+    /// The name of a notification channel, such as `dba-slack`.
+    ChannelName
+);
+text_id!(
     /// One policy rule: its `@id` annotation, or the name that Cedar gave it.
     RuleId
 );

@@ -24,6 +24,7 @@ pub mod role;
 pub mod secret;
 pub mod server;
 pub mod sqlstate;
+pub mod text;
 pub mod time;
 
 pub use approval::{BasisDigest, BindingDigest, GrantBinding, JointDigest};
@@ -31,8 +32,9 @@ pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
 pub use decision::{Decision, Denial, HoldTerms, Verdict};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{
-    ApprovalId, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
-    PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId, Tag, WorkloadName,
+    ApprovalId, ChannelName, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq,
+    GroupName, PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId, Tag,
+    WorkloadName,
 };
 pub use implicit_code::ImplicitCode;
 pub use limits::{Budget, BudgetWindow, LeakLimit, Limits, Usage, UsageCounter};

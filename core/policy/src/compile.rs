@@ -25,7 +25,7 @@ const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 10] = [
+const ANNOTATIONS: [&str; 11] = [
     "id",
     "doc",
     "reason",
@@ -33,6 +33,7 @@ const ANNOTATIONS: [&str; 10] = [
     "approvers",
     "quorum",
     "expires",
+    "step_up",
     "mask",
     "audit",
     "record",
@@ -335,7 +336,7 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
     let holds = policy.effect() == Effect::Forbid
         && matches!(policy.action_constraint(), ActionConstraint::Eq(a) if a.id().unescaped() == "WithoutApproval");
     if !holds {
-        return match ["approvers", "quorum", "expires"]
+        return match ["approvers", "quorum", "expires", "step_up"]
             .iter()
             .find(|k| policy.annotation(k).is_some())
         {
@@ -374,7 +375,12 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
     };
     let reason =
         policy.annotation("reason").map_or_else(|| format!("rule {id} holds it"), str::to_owned);
-    Ok(Some(HoldTerms { approvers, quorum, expires, reason }))
+    let step_up = match policy.annotation("step_up") {
+        None => false,
+        Some("") => true,
+        Some(_) => return Err("@step_up takes no value; write just @step_up".to_owned()),
+    };
+    Ok(Some(HoldTerms { approvers, quorum, expires, reason, step_up }))
 }
 
 fn duration(text: &str) -> Option<DurationMs> {

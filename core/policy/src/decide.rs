@@ -324,6 +324,7 @@ fn merge(tally: &mut DecisionBuilder, terms: &HoldTerms) -> CheckResult {
     };
     hold.approvers.retain(|group| terms.approvers.contains(group));
     hold.quorum = hold.quorum.max(terms.quorum);
+    hold.step_up |= terms.step_up;
     hold.expires = hold.expires.min(terms.expires);
     if !hold.reason.contains(&terms.reason) {
         hold.reason = format!("{}; {}", hold.reason, terms.reason);

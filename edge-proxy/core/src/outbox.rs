@@ -68,6 +68,8 @@ pub struct ApprovalSubmission {
     pub kinds: Vec<&'static str>,
     /// The columns that it touches.
     pub touched: Vec<TouchedColumn>,
+    /// The names of the objects that it changes, other than through `touched`.
+    pub objects: Vec<String>,
     /// The full content shown to approvers.
     pub shown: ApproverView,
     /// The epoch under which the request is made.

@@ -1,24 +1,63 @@
 //! The parts of a session that handle a statement that is held for approval or runs under one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext};
-use writ_model::{ApprovalId, BindingDigest, Epoch, sqlstate};
+use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch, sqlstate};
 
 use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
 use crate::database::estimate_rows;
 use crate::session::task::SessionTask;
+
+/// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
+fn table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
+    let mut written = ask.touched.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
+    let table = written.next().filter(|first| written.all(|other| other == *first))?;
+    let rows = catalog.relation(table.0, table.1)?.row_estimate;
+    (rows > 0.0).then_some(rows as u64)
+}
+
+/// Returns the tables that foreign key actions may change because of the statement's writes.
+fn cascades(ask: &ApprovalSubmission, catalog: &Catalog) -> Vec<String> {
+    let only_adds = |kind: &&str| !matches!(*kind, "update" | "delete" | "merge");
+    if ask.kinds.iter().all(only_adds) {
+        return Vec::new();
+    }
+    // A DELETE writes every column. `None` stands for any column of a table that a cascade reached.
+    let written = ask.touched.iter().filter(|it| it.written);
+    let written = written
+        .filter_map(|it| Some((catalog.relation(&it.schema, &it.relation)?, Some(&it.column))));
+    let (mut next, mut found): (Vec<_>, _) = (written.collect(), BTreeSet::new());
+    while let Some((table, column)) = next.pop() {
+        let children = catalog.children(table.oid).iter();
+        next.extend(children.filter_map(|oid| Some((catalog.relation_by_oid(*oid)?, column))));
+        let number = column.and_then(|name| table.column(name)).map(|it| it.number);
+        for key in catalog.keys(table.oid).filter(|key| key.acts && key.referenced == table.oid) {
+            if number.is_none_or(|number| key.referenced_columns.contains(&number))
+                && let Some(other) = catalog.relation_by_oid(key.relation)
+                && found.insert(format!("{}.{}", other.schema, other.name))
+            {
+                next.push((other, None));
+            }
+        }
+    }
+    found.into_iter().collect()
+}
 
 impl SessionTask {
     fn news_of(&self, number: u64) -> ApprovalNotifier {
         ApprovalNotifier { number, events: self.events.clone() }
     }
 
-    pub(crate) fn request_approval(&mut self, ask: ApprovalSubmission) {
+    pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
+        ask.objects.extend(cascades(&ask, self.session.gate_mut().catalog()));
         let requester = ApprovalRequester {
             profile: self.session.profile().clone(),
             database_owner: self.served.database().owner.clone(),
+            table_rows: table_rows(&ask, self.session.gate_mut().catalog()),
         };
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);

@@ -138,10 +138,12 @@ impl SpoolJournal {
         if torn_bytes > 0 {
             let text = format!("the last {torn_bytes} bytes of the spool were damaged");
             self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+            self.common.metrics.spool_losses.add(1);
         }
         if fresh && (begins_at > 0 || is_lone_stream(self.common.spool.source())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
             self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+            self.common.metrics.spool_losses.add(1);
         }
         self.common.has_started.store(true, Ordering::Relaxed);
     }

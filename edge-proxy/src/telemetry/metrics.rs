@@ -228,6 +228,8 @@ pub struct EdgeMetrics {
     pub values_screened: Counter,
     /// Records dropped because the spool was full.
     pub records_lost: Counter,
+    /// Damaged or missing spools that were found at startup.
+    pub spool_losses: Counter,
     /// Spans that the trace collector accepted.
     pub spans_exported: Counter,
     /// Spans dropped because the queue was full or the export failed.
@@ -297,6 +299,7 @@ impl EdgeMetrics {
         let screened = "Result values in which screening hid sensitive data";
         add("values_screened", screened, &self.values_screened);
         add("records_lost", "Audit records dropped because the spool was full", &self.records_lost);
+        add("spool_losses", "Damaged or missing spools found at startup", &self.spool_losses);
         let delayed = "Statements delayed by the rate limit";
         add("statements_delayed", delayed, &self.statements_delayed);
         add("limit_refusals", "Refusals caused by a limit", &self.limited);

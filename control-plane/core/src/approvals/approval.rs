@@ -77,6 +77,16 @@ pub struct ApprovalRequest {
     /// such a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Box<PreApproval>>,
+    /// True if each approver must log in at the identity provider after the request was made.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub step_up: bool,
+    /// The estimated size of the only table that the statement writes, in rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_rows: Option<u64>,
+    /// The names of the objects that the statement changes besides `columns`: by DDL, or through
+    /// foreign key actions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<String>,
 }
 
 /// One person's vote.

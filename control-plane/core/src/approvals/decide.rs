@@ -12,10 +12,10 @@ use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
 use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
-use super::{ApprovalCommand, join, pre_approval};
+use super::{ApprovalCommand, join, pre_approval, step_up};
 use crate::databases::known_database;
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
-use crate::event::{ActorName, Event};
+use crate::event::{ActorName, CONSOLE_LEVEL, Event};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -64,9 +64,21 @@ pub(crate) fn decide(
                 request,
             )
         }
-        ApprovalCommand::Vote { id, approve: true, sessions, reason, follow_up } => {
-            let ballot = ApprovingVote { id, reason, sessions: *sessions, follow_up };
-            approve(state, actor, at, &ballot)
+        ApprovalCommand::Vote {
+            id,
+            approve: true,
+            sessions,
+            reason,
+            follow_up,
+            authenticated_at,
+        } => {
+            let (sessions, authenticated_at) = (*sessions, *authenticated_at);
+            approve(
+                state,
+                actor,
+                at,
+                &ApprovingVote { id, reason, sessions, follow_up, authenticated_at },
+            )
         }
         ApprovalCommand::Vote { id, approve: false, reason, .. } => {
             deny(state, actor, at, id, reason)
@@ -146,10 +158,15 @@ fn request_approval(
         Some(_) => AHEAD_EXPIRES,
         None => DurationMs(request.expires.0.min(APPROVAL_EXPIRES_MAX.0)),
     };
+    // C8: an optional detail must not make a request fail during a rolling upgrade.
+    let mut request = Box::new(request.clone());
+    if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
+        (request.table_rows, request.objects) = (None, Vec::new());
+    }
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
         edge: edge.clone(),
-        request: Box::new(request.clone()),
+        request,
         involved: involved.into_iter().collect(),
         expires_at: at.plus(expires),
     }])
@@ -196,6 +213,7 @@ struct ApprovingVote<'a> {
     reason: &'a str,
     sessions: Option<u32>,
     follow_up: &'a ApprovalId,
+    authenticated_at: Option<Timestamp>,
 }
 
 fn approve(
@@ -205,6 +223,7 @@ fn approve(
     ballot: &ApprovingVote<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let (approval, approver) = open_vote(state, actor, at, ballot.id, ballot.reason)?;
+    step_up::check(approval, approver, ballot.authenticated_at, at)?;
     // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
     // request.
     let seen = join::seen(approval, ballot.sessions)?;
@@ -289,6 +308,16 @@ impl ControlState {
         let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_current(vote));
         let approvers = yes.map(|vote| &vote.approver);
         approvers.filter(|id| is_approver(self, id, at, approval).is_ok()).collect()
+    }
+
+    /// Returns an error if `actor` is not an eligible approver of `approval`, or has already voted.
+    pub fn check_voter(
+        &self,
+        actor: &ActorName,
+        at: Timestamp,
+        approval: &Approval,
+    ) -> Result<(), Refusal> {
+        may_vote(self, actor, at, approval).map(drop)
     }
 
     fn is_current(&self, vote: &Vote) -> bool {

@@ -41,13 +41,16 @@ pub(crate) fn open_for<'s>(
 }
 
 /// Returns true if `request` matches everything that `known` shows to approvers. The epoch may
-/// differ (E5), because the digests cover the basis of the decision.
+/// differ (E5), because the digests cover the basis of the decision. So may the details
+/// that the log omits at an older level.
 pub(crate) fn asks_for(
     known: &ApprovalRequest,
     who: &WaitingSession,
     request: &ApprovalRequest,
 ) -> bool {
-    ApprovalRequest { epoch: request.epoch, ..who.request(known) } == *request
+    let ApprovalRequest { epoch, table_rows, .. } = *request;
+    let objects = if known.objects.is_empty() { &request.objects } else { &known.objects }.clone();
+    ApprovalRequest { epoch, table_rows, objects, ..who.request(known) } == *request
 }
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the

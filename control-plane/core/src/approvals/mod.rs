@@ -1,12 +1,14 @@
 //! Approvals (C4): requests, votes, and the grants that they become.
 
-use writ_model::{ApprovalId, BindingDigest};
+use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
 pub mod approval;
 pub mod decide;
 pub mod evolve;
 pub mod join;
 pub mod pre_approval;
+pub mod step_up;
+pub mod summary;
 mod validation;
 pub mod waiters;
 
@@ -39,6 +41,8 @@ pub enum ApprovalCommand {
         sessions: Option<u32>,
         reason: String,
         follow_up: ApprovalId,
+        /// The time of the voter's login at an identity provider, if the voter used one.
+        authenticated_at: Option<Timestamp>,
     },
     /// Uses a session's grant. Here and below, `key` is the idempotency key of the session's
     /// request.

@@ -47,6 +47,7 @@ impl ControlState {
                 && approval.request.principal == request.principal
                 && approval.request.database == request.database
                 && approval.request.ahead.as_ref() == Some(ahead)
+                && approval.request.step_up == request.step_up
                 && unused(approval)
         })
     }
@@ -121,6 +122,9 @@ pub(crate) fn take_place(
     let enough = standing.iter().filter(|id| state.is_member(id, &groups)).count();
     if u32::try_from(enough).unwrap_or(u32::MAX) < request.quorum {
         return no("the rule that holds this statement requires different or additional approvers");
+    }
+    if request.step_up && !known.step_up {
+        return no("the rule that holds this statement requires a fresh login by its approvers");
     }
     let (place, places_after) = (Some(place.number), place.after);
     let who = WaitingSession { place, places_after, ..WaitingSession::of(edge, request) };

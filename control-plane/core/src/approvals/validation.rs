@@ -35,6 +35,9 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         binding_digest: _,
         joint_digest: _,
         ahead: change,
+        step_up: _,
+        table_rows: _,
+        objects,
     } = request;
     change.as_deref().map_or(Ok(()), pre_approval::check)?;
     short("the reason", reason)?;
@@ -48,6 +51,7 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
     let columns =
         columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
     at_most(NAMES_BYTES_MAX, "the names of its columns", columns.sum())?;
+    at_most(NAMES_BYTES_MAX, "the names of its objects", objects.iter().map(String::len).sum())?;
     let people = on_behalf_of.iter().map(|id| id.to_string().len());
     let groups = approvers.iter().map(|group| group.as_str().len());
     let rules = rules.iter().map(|rule| rule.as_str().len());

@@ -93,6 +93,19 @@ fn a_hold_for_anyone_in_the_chain_holds() {
 }
 
 #[test]
+fn one_rule_with_step_up_is_enough_to_require_it() {
+    let step_up = |first: &str, second: &str| {
+        let hold = r#"@approvers("dba") forbid (principal, action == Action::"WithoutApproval", resource);"#;
+        let policies = only(&format!(r#"{ALL} @id("a") {first} {hold} @id("b") {second} {hold}"#));
+        matches!(decide(&policies, &dana(), "dev", &select()).verdict, Verdict::Hold(terms) if terms.step_up)
+    };
+    assert_eq!(
+        [step_up("", ""), step_up("@step_up", ""), step_up("", "@step_up")],
+        [false, true, true]
+    );
+}
+
+#[test]
 fn holds_combine_to_the_strictest_or_refuse() {
     let hold = |id: &str, who: &str, quorum: u32, expires: &str| {
         format!(

@@ -205,7 +205,9 @@ impl PolicyGate {
         }
     }
 
-    fn catalog(&self) -> &Catalog {
+    /// Returns the catalog that this session's names are resolved in.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
         self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
     }
 

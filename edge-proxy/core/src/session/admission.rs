@@ -291,6 +291,7 @@ impl<G: Gate> Session<G> {
             rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
             kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
             touched: ruling.touched.to_vec(),
+            objects: ruling.facts.changed_objects().collect(),
             shown,
             epoch: ruling.decision.epoch,
             purpose,
@@ -314,7 +315,7 @@ impl<G: Gate> Session<G> {
     ) -> AdmissionOutcome {
         let asked_on = self.asked_on(ruling);
         let binding = self.binding(ruling, None, asked_on.basis);
-        let ChangeSubmission { ahead, terms, rules, kinds, touched, shown } = change;
+        let ChangeSubmission { ahead, terms, rules, kinds, touched, objects, shown } = change;
         let decision = Decision {
             verdict: Verdict::Hold(terms.clone()),
             rules: rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
@@ -330,6 +331,7 @@ impl<G: Gate> Session<G> {
             rules,
             kinds,
             touched,
+            objects,
             shown,
             epoch: ruling.decision.epoch,
             purpose: ApprovalPurpose::Ahead(ahead),

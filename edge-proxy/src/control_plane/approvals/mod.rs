@@ -40,6 +40,8 @@ pub struct ApprovalRequester {
     pub profile: writ_audit::SessionProfile,
     /// The owner of the database.
     pub database_owner: String,
+    /// The estimated size of the table that the statement writes, in rows.
+    pub table_rows: Option<u64>,
 }
 
 /// A client for the control plane's approval RPCs.
@@ -521,6 +523,9 @@ fn request(
         change,
         place,
         places_after,
+        step_up: ask.terms.step_up,
+        table_rows: requester.table_rows,
+        objects: ask.objects.clone(),
     }
 }
 

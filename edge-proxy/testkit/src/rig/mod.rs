@@ -144,6 +144,7 @@ pub fn verdict(word: &str) -> Verdict {
         "hold" | "latehold" | "DROP" => Verdict::Hold(HoldTerms {
             approvers: vec!["dba".parse().expect("group")],
             quorum: 1,
+            step_up: false,
             expires: DurationMs(300_000),
             reason: "it deletes everything".into(),
         }),

@@ -350,6 +350,7 @@ pub(crate) struct ChangeSubmission {
     pub(crate) rules: Vec<String>,
     pub(crate) kinds: Vec<&'static str>,
     pub(crate) touched: Vec<TouchedColumn>,
+    pub(crate) objects: Vec<String>,
     pub(crate) shown: ApproverView,
 }
 
@@ -511,6 +512,7 @@ impl<G: Gate> Session<G> {
             rules: rules.into_iter().collect(),
             kinds: kinds.into_iter().collect(),
             touched,
+            objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
             shown,
         })
     }
@@ -540,6 +542,7 @@ fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
         all.approvers = both;
     }
     all.quorum = all.quorum.max(one.quorum);
+    all.step_up |= one.step_up;
     if !all.reason.contains(&one.reason) {
         all.reason = format!("{}; {}", all.reason, one.reason);
     }

@@ -1,0 +1,152 @@
+//! Describes an approval request in one sentence, for the console, the CLI and notifications.
+//!
+//! The sentence is built from the statement's analysis, never from its text. It therefore contains
+//! no literals or bind values.
+
+use std::collections::BTreeSet;
+
+use writ_model::text::grouped;
+use writ_model::{PrincipalId, PrincipalKind};
+
+use super::approval::ApprovalRequest;
+
+/// The maximum number of tables that a sentence names.
+const TABLES_NAMED_MAX: usize = 3;
+/// The maximum length of a table or schema name, in characters. This is PostgreSQL's limit.
+const NAME_CHARS_MAX: usize = 63;
+
+/// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
+#[must_use]
+pub fn sentence(request: &ApprovalRequest) -> String {
+    let behalf = request.on_behalf_of.last().map(|id| format!(", acting for {},", name(id)));
+    let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
+    format!("{who}{behalf} wants to {}, in {}", action(request), request.environment)
+}
+
+/// Returns the effect of granting the request, such as "delete about 12 rows".
+#[must_use]
+pub fn consequence(request: &ApprovalRequest) -> String {
+    match (&request.ahead, row_change(request)) {
+        (Some(_), _) => "allow this change".to_owned(),
+        (None, Some((kind, rows))) => {
+            format!("{kind} about {} {}{}", grouped(rows), noun(rows), cascades(request))
+        }
+        (None, None) => action(request),
+    }
+}
+
+/// Returns a user's name, or the kind and name of another principal.
+#[must_use]
+pub fn name(id: &PrincipalId) -> String {
+    match id.kind() {
+        PrincipalKind::User => id.name().to_owned(),
+        PrincipalKind::Service => format!("service {}", id.name()),
+        PrincipalKind::Agent => format!("agent {}", id.name()),
+    }
+}
+
+fn action(request: &ApprovalRequest) -> String {
+    let (written, keywords) = (tables(request, true), keywords(request));
+    if let Some((_, rows)) = row_change(request) {
+        // The table's size is older than the estimate, and may be smaller.
+        let total = request.table_rows.filter(|total| *total >= rows);
+        let share = total.map(|total| format!(" of {}", grouped(total))).unwrap_or_default();
+        let (count, noun) = (grouped(rows), noun(total.unwrap_or(rows)));
+        return format!(
+            "{keywords} about {count}{share} {noun} in {}{}",
+            list(&written),
+            cascades(request)
+        );
+    }
+    let changed = &written | &objects(request);
+    let tables = if changed.is_empty() { tables(request, false) } else { changed };
+    let place = match tables.is_empty() {
+        true => format!("in database {}", request.database),
+        // With several kinds of statement, "on" would suggest which one applies to which table.
+        false if request.kinds.len() > 1 && tables.len() > 1 => {
+            format!("involving {}", list(&tables))
+        }
+        false => format!("on {}", list(&tables)),
+    };
+    match request.ahead {
+        Some(_) => format!("run a change with {keywords} {place}"),
+        None => format!("run {keywords} {place}"),
+    }
+}
+
+/// Returns the kind and the row estimate of a statement that changes one table in one way. For any
+/// other statement, the estimate may describe only a part of its effect.
+fn row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
+    let [kind] = request.kinds.as_slice() else { return None };
+    let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
+        && request.ahead.is_none()
+        && tables(request, true).len() == 1;
+    Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
+}
+
+fn keywords(request: &ApprovalRequest) -> String {
+    let keyword = |kind: &String| match kind.as_str() {
+        "transaction" | "empty" => None,
+        "copy_in" => Some("COPY FROM".to_owned()),
+        "copy_out" => Some("COPY TO".to_owned()),
+        other => Some(other.replace('_', " ").to_uppercase()),
+    };
+    let keywords: Vec<String> = request.kinds.iter().filter_map(keyword).collect();
+    if keywords.is_empty() { "a statement".to_owned() } else { conjoined(keywords) }
+}
+
+/// Returns the names of the written or the read tables.
+fn tables(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
+    let columns = request.columns.iter().filter(|column| column.written == written);
+    let distinct: BTreeSet<_> = columns.map(|column| (&column.schema, &column.relation)).collect();
+    let qualified = |(schema, table): (&String, &String)| match schema.as_str() {
+        "public" => identifier(table),
+        _ => format!("{}.{}", identifier(schema), identifier(table)),
+    };
+    distinct.into_iter().map(qualified).collect()
+}
+
+/// Returns the names of the objects that are changed by DDL or by foreign key actions.
+fn objects(request: &ApprovalRequest) -> BTreeSet<String> {
+    let object = |name: &String| {
+        let parts = name.strip_prefix("public.").unwrap_or(name).splitn(3, '.');
+        parts.map(identifier).collect::<Vec<_>>().join(".")
+    };
+    request.objects.iter().map(object).collect()
+}
+
+/// Returns the clause for the rows that a row change affects beyond its estimate.
+fn cascades(request: &ApprovalRequest) -> String {
+    let tables = objects(request);
+    if tables.is_empty() {
+        String::new()
+    } else {
+        format!(" and any related rows in {}", list(&tables))
+    }
+}
+
+/// Quotes an unusual name and escapes its invisible characters. Anyone can name a table, and the
+/// name must not pass for a part of the sentence.
+fn identifier(name: &str) -> String {
+    let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    // Mail and chat clients would turn a URL into a link.
+    let escaped = name.escape_debug().to_string().replace(':', "\\u{3a}").replace('.', "\\u{2e}");
+    if is_plain { name } else { format!("\"{escaped}\"") }
+}
+
+fn list(tables: &BTreeSet<String>) -> String {
+    let mut names: Vec<String> = tables.iter().take(TABLES_NAMED_MAX).cloned().collect();
+    let more = tables.len().saturating_sub(TABLES_NAMED_MAX);
+    names.extend((more > 0).then(|| format!("{more} more")));
+    conjoined(names)
+}
+
+fn conjoined(mut words: Vec<String>) -> String {
+    let last = words.pop().unwrap_or_default();
+    if words.is_empty() { last } else { format!("{} and {last}", words.join(", ")) }
+}
+
+fn noun(rows: u64) -> &'static str {
+    if rows == 1 { "row" } else { "rows" }
+}
