@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, EventSeq, Timestamp};
@@ -35,13 +36,15 @@ use crate::grpc::leader_forwarding::LeaderForwarder;
 use crate::grpc::listener::ListenerTls;
 pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::visibility::DatabaseVisibility;
-use crate::grpc::{listener, message_size};
+use crate::grpc::{console, listener, message_size};
 pub use crate::http::HttpConfig;
-use crate::http::{HttpListener, scim};
+pub use crate::http::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
+use crate::http::{CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX, scim};
 use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
+use crate::notifications::Notifier;
 pub use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::rotation::{self, KeyRotator};
@@ -83,6 +86,8 @@ pub struct ControlPlaneConfig {
     pub first_login: Option<FirstLogin>,
     /// The HTTP listener, which serves SCIM. `None` disables it.
     pub http: Option<HttpConfig>,
+    /// The console. `None` disables it.
+    pub console: Option<ConsoleConfig>,
 }
 
 impl ControlPlaneConfig {
@@ -91,6 +96,19 @@ impl ControlPlaneConfig {
     fn address(&self, bound: SocketAddr) -> String {
         let host = self.host_names.first().map_or("localhost", String::as_str);
         format!("{host}:{}", bound.port())
+    }
+
+    /// Opens the SCIM listener and the console's listener, if they are configured.
+    async fn bind_http(&self) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
+        let scim = self.http.as_ref().map(|it| HttpListener::bind(it, SCIM_CONNECTIONS_MAX));
+        let scim = OptionFuture::from(scim).await.transpose()?;
+        let console =
+            self.console.as_ref().map(|it| HttpListener::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
+        Ok((scim, OptionFuture::from(console).await.transpose()?))
+    }
+
+    fn console_url(&self) -> Option<String> {
+        self.console.as_ref().map(|console| console.url.clone())
     }
 
     /// Returns the configuration for a single node on loopback with its data under `data_dir`.
@@ -106,6 +124,7 @@ impl ControlPlaneConfig {
             federated_token_valid: FEDERATED_TOKEN_VALID,
             first_login: None,
             http: None,
+            console: None,
         }
     }
 }
@@ -121,6 +140,8 @@ pub struct ControlPlanePorts {
     pub check_policies: PolicyPort,
     /// C3: always [`Durability::Synced`], except in tests of data loss.
     pub durability: Durability,
+    /// Builds the console. The default has no pages.
+    pub console: ConsoleFactory,
 }
 
 impl ControlPlanePorts {
@@ -145,6 +166,7 @@ impl ControlPlanePorts {
             random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
             check_policies: Arc::new(check_policies),
             durability: Durability::Synced,
+            console: Arc::new(|_| axum::Router::new()),
         }
     }
 }
@@ -251,8 +273,7 @@ pub async fn start(
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
-    let http =
-        OptionFuture::from(config.http.as_ref().map(HttpListener::bind)).await.transpose()?;
+    let (http, console) = config.bind_http().await?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let now = (ports.clock)();
     let keys = Arc::new(ControlPlaneKeys::load_or_make(
@@ -282,7 +303,10 @@ pub async fn start(
         tasks: TaskTracker::new(),
         recording: watch::Sender::new(ShippingStatus::default()),
     };
-    parts.serve(listener, http)?;
+    let admin_service = parts.serve(listener, http)?;
+    if let Some(console) = console {
+        parts.serve_http(console, (ports.console)(parts.console_backend(admin_service, &ca_file)));
+    }
     parts.keep_going();
     parts.follow_rotations(ca_file.clone());
     parts.check_log(unchecked);
@@ -326,7 +350,25 @@ impl AppComponents {
         });
     }
 
-    fn serve(&self, listener: TcpListener, http: Option<HttpListener>) -> Result<(), StartError> {
+    fn serve_http(&self, listener: HttpListener, routes: axum::Router) {
+        let stopped = self.stop.clone().cancelled_owned();
+        self.tasks
+            .spawn(axum::serve(listener, routes).with_graceful_shutdown(stopped).into_future());
+    }
+
+    fn console_backend(&self, admin_service: Routes, ca_file: &Path) -> ConsoleBackend {
+        let url = self.config.console_url().unwrap_or_default();
+        let (keys, own_url) = (Arc::clone(&self.keys), url.clone());
+        let proof = Arc::new(move || console::proof(&keys, &own_url));
+        ConsoleBackend { url, admin_service, proof, ca_file: ca_file.to_owned() }
+    }
+
+    /// Starts the gRPC and SCIM servers, and returns the admin service for calls from this process.
+    fn serve(
+        &self,
+        listener: TcpListener,
+        http: Option<HttpListener>,
+    ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.nodes.clone(), self.config.host_names.clone())?;
         let strangers = listener::strangers();
         let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
@@ -346,11 +388,9 @@ impl AppComponents {
         let people = message_size::of_people(admin, leader, strangers, Arc::clone(&relay));
         if let Some(http) = http {
             let routes = scim::router(people.clone(), Arc::clone(&self.leader), http.scheme());
-            let server = axum::serve(http, routes);
-            self.tasks.spawn(
-                server.with_graceful_shutdown(self.stop.clone().cancelled_owned()).into_future(),
-            );
+            self.serve_http(http, routes);
         }
+        let admin_service = Routes::new(people.clone());
         let process = self.ids.secret("process").into_bytes();
         self.find_double(process.clone());
         let server = Server::builder()
@@ -367,11 +407,21 @@ impl AppComponents {
             }
             stop.cancel();
         });
-        Ok(())
+        Ok(admin_service)
     }
 
+    /// Builds the service for users, and starts the task that delivers notifications.
     fn admin(&self, edges: &EdgeHandler) -> AdminHandler {
         let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
+        let notifier = Arc::new(Notifier {
+            leader: Arc::clone(&self.leader),
+            keys: Arc::clone(&self.keys),
+            store: Arc::clone(&self.store),
+            console_url: self.config.console_url(),
+            failures: Mutex::default(),
+            smtp: Default::default(),
+        });
+        self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
         AdminHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -389,6 +439,8 @@ impl AppComponents {
             visible: DatabaseVisibility::default(),
             recording: self.recording.subscribe(),
             readers: Arc::default(),
+            links: console::ConsoleLinks::new(self.config.console_url()),
+            notifier,
             stop: self.stop.clone(),
         }
     }

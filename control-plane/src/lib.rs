@@ -12,6 +12,7 @@ mod grpc;
 mod http;
 pub mod leader;
 mod membership;
+mod notifications;
 pub mod pki;
 mod push;
 pub mod raft;

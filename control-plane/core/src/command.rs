@@ -4,7 +4,7 @@ use writ_model::config::TokenKey;
 use writ_model::{Principal, Timestamp};
 
 use crate::event::ActorName;
-use crate::{approvals, cluster, databases, federation, fleet, identity, policy};
+use crate::{approvals, cluster, databases, federation, fleet, identity, notifications, policy};
 
 /// A command with its actor and time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,7 @@ pub enum Command {
     Fleet(fleet::FleetCommand),
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
+    Notifications(notifications::NotificationCommand),
 }
 
 impl Command {
@@ -91,5 +92,11 @@ impl From<cluster::ClusterCommand> for Command {
 impl From<approvals::ApprovalCommand> for Command {
     fn from(command: approvals::ApprovalCommand) -> Self {
         Self::Approvals(command)
+    }
+}
+
+impl From<notifications::NotificationCommand> for Command {
+    fn from(command: notifications::NotificationCommand) -> Self {
+        Self::Notifications(command)
     }
 }

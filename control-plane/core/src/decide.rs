@@ -11,7 +11,7 @@ use crate::identity::principals;
 use crate::policy::PolicyCheck;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{approvals, cluster, databases, federation, fleet, identity, policy};
+use crate::{approvals, cluster, databases, federation, fleet, identity, notifications, policy};
 
 /// The maximum length of free text in a command, such as a reason or a display name, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4_096;
@@ -38,6 +38,7 @@ pub fn decide(
         Command::Fleet(command) => fleet::decide(state, by, command),
         Command::Approvals(command) => approvals::decide(state, by, command),
         Command::Cluster(command) => cluster::decide(state, by, command),
+        Command::Notifications(command) => notifications::decide(state, by, command),
     }
 }
 

@@ -4,11 +4,11 @@ use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::evolve as approvals;
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
-use crate::event::Event;
+use crate::event::{Event, notification_events};
 use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
-use crate::{cluster, databases, fleet, key_rotation, restore, scim};
+use crate::{cluster, databases, fleet, key_rotation, notifications, restore, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
@@ -28,7 +28,6 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::KeysRetired {} => key_rotation::retired(state),
         Event::SessionKilled { .. } | Event::LoggedIn { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
-
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::enabled(state, id),
@@ -56,9 +55,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
         Event::DatabaseSet { database } => databases::was_set(state, database),
         Event::DatabaseRemoved { name } => databases::removed(state, name),
-        Event::ClassificationDetected { .. }
-        | Event::ClassificationOverridden { .. }
-        | Event::ClassificationReset { .. } => classify(state, &envelope.event),
+        Event::ClassificationDetected { .. } => classify(state, &envelope.event),
+        Event::ClassificationOverridden { .. } => classify(state, &envelope.event),
+        Event::ClassificationReset { .. } => classify(state, &envelope.event),
 
         Event::JoinTokenIssued { .. } => fleet::join_token_issued(state, envelope),
         Event::JoinTokenUsed { hash } => _ = state.join_tokens.remove(hash),
@@ -68,7 +67,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::RecordsDiverged { name, reason } => fleet::diverged(state, by, name, reason),
         Event::EdgeDrained { .. } => fleet::drained(state, envelope),
         Event::EdgeResumed { name } => fleet::resumed(state, name),
-
+        notification_events!() => notifications::evolve(state, envelope),
         Event::ApprovalRequested { .. } => approvals::requested(state, envelope),
         Event::ApprovalJoined { id, session } => approvals::joined(state, at, id, session),
         Event::ApprovalLeft { .. } => approvals::left(state, envelope),

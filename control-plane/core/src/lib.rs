@@ -18,6 +18,7 @@ pub mod federation;
 pub mod fleet;
 pub mod identity;
 pub mod key_rotation;
+pub mod notifications;
 pub mod persistent_map;
 pub mod policy;
 pub mod refusal;

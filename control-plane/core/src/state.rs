@@ -25,6 +25,7 @@ use crate::identity::administrators::UserHistory;
 use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
 use crate::key_rotation::KeyRotation;
+use crate::notifications::NotificationState;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
 use crate::restore::LostEvents;
 
@@ -51,6 +52,9 @@ pub struct LogStatus {
     /// The rotation of the keys that those nodes share.
     #[serde(default, skip_serializing_if = "KeyRotation::is_untouched")]
     pub keys: KeyRotation,
+    /// The channels that consume the log.
+    #[serde(default, skip_serializing_if = "NotificationState::is_unused")]
+    pub notifications: NotificationState,
 }
 
 /// The control plane's entire state. It is cloned for each batch of events, and clones share

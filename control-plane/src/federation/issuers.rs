@@ -17,6 +17,7 @@ use url::Url;
 use writ_control_core::federation::claims::Claims;
 use writ_control_core::federation::trust::{TokenIssuer, is_loopback_url};
 use writ_model::Timestamp;
+use writ_node::error_chain;
 
 use super::LoginError;
 use super::jwt::{self, ExpectedToken, JwtError};
@@ -91,7 +92,7 @@ pub(crate) struct IssuerClient {
 
 impl IssuerClient {
     fn new(issuer: &TokenIssuer) -> Result<Self, LoginError> {
-        let failed = |error: reqwest::Error| unavailable(&issuer.url, &causes(&error));
+        let failed = |error: reqwest::Error| unavailable(&issuer.url, &error_chain(&error));
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         if is_loopback_url(&issuer.url) {
             builder = builder.no_proxy().tls_built_in_root_certs(false);
@@ -127,7 +128,7 @@ impl IssuerClient {
 
     async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, LoginError> {
         self.check_endpoint(request.url())?;
-        let failed = |error: reqwest::Error| self.unavailable(&causes(&error));
+        let failed = |error: reqwest::Error| self.unavailable(&error_chain(&error));
         let exchange = async {
             let _turn = self.turns.acquire().await;
             let mut response = self.http.execute(request).await.map_err(failed)?;
@@ -153,7 +154,7 @@ impl IssuerClient {
         bearer: Option<&str>,
     ) -> Result<T, LoginError> {
         let request = bearer.into_iter().fold(self.http.get(url), |get, it| get.bearer_auth(it));
-        let request = request.build().map_err(|error| self.unavailable(&causes(&error)))?;
+        let request = request.build().map_err(|error| self.unavailable(&error_chain(&error)))?;
         let response = self.send(request).await?;
         if !response.status().is_success() {
             return Err(self.unavailable(&format!("{url} returned {}", response.status())));
@@ -231,7 +232,8 @@ impl<'c> AsyncHttpClient<'c> for IssuerClient {
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
-            let request = request.try_into().map_err(|error| self.unavailable(&causes(&error)))?;
+            let request =
+                request.try_into().map_err(|error| self.unavailable(&error_chain(&error)))?;
             self.send(request).await
         })
     }
@@ -239,10 +241,4 @@ impl<'c> AsyncHttpClient<'c> for IssuerClient {
 
 fn unavailable(issuer: &str, reason: &str) -> LoginError {
     LoginError::IssuerUnavailable(format!("the issuer {issuer} cannot be used: {reason}"))
-}
-
-/// Formats an error with its sources, which name the actual cause.
-fn causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let all = std::iter::successors(Some(error), |error| error.source());
-    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -15,12 +15,15 @@ const ATTEMPT: &str = "login attempt";
 /// The time that a user has to complete a login.
 const ATTEMPT_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
 
+/// The amount by which the provider's clock may be behind in a fresh login, in seconds.
+const FRESH_SKEW_SECONDS: i64 = 2;
+
 /// The way in which a user authenticates at the provider.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum LoginFlow {
-    /// A browser on the caller's machine, which is then redirected to this loopback port. With
-    /// `fresh`, the provider authenticates the user again.
-    Browser { callback_port: u16, fresh: bool },
+    /// A browser, which is then redirected to this URI. The caller must not be free to choose it.
+    /// With `fresh`, the provider authenticates the user again.
+    Browser { redirect: String, fresh: bool },
     /// A browser on any device.
     Device,
 }
@@ -57,6 +60,9 @@ struct LoginAttempt {
     /// The provider's issuer when the login began. Its secrets are never sent to another one.
     issuer: String,
     expires_at: Timestamp,
+    /// For a fresh login, the earliest acceptable `auth_time`, in seconds since the Unix epoch.
+    #[serde(default)]
+    authenticated_after: Option<i64>,
     flow: FlowState,
 }
 
@@ -74,10 +80,16 @@ impl FederationService {
         flow: LoginFlow,
     ) -> Result<LoginStart, LoginError> {
         let (provider, issuer) = self.choose_provider(provider)?;
+        let is_fresh = matches!(flow, LoginFlow::Browser { fresh: true, .. });
+        let authenticated_after =
+            is_fresh.then(|| self.leader.now().seconds() - FRESH_SKEW_SECONDS);
         let started = self.recording_refusal(provider.as_str(), self.begin(&provider, flow).await);
         let (start, flow) = started.await?;
         let expires_at = self.leader.now().plus(ATTEMPT_VALID);
-        let attempt = self.seal(ATTEMPT, &LoginAttempt { provider, issuer, expires_at, flow })?;
+        let attempt = self.seal(
+            ATTEMPT,
+            &LoginAttempt { provider, issuer, expires_at, authenticated_after, flow },
+        )?;
         Ok(LoginStart { attempt, ..start })
     }
 
@@ -108,7 +120,7 @@ impl FederationService {
         flow: LoginFlow,
     ) -> Result<(LoginStart, FlowState), LoginError> {
         let client = self.client(provider).await?;
-        let LoginFlow::Browser { callback_port, fresh } = flow else {
+        let LoginFlow::Browser { redirect, fresh } = flow else {
             let device = client.start_device_flow().await?;
             let complete = device.verification_uri_complete().map(|url| url.secret().clone());
             let start = LoginStart {
@@ -119,9 +131,8 @@ impl FederationService {
             };
             return Ok((start, FlowState::Device(device)));
         };
-        // The caller chooses only the port, so the code cannot be sent to another machine.
-        let redirect = RedirectUrl::new(format!("http://127.0.0.1:{callback_port}/callback"))
-            .map_err(|error| LoginError::Internal(error.to_string()))?;
+        let redirect =
+            RedirectUrl::new(redirect).map_err(|error| LoginError::Internal(error.to_string()))?;
         let secret = || self.ids.secret("writ");
         let state = secret();
         let (url, flow) = client.start_browser_flow(redirect, state.clone(), fresh, secret);
@@ -151,7 +162,7 @@ impl FederationService {
         code: String,
         redirect_issuer: &str,
     ) -> Result<LoginProgress, LoginError> {
-        let LoginAttempt { provider, issuer, expires_at: _, flow } = attempt;
+        let LoginAttempt { provider, issuer, expires_at: _, authenticated_after, flow } = attempt;
         // RFC 9207: one provider must not receive a code that another one issued.
         if !redirect_issuer.is_empty() && redirect_issuer != issuer {
             return Err(LoginError::Refused(format!("the redirect did not come from {provider}")));
@@ -176,6 +187,12 @@ impl FederationService {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
         let (login, authentication) = (self.request_id("login"), claims.authentication());
+        // The request for a fresh login passes through the browser, which can remove it.
+        if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
+            return Err(LoginError::Refused(format!(
+                "{provider} did not authenticate you again; check that it supports max_age, and that its clock is right"
+            )));
+        }
         let subject = claims.subject()?.to_owned();
         let actor = self.admit((&provider, &client), claims, &tokens, Some(login.clone())).await?;
         let account = (provider, issuer, subject);

@@ -65,6 +65,7 @@ impl ProcessReport {
             behind_pooler,
             grounds: _,
             port,
+            last_gap_micros,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
         Self {
@@ -83,6 +84,7 @@ impl ProcessReport {
                 behind_pooler,
                 grounds: Vec::new(),
                 port,
+                last_gap_micros: this.last_gap_micros.max(last_gap_micros),
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
@@ -206,6 +208,13 @@ impl FleetTracker {
         let all = self.live.lock();
         let recent = all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= SILENT_MS_MAX);
         recent.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the time of a node's last report, and the time of its last audit gap by its own clock.
+    pub(crate) fn health(&self, name: &EdgeId) -> (Option<Timestamp>, Option<Timestamp>) {
+        let said = self.live.lock().get(name).map(NodeReports::said);
+        let gap = said.as_ref().map(|said| said.heartbeat.last_gap_micros).filter(|at| *at != 0);
+        (said.map(|said| said.last_seen), gap.map(Timestamp))
     }
 
     /// Returns true if the node last reported a certificate with at least this key version.

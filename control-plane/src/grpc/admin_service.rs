@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::type_config::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -12,11 +11,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, ApprovalStatus, Command, ControlState, EventHash, GROUP_ADMINS, GROUP_AUDITORS,
-    GROUP_DBA, PendingLoginChange, databases, fleet, identity,
+    Approval, Command, ControlState, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA,
+    PendingLoginChange, databases, fleet, identity,
 };
 use writ_model::config::Environment;
-use writ_model::{Actor, ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
+use writ_model::{ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
@@ -25,18 +24,19 @@ use crate::event_shipper::ShippingStatus;
 use crate::federation::{FederationService, LoginProgress};
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
+use crate::grpc::approvals::may_see;
+use crate::grpc::console::ConsoleLinks;
+use crate::grpc::convert::{id, status, wire_logins};
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::login::makes_backup;
 use crate::grpc::stream_limits::EventStreamLimiter;
 use crate::grpc::tokens::{Caller, bearer};
-use crate::grpc::visibility::DatabaseVisibility;
+use crate::grpc::visibility::{DatabaseVisibility, without_place};
 use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
 use crate::grpc::{convert, federation, watch_streams};
 use crate::leader::{CommandOutcome, LeaderHandle};
-use crate::membership::cluster_view::{ReplicationProgress, progress};
+use crate::notifications::Notifier;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation;
 use crate::raft::RaftStore;
 
 /// Default lifetime of a join token.
@@ -57,23 +57,13 @@ pub(crate) struct AdminHandler {
     pub(crate) visible: DatabaseVisibility,
     pub(crate) recording: watch::Receiver<ShippingStatus>,
     pub(crate) readers: Arc<EventStreamLimiter>,
+    pub(crate) links: ConsoleLinks,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) stop: CancellationToken,
 }
 
 pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
     Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
-}
-
-/// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
-/// approver, the requester, or involved in the request.
-fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
-    let id = &actor.principal.id;
-    let request = &approval.request;
-    let approvers = || request.approvers.iter().map(|g| g.as_str()).collect::<Vec<_>>();
-    state.is_member(id, &APPROVAL_READERS)
-        || request.principal == *id
-        || approval.involved.contains(id)
-        || state.is_member(id, &approvers())
 }
 
 fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<(), Status> {
@@ -108,20 +98,6 @@ impl AdminHandler {
             if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
         };
         StreamAuthorization { holds: Box::new(holds), ends: Instant::now() + lasts }
-    }
-
-    fn visible_approval(
-        &self,
-        metadata: &MetadataMap,
-        text: &str,
-    ) -> Result<(Arc<ControlState>, ApprovalId), Status> {
-        let caller = self.caller(metadata)?;
-        let id: ApprovalId = id("id", text)?;
-        let state = self.leader.state();
-        let seen = state.approvals.get(&id).is_some_and(|a| may_see(&state, caller.actor(), a));
-        // The same error for a missing approval and a hidden one, so that its existence is not
-        // leaked.
-        if seen { Ok((state, id)) } else { Err(unknown("approval", &id, "writ approvals list")) }
     }
 }
 
@@ -161,7 +137,8 @@ impl AdminService for AdminHandler {
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
         let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
-        let command = convert::command(request.into_inner(), fresh, &seal)?;
+        let command =
+            convert::command(request.into_inner(), (fresh, caller.authenticated_at()), &seal)?;
         let (environment, disabled) = match &command {
             Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }) => {
                 (Some(environment.name.clone()), None)
@@ -296,6 +273,62 @@ impl AdminService for AdminHandler {
         Ok(Response::new(self.sso.scim(token, request).await))
     }
 
+    async fn list_providers(
+        &self,
+        _: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListProvidersReply>, Status> {
+        let state = self.leader.state();
+        let names = state.credentials.federation.providers.keys().map(ToString::to_string);
+        Ok(Response::new(v1::ListProvidersReply { names: names.collect() }))
+    }
+
+    async fn create_console_link(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ConsoleLink>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.console_link(&caller, bearer(request.metadata())?).map(Response::new)
+    }
+
+    async fn redeem_console_link(
+        &self,
+        request: Request<v1::RedeemConsoleLinkRequest>,
+    ) -> Result<Response<v1::LogInReply>, Status> {
+        self.redeem_link(request.get_ref()).map(Response::new)
+    }
+
+    async fn add_channel(
+        &self,
+        request: Request<v1::AddChannelRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.set_channel(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_channel(
+        &self,
+        request: Request<v1::ChannelRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.delete_channel(&caller, &request.get_ref().name).await.map(Response::new)
+    }
+
+    async fn list_channels(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListChannelsReply>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        Ok(Response::new(self.channels()))
+    }
+
+    async fn test_channel(
+        &self,
+        request: Request<v1::ChannelRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let caller = self.member(request.metadata(), &[GROUP_ADMINS])?;
+        self.send_test(&caller, &request.get_ref().name).await.map(Response::new)
+    }
+
     async fn find_edges(
         &self,
         request: Request<v1::FindEdgesRequest>,
@@ -337,26 +370,15 @@ impl AdminService for AdminHandler {
         request: Request<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsReply>, Status> {
         let caller = self.caller(request.metadata())?;
-        let all = request.into_inner().all;
-        let state = self.leader.state();
-        let mut seen: Vec<&Approval> = state
-            .approvals
-            .values()
-            .filter(|a| all || a.status == ApprovalStatus::Pending)
-            .filter(|a| may_see(&state, caller.actor(), a))
-            .collect();
-        seen.sort_by_key(|a| a.requested_at);
-        let approvals = seen.into_iter().map(wire_listed_approval).collect();
-        Ok(Response::new(v1::ListApprovalsReply { approvals }))
+        Ok(Response::new(self.approvals(&caller, request.into_inner())))
     }
 
     async fn show_approval(
         &self,
         request: Request<v1::ShowApprovalRequest>,
     ) -> Result<Response<v1::Approval>, Status> {
-        let (state, id) = self.visible_approval(request.metadata(), &request.get_ref().id)?;
-        let approval = state.approvals.get(&id).map(wire_whole_approval);
-        approval.map(Response::new).ok_or_else(|| unknown("approval", &id, "writ approvals list"))
+        let caller = self.caller(request.metadata())?;
+        self.approval(&caller, &request.get_ref().id).map(Response::new)
     }
 
     type WatchApprovalsStream = WatchStream<v1::Approval>;
@@ -456,7 +478,8 @@ impl AdminService for AdminHandler {
         let waits = |waiting: &PendingLoginChange| administers && waiting.expires_at > now;
         let waiting = state.logins_waiting.iter().filter(|(_, waiting)| waits(waiting));
         let waiting = waiting.map(|(name, waiting)| wire_logins(name, waiting)).collect();
-        Ok(Response::new(v1::ListEnvironmentsReply { environments, waiting }))
+        let databases = state.databases.values().filter(|_| all).map(without_place).collect();
+        Ok(Response::new(v1::ListEnvironmentsReply { environments, waiting, databases }))
     }
 
     async fn list_identities(
@@ -521,34 +544,7 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         self.member(request.metadata(), &READERS)?;
         let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
-        let state = self.leader.state();
-        let metrics = self.leader.raft().metrics().borrow_watched().clone();
-        let ShippingStatus { event: recorded, trouble: unrecorded } =
-            self.recording.borrow().clone();
-        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        let members = metrics.membership_config.nodes().map(|(id, node)| {
-            let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), *id);
-            let (address, voter) = (node.addr.clone(), voters.contains(id));
-            let said = self.leader.contact().greeting(*id);
-            let clock_ahead_ms = if said.clocks_differ() { said.clock_ahead_ms } else { 0 };
-            let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
-            v1::Member { id: *id, address, voter, silent: is_silent, behind, clock_ahead_ms, level }
-        });
-        Ok(Response::new(v1::ClusterStatusReply {
-            node: metrics.id,
-            leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
-            term: metrics.current_term,
-            last_applied: metrics.last_applied.map_or(0, |id| id.index),
-            last_event: state.last.0,
-            last_event_hash: state.last_hash.0.to_vec(),
-            epoch: state.epoch.0,
-            members: members.collect(),
-            recorded,
-            unrecorded,
-            diverged: state.log.diverged.clone().unwrap_or_default(),
-            level: state.log.level,
-            keys: Some(rotation::status(&self.leader, &self.keys, &self.fleet)),
-        }))
+        Ok(Response::new(self.status(is_led)))
     }
 
     type BackupStream = WatchStream<v1::StoredEvents>;

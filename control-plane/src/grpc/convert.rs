@@ -46,7 +46,7 @@ pub(crate) fn id<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T
     text.parse().map_err(|e| invalid(format!("{field}: {e}")))
 }
 
-fn ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
+pub(crate) fn ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
     field: &str,
     texts: &[String],
 ) -> Result<C, Status> {
@@ -84,6 +84,9 @@ pub(crate) fn environment(text: &str) -> Result<Option<EnvironmentName>, Status>
     if text.is_empty() { Ok(None) } else { id("environment", text).map(Some) }
 }
 
+/// The id for a follow-up request, and the time of the voter's login at an identity provider.
+pub(crate) type VoteContext = (ApprovalId, Option<writ_model::Timestamp>);
+
 /// Returns the gRPC status for a refused or failed command.
 pub(crate) fn status(error: &SubmitError) -> Status {
     let text = error.to_string();
@@ -105,7 +108,7 @@ pub(crate) fn status(error: &SubmitError) -> Status {
 /// `seal` encrypts password verifiers.
 pub(crate) fn command(
     wire: v1::Command,
-    fresh: ApprovalId,
+    vote_context: VoteContext,
     seal: SealPasswordFn<'_>,
 ) -> Result<Command, Status> {
     use v1::command::Command as Wire;
@@ -137,7 +140,7 @@ pub(crate) fn command(
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
-        Wire::VoteApproval(wire) => vote(wire, fresh)?,
+        Wire::VoteApproval(wire) => vote(wire, vote_context)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
             Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
         }
@@ -193,10 +196,13 @@ fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
     Ok(Command::Identity(IdentityCommand::Review { accounts }))
 }
 
-fn vote(wire: v1::VoteApproval, follow_up: ApprovalId) -> Result<Command, Status> {
+fn vote(
+    wire: v1::VoteApproval,
+    (follow_up, authenticated_at): VoteContext,
+) -> Result<Command, Status> {
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
     let (id, sessions) = (id("id", &text)?, (sessions > 0).then_some(sessions));
-    let vote = ApprovalCommand::Vote { id, approve, sessions, reason, follow_up };
+    let vote = ApprovalCommand::Vote { id, approve, sessions, reason, follow_up, authenticated_at };
     Ok(Command::Approvals(vote))
 }
 
@@ -285,6 +291,11 @@ fn rows(estimate: f64) -> u64 {
     if estimate.is_nan() { 0 } else { estimate.round().clamp(0.0, EXACT_FLOAT_MAX) as u64 }
 }
 
+fn touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
+    let v1::TouchedColumn { schema, relation, column, tag, written } = wire;
+    TouchedColumn { schema, relation, column, tag, written }
+}
+
 pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
     let v1::ApprovalRequest {
         idempotency_key,
@@ -314,11 +325,10 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         change: _,
         place: _,
         places_after: _,
+        step_up,
+        table_rows,
+        objects,
     } = wire;
-    let columns = columns.into_iter().map(|column| {
-        let v1::TouchedColumn { schema, relation, column, tag, written } = column;
-        TouchedColumn { schema, relation, column, tag, written }
-    });
     Ok(ApprovalRequest {
         idempotency_key,
         principal: id("principal", &principal)?,
@@ -332,7 +342,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         statement_text,
         bind_summary,
         kinds,
-        columns: columns.collect(),
+        columns: columns.into_iter().map(touched_column).collect(),
         rows_estimate: rows_estimate.map(rows),
         approvers: ids("approvers", &approvers)?,
         quorum,
@@ -348,11 +358,14 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
             )),
         },
         ahead: ahead(&statements, &footing)?,
+        step_up,
+        table_rows,
+        objects,
     })
 }
 
-fn texts<T: ToString>(values: &[T]) -> Vec<String> {
-    values.iter().map(ToString::to_string).collect()
+pub(crate) fn texts<'a, T: ToString + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec<String> {
+    values.into_iter().map(ToString::to_string).collect()
 }
 
 // Estimates are clamped to what a float holds exactly where they come in.
@@ -398,6 +411,9 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         change: String::new(),
         place: 0,
         places_after: 0,
+        step_up: request.step_up,
+        table_rows: request.table_rows,
+        objects: request.objects.clone(),
     }
 }
 
@@ -456,7 +472,7 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
         joined: count(approval.seats.joined()),
         used: count(approval.seats.count(ApprovalStatus::Used)),
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
-        sessions: Vec::new(),
+        ..v1::Approval::default()
     }
 }
 
@@ -473,6 +489,7 @@ pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
             }
         }
         request.columns.truncate(LISTED_COLUMNS_MAX);
+        request.objects.clear();
     }
     listed
 }

@@ -57,11 +57,18 @@ impl AdminHandler {
         &self,
         request: v1::StartLoginRequest,
     ) -> Result<v1::StartLoginReply, Status> {
-        let v1::StartLoginRequest { provider, callback_port, fresh } = request;
+        let v1::StartLoginRequest { provider, callback_port, fresh, console } = request;
         let provider = non_empty(provider).map(|name| id("provider", &name)).transpose()?;
         let flow = match u16::try_from(callback_port).map_err(invalid)? {
+            _ if !console.is_empty() => {
+                let redirect = format!("{}/login/callback", self.console_of(&console)?);
+                LoginFlow::Browser { redirect, fresh }
+            }
             0 => LoginFlow::Device,
-            callback_port => LoginFlow::Browser { callback_port, fresh },
+            // The caller chooses only the port, so the code cannot be sent to another machine.
+            port => {
+                LoginFlow::Browser { redirect: format!("http://127.0.0.1:{port}/callback"), fresh }
+            }
         };
         let LoginStart { attempt, url, state, user_code, interval_seconds } =
             self.sso.start(provider, flow).await?;

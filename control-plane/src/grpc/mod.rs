@@ -2,7 +2,11 @@
 //! and leader forwarding.
 
 pub(crate) mod admin_service;
+mod approvals;
+mod channels;
 pub(crate) mod cluster_service;
+mod cluster_status;
+pub(crate) mod console;
 pub(crate) mod convert;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;

@@ -78,6 +78,11 @@ impl Caller {
         self.token.authentication()
     }
 
+    /// Returns the time at which the caller authenticated at an identity provider, if it used one.
+    pub(crate) fn authenticated_at(&self) -> Option<Timestamp> {
+        self.authentication().map(|facts| Timestamp(facts.auth_time.saturating_mul(1_000_000)))
+    }
+
     pub(crate) fn token_expires_at(&self) -> Timestamp {
         self.token.expires_at()
     }

@@ -79,7 +79,7 @@ pub(crate) fn payload(envelope: &EventEnvelope) -> String {
 
 /// Converts a database for a non-administrator. Redacted fields are left unset rather than given
 /// false values. Every field is named, so that each new one gets a decision.
-fn without_place(database: &Database) -> v1::Database {
+pub(crate) fn without_place(database: &Database) -> v1::Database {
     let v1::Database {
         name,
         environment,

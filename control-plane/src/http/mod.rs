@@ -1,5 +1,6 @@
-//! The control plane's HTTP listener, for clients that cannot use gRPC.
+//! The control plane's HTTP listeners, for SCIM and for the console.
 
+pub(crate) mod console;
 pub(crate) mod scim;
 
 use std::io;
@@ -19,8 +20,10 @@ use writ_node::unauthenticated::{EvictableConnection, TimeoutStart, Unauthentica
 
 use crate::app::StartError;
 
-/// The maximum number of connections. A further connection evicts the oldest.
-const CONNECTIONS_MAX: usize = 256;
+/// The maximum number of SCIM connections. A further connection evicts the oldest.
+pub(crate) const SCIM_CONNECTIONS_MAX: usize = 256;
+/// The same limit for the console, where each browser keeps a few connections open.
+pub(crate) const CONSOLE_CONNECTIONS_MAX: usize = 4_096;
 /// The time from a connection's start, or its last response, to the next response.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The delay after `accept` fails, as it does when file descriptors run out.
@@ -49,13 +52,16 @@ pub(crate) struct HttpListener {
 
 impl HttpListener {
     /// Loads the certificate and opens the port.
-    pub(crate) async fn bind(config: &HttpConfig) -> Result<Self, StartError> {
+    pub(crate) async fn bind(
+        config: &HttpConfig,
+        connections_max: usize,
+    ) -> Result<Self, StartError> {
         let tls = config.tls.as_ref().map(acceptor).transpose()?;
         let socket = TcpListener::bind(config.listen).await;
         let socket =
             socket.map_err(|source| StartError::Listen { address: config.listen, source })?;
         let connections =
-            UnauthenticatedConnections::new(CONNECTIONS_MAX, IDLE_MAX, TimeoutStart::LastAnswer);
+            UnauthenticatedConnections::new(connections_max, IDLE_MAX, TimeoutStart::LastAnswer);
         Ok(Self { socket, tls, connections, handshakes: JoinSet::new() })
     }
 

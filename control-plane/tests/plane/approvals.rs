@@ -172,7 +172,7 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
         assert_eq!(next(&mut state).await.0, ApprovalStatus::Pending);
         states.push(state);
     }
-    let listed = ben.list_approvals(v1::ListApprovalsRequest { all: false }).await.expect("list");
+    let listed = ben.list_approvals(v1::ListApprovalsRequest::default()).await.expect("list");
     let listed = listed.into_inner().approvals;
     assert_eq!(listed.iter().map(|a| a.waiting).collect::<Vec<_>>(), [3]);
     let unsaid = submit(&mut ben, vote(&first, true)).await.expect_err("three wait");
@@ -231,7 +231,7 @@ async fn a_list_has_the_beginning_of_a_statement_and_show_all_of_it() {
         v1::ApprovalRequest { statement_text: text.clone(), ..request("st-1", "user:dana", 7) };
     let edge = world.edge("edge-1").await;
     let id = edge.client().request_approval(asked).await.expect("asked").into_inner().id;
-    let listed = ben.list_approvals(v1::ListApprovalsRequest { all: false }).await.expect("list");
+    let listed = ben.list_approvals(v1::ListApprovalsRequest::default()).await.expect("list");
     let listed = listed.into_inner().approvals.remove(0).request.expect("a request");
     assert!(listed.statement_text.starts_with("DELETE FROM orders -- ü"));
     assert!(listed.statement_text.len() < 1_100 && listed.statement_text.ends_with('…'));

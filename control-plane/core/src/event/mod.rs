@@ -5,6 +5,8 @@
 
 mod properties;
 
+pub(crate) use properties::notification_events;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +17,7 @@ use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile
 use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
 use writ_model::{
-    ApprovalId, AuthenticationFacts, BindingDigest, ColumnRef, DatabaseName, EdgeId,
+    ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseName, EdgeId,
     EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId, ProviderName, SessionId,
     Timestamp,
 };
@@ -27,13 +29,16 @@ use crate::federation::trust::{Trust, TrustRemoval};
 use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
+use crate::notifications::Channel;
 use crate::scim::{ScimResource, ScimUser};
 
 /// The highest log level (format version) that this version supports. A log starts at level 0.
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
+/// The level that added notifications, `@step_up` and the details for summaries of requests.
+pub(crate) const CONSOLE_LEVEL: u32 = 7;
 
 /// The actor that caused an event: a principal, `node:NAME` or `system`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -419,6 +424,30 @@ pub enum Event {
     ScimResourceDeleted {
         provider: ProviderName,
         id: String,
+    },
+    /// A notification channel was added or replaced.
+    ChannelSet {
+        channel: Channel,
+    },
+    ChannelRemoved {
+        name: ChannelName,
+    },
+    /// A channel's messages for all events up to `delivered` were delivered or given up.
+    ChannelAdvanced {
+        name: ChannelName,
+        delivered: EventSeq,
+    },
+    /// An edge stopped reporting. This and the next two kinds are logged only while a channel exists.
+    EdgeFellSilent {
+        name: EdgeId,
+    },
+    EdgeRecovered {
+        name: EdgeId,
+    },
+    /// An edge lost audit records at `at`, by its own clock.
+    AuditGapReported {
+        name: EdgeId,
+        at: Timestamp,
     },
     /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {

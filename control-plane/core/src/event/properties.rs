@@ -2,7 +2,35 @@
 
 use writ_model::ApprovalId;
 
-use super::Event;
+use super::{CONSOLE_LEVEL, Event};
+
+/// A pattern that matches the events of federated login and provisioning.
+macro_rules! federation_events {
+    () => {
+        Event::TrustProposed { .. }
+            | Event::TrustAdded { .. }
+            | Event::TrustRemoved { .. }
+            | Event::FirstAdministratorNamed { .. }
+            | Event::ExternalAccountSet { .. }
+            | Event::ScimUserSet { .. }
+            | Event::ScimGroupSet { .. }
+            | Event::ScimResourceDeleted { .. }
+            | Event::LoggedIn { .. }
+    };
+}
+
+/// A pattern that matches the events of notification channels and alerts.
+macro_rules! notification_events {
+    () => {
+        Event::ChannelSet { .. }
+            | Event::ChannelRemoved { .. }
+            | Event::ChannelAdvanced { .. }
+            | Event::EdgeFellSilent { .. }
+            | Event::EdgeRecovered { .. }
+            | Event::AuditGapReported { .. }
+    };
+}
+pub(crate) use notification_events;
 
 impl Event {
     /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
@@ -62,15 +90,8 @@ impl Event {
             | Self::ControlNodeRemoved { .. }
             | Self::AccessReviewed { .. }
             | Self::CommandRefused { .. }
-            | Self::TrustProposed { .. }
-            | Self::TrustAdded { .. }
-            | Self::TrustRemoved { .. }
-            | Self::FirstAdministratorNamed { .. }
-            | Self::ExternalAccountSet { .. }
-            | Self::ScimUserSet { .. }
-            | Self::ScimGroupSet { .. }
-            | Self::ScimResourceDeleted { .. }
-            | Self::LoggedIn { .. }
+            | federation_events!()
+            | notification_events!()
             | Self::LevelRaised { .. } => false,
         }
     }
@@ -87,6 +108,19 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            // C8: an earlier version that became the leader would ignore the requirement.
+            Self::PoliciesApplied { files }
+                if files.iter().any(|it| it.text.contains("step_up")) =>
+            {
+                CONSOLE_LEVEL
+            }
+            Self::ApprovalRequested { request, .. }
+                if request.step_up
+                    || request.table_rows.is_some()
+                    || !request.objects.is_empty() =>
+            {
+                CONSOLE_LEVEL
+            }
             // The restricted role, and several statements of a change in one query string.
             Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
             Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
@@ -159,17 +193,9 @@ impl Event {
             | Self::ControlNodeRemoved { .. } => 3,
             // Audit evidence.
             Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
-            // Federated login and provisioning.
-            Self::TrustProposed { .. }
-            | Self::TrustAdded { .. }
-            | Self::TrustRemoved { .. }
-            | Self::FirstAdministratorNamed { .. }
-            | Self::ExternalAccountSet { .. }
-            | Self::ScimUserSet { .. }
-            | Self::ScimGroupSet { .. }
-            | Self::ScimResourceDeleted { .. }
-            | Self::LoggedIn { .. } => 6,
+            federation_events!() => 6,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
+            notification_events!() => CONSOLE_LEVEL,
         }
     }
 

@@ -295,6 +295,7 @@ pub(crate) fn renewed(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 pub(crate) fn removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) {
+    crate::notifications::forget_edge(state, name);
     departure::note(state, event, name, None);
     state.nodes.remove(name);
 }

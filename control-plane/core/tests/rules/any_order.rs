@@ -111,7 +111,14 @@ impl Run {
             }
             Step::Vote(place, who, approve, sessions) => {
                 let (id, reason) = (self.at(place), reason());
-                let vote = Ask::Vote { id, approve, sessions, reason, follow_up: fresh };
+                let vote = Ask::Vote {
+                    id,
+                    approve,
+                    sessions,
+                    reason,
+                    follow_up: fresh,
+                    authenticated_at: None,
+                };
                 return self.vote(person(PEOPLE[who]), Command::Approvals(vote));
             }
             Step::Use(who, digest) => {

@@ -33,6 +33,7 @@ pub(crate) fn issue_token(who: &str, expires_at: Timestamp) -> Command {
 
 fn vote(approval: &str) -> Command {
     Command::Approvals(approvals::ApprovalCommand::Vote {
+        authenticated_at: None,
         id: approval.parse().expect("id"),
         approve: true,
         sessions: None,

@@ -5,6 +5,7 @@ mod ahead;
 mod alone;
 mod any_order;
 mod approvals;
+mod console;
 mod enrolment;
 mod federation;
 mod fleet;

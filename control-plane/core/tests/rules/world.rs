@@ -248,6 +248,9 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         rows_estimate: Some(12),
         approvers: vec!["dba".parse().expect("group")],
         quorum: 1,
+        step_up: false,
+        table_rows: None,
+        objects: Vec::new(),
         expires: DurationMs(30_000),
         reason: "unbounded".into(),
         rules: vec!["default.hold".parse().expect("rule")],
@@ -265,6 +268,7 @@ pub(crate) fn vote(id: &ApprovalId, approve: bool) -> Command {
 pub(crate) fn vote_for(id: &ApprovalId, approve: bool, sessions: Option<u32>) -> Command {
     let follow_up = format!("{id}-next").parse().expect("id");
     Command::Approvals(approvals::ApprovalCommand::Vote {
+        authenticated_at: None,
         id: id.clone(),
         approve,
         sessions,

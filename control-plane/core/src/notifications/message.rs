@@ -1,0 +1,244 @@
+//! Turns events into notifications, and routes them.
+//!
+//! A notification leaves Writ. It never contains SQL, bind values or free text that a user wrote.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
+
+use super::ChannelFilter;
+use crate::approvals::summary;
+use crate::envelope::EventEnvelope;
+use crate::event::{ActorName, Event};
+use crate::state::ControlState;
+
+/// The kind of a notification. Its text form is the webhook's `type`.
+#[allow(missing_docs)] // `KINDS` has the names
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NotificationKind {
+    ApprovalRequested,
+    ApprovalDecided,
+    ApprovalExpired,
+    ApprovalCancelled,
+    EdgeSilent,
+    EdgeRecovered,
+    AuditGap,
+    ChannelTest,
+}
+
+const KINDS: [(NotificationKind, &str); 7] = [
+    (NotificationKind::ApprovalRequested, "approval.requested"),
+    (NotificationKind::ApprovalDecided, "approval.decided"),
+    (NotificationKind::ApprovalExpired, "approval.expired"),
+    (NotificationKind::ApprovalCancelled, "approval.cancelled"),
+    (NotificationKind::EdgeSilent, "edge.silent"),
+    (NotificationKind::EdgeRecovered, "edge.recovered"),
+    (NotificationKind::AuditGap, "audit.gap"),
+];
+
+impl NotificationKind {
+    pub(super) fn is_about_approval(self) -> bool {
+        matches!(
+            self,
+            Self::ApprovalRequested
+                | Self::ApprovalDecided
+                | Self::ApprovalExpired
+                | Self::ApprovalCancelled
+        )
+    }
+}
+
+impl fmt::Display for NotificationKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let known = KINDS.iter().find(|(kind, _)| kind == self);
+        f.write_str(known.map_or("channel.test", |(_, name)| name))
+    }
+}
+
+impl FromStr for NotificationKind {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let known = KINDS.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind);
+        let names = KINDS.map(|(_, name)| name).join(", ");
+        known.ok_or_else(|| format!("unknown event `{text}`; the events are {names}"))
+    }
+}
+
+/// The facts of a notification that a program may act on. Absent facts are omitted.
+#[allow(missing_docs)] // documented in docs/guides/notifications.md
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct NotificationFacts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub environment: Option<EnvironmentName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approval_id: Option<ApprovalId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requester: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub approvers: Vec<GroupName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decision: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decided_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edge: Option<EdgeId>,
+}
+
+/// A message for channels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notification {
+    /// The id, which is the same for each delivery attempt and on each node.
+    pub id: String,
+    /// The kind.
+    pub kind: NotificationKind,
+    /// The time of the event.
+    pub at: Timestamp,
+    /// A few words, such as "Approval needed".
+    pub title: String,
+    /// One sentence. For an approval, it is the sentence that the inbox shows.
+    pub summary: String,
+    /// The path of the console page with the details.
+    pub path: String,
+    /// The time at which a new request expires.
+    pub expires_at: Option<Timestamp>,
+    /// The facts.
+    pub facts: NotificationFacts,
+}
+
+impl Notification {
+    /// Returns the notification for an event, if it has one. `state` may be later than the event.
+    #[must_use]
+    pub fn of(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+        match envelope.event.approval() {
+            Some(id) => Self::about_approval(state, envelope, id),
+            None => Self::about_edge(state, envelope),
+        }
+    }
+
+    fn about_approval(
+        state: &ControlState,
+        envelope: &EventEnvelope,
+        id: &ApprovalId,
+    ) -> Option<Self> {
+        use NotificationKind as Kind;
+        // The state retains only the most recent of the ended approvals.
+        let (mut request, mut expiry) = (state.approvals.get(id).map(|it| &it.request), None);
+        let (kind, title, decision) = match &envelope.event {
+            Event::ApprovalRequested { request: logged, expires_at, .. } => {
+                (request, expiry) = (Some(&**logged), Some(*expires_at));
+                (Kind::ApprovalRequested, "Approval needed", None)
+            }
+            Event::ApprovalGranted { .. } => (Kind::ApprovalDecided, "Approved", Some("approved")),
+            Event::ApprovalDenied { .. } => (Kind::ApprovalDecided, "Denied", Some("denied")),
+            Event::ApprovalRevoked { .. } => (Kind::ApprovalDecided, "Revoked", Some("revoked")),
+            Event::ApprovalExpired { .. } => (Kind::ApprovalExpired, "Expired", None),
+            Event::ApprovalCancelled { .. } => (Kind::ApprovalCancelled, "Cancelled", None),
+            _ => return None,
+        };
+        let voter = match &envelope.actor {
+            ActorName::Principal(voter) if decision.is_some() => Some(voter),
+            _ => None,
+        };
+        let by = voter.map(|voter| format!(" by {}", summary::name(voter))).unwrap_or_default();
+        let facts = NotificationFacts {
+            environment: request.map(|it| it.environment.clone()),
+            database: request.map(|it| it.database.to_string()),
+            approval_id: Some(id.clone()),
+            requester: request.map(|it| it.principal.to_string()),
+            approvers: request.map(|it| it.approvers.clone()).unwrap_or_default(),
+            decision,
+            decided_by: voter.map(ToString::to_string),
+            edge: None,
+        };
+        Some(Self {
+            id: message_id(envelope),
+            kind,
+            at: envelope.at,
+            title: format!("{title}{by}"),
+            summary: request.map_or_else(|| format!("request {id}"), summary::sentence),
+            path: format!("/approvals/{id}"),
+            expires_at: expiry,
+            facts,
+        })
+    }
+
+    fn about_edge(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+        use NotificationKind as Kind;
+        let (edge, kind, title, problem, path) = match &envelope.event {
+            Event::EdgeFellSilent { name } => {
+                (name, Kind::EdgeSilent, "Edge silent", SILENT, SYSTEM_PAGE)
+            }
+            Event::EdgeRecovered { name } => {
+                (name, Kind::EdgeRecovered, "Edge recovered", RECOVERED, SYSTEM_PAGE)
+            }
+            Event::AuditGapReported { name, .. } => {
+                (name, Kind::AuditGap, "Audit gap", LOST, GAPS_PAGE)
+            }
+            Event::RecordsDiverged { name, .. } => {
+                (name, Kind::AuditGap, "Audit gap", DIVERGED, SYSTEM_PAGE)
+            }
+            _ => return None,
+        };
+        let environment = state.nodes.get(edge).and_then(|node| node.environment.clone());
+        let place = environment.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
+        Some(Self {
+            id: message_id(envelope),
+            kind,
+            at: envelope.at,
+            title: title.to_owned(),
+            summary: format!("{edge}{place} {problem}"),
+            path: path.to_owned(),
+            expires_at: None,
+            facts: NotificationFacts {
+                environment,
+                edge: Some(edge.clone()),
+                ..Default::default()
+            },
+        })
+    }
+
+    /// Returns the message that `writ channels test` sends.
+    #[must_use]
+    pub fn test(id: String, at: Timestamp, summary: String) -> Self {
+        let (kind, title, path) =
+            (NotificationKind::ChannelTest, "Test message".to_owned(), "/".to_owned());
+        Self {
+            id,
+            kind,
+            at,
+            title,
+            summary,
+            path,
+            expires_at: None,
+            facts: NotificationFacts::default(),
+        }
+    }
+}
+
+fn message_id(envelope: &EventEnvelope) -> String {
+    format!("msg_{}", hex::encode(&envelope.hash().0[..16]))
+}
+
+const RECOVERED: &str = "is reporting again";
+const LOST: &str = "may have lost audit records";
+const SILENT: &str = "has stopped reporting to the control plane";
+const DIVERGED: &str = "has audit records that differ from those in the lake";
+const SYSTEM_PAGE: &str = "/system";
+const GAPS_PAGE: &str = "/audit/completeness";
+
+impl ChannelFilter {
+    /// Returns true if a channel with this filter receives `message`.
+    #[must_use]
+    pub fn matches(&self, message: &Notification) -> bool {
+        let Self { environments, groups, events } = self;
+        let NotificationFacts { environment, approvers, .. } = &message.facts;
+        (events.is_empty() || events.contains(&message.kind))
+            && (environments.is_empty() || environment.iter().any(|it| environments.contains(it)))
+            && (groups.is_empty() || approvers.iter().any(|it| groups.contains(it)))
+    }
+}

@@ -1,0 +1,107 @@
+//! Tests of the rules behind the console: request summaries, `@step_up` and notification channels.
+
+use writ_control_core::approvals::step_up::LOGIN_AGE_MAX;
+use writ_control_core::approvals::{ApprovalCommand, summary};
+use writ_control_core::notifications::{Channel, ChannelFilter, ChannelKind, NotificationCommand};
+use writ_control_core::{ActorName, ApprovalRequest, Command, Refusal, TouchedColumn};
+use writ_model::{DurationMs, EventSeq, Timestamp};
+
+use crate::world::*;
+
+fn writing(kinds: &[&str], tables: &[&str]) -> ApprovalRequest {
+    let column = |table: &&str| TouchedColumn {
+        schema: "public".into(),
+        relation: (*table).into(),
+        column: "id".into(),
+        tag: String::new(),
+        written: true,
+    };
+    ApprovalRequest {
+        kinds: kinds.iter().map(|kind| (*kind).into()).collect(),
+        columns: tables.iter().map(column).collect(),
+        table_rows: Some(4_001),
+        ..request("user:dana", &[])
+    }
+}
+
+#[test]
+fn a_summary_gives_a_row_count_only_if_it_covers_the_whole_effect() {
+    let cases: [(&[&str], &[&str], &str); 5] = [
+        (&["delete"], &["a"], "DELETE about 12 of 4,001 rows in a"),
+        (&["delete", "drop"], &["a", "b"], "run DELETE and DROP involving a and b"),
+        (&["delete"], &["a", "b", "c", "d"], "run DELETE on a, b, c and 1 more"),
+        (&["create"], &[], "run CREATE in database shop"),
+        (&["drop"], &["a, in test\n\u{202e}"], r#"run DROP on "a, in test\n\u{202e}""#),
+    ];
+    for (kinds, tables, action) in cases {
+        assert_eq!(
+            summary::sentence(&writing(kinds, tables)),
+            format!("dana wants to {action}, in prod")
+        );
+    }
+    let cascading =
+        ApprovalRequest { objects: vec!["public.b".into()], ..writing(&["delete"], &["a"]) };
+    assert_eq!(summary::consequence(&cascading), "delete about 12 rows and any related rows in b");
+}
+
+#[test]
+fn step_up_needs_a_recent_login_that_is_later_than_the_request() {
+    let mut world = World::new();
+    let expires = DurationMs(3_600_000);
+    let id = world
+        .request("apr-1", ApprovalRequest { step_up: true, expires, ..request("user:dana", &[]) });
+    let requested = world.state.approvals[&id].requested_at;
+    let vote_after = |login| {
+        let mut vote = vote(&id, true);
+        if let Command::Approvals(ApprovalCommand::Vote { authenticated_at, .. }) = &mut vote {
+            *authenticated_at = login;
+        }
+        vote
+    };
+    for login in [None, Some(Timestamp(requested.0 - 1_000_000))] {
+        assert!(matches!(
+            world.refused(person("user:ben"), vote_after(login)),
+            Refusal::NotAnApprover(..)
+        ));
+    }
+    world.later(LOGIN_AGE_MAX.0 + 1_000);
+    assert!(matches!(
+        world.refused(person("user:ben"), vote_after(Some(requested))),
+        Refusal::NotAnApprover(..)
+    ));
+    let events = world.ok(person("user:ben"), vote_after(Some(requested.plus(LOGIN_AGE_MAX))));
+    assert_eq!(kinds(&events), ["approval_voted", "approval_granted"]);
+}
+
+#[test]
+fn only_the_system_moves_a_cursor_and_replacing_a_channel_keeps_it() {
+    let mut world = World::new();
+    let name: writ_model::ChannelName = "ops".parse().expect("a name");
+    let add = |destination: &str, replace| {
+        let channel = Channel {
+            name: name.clone(),
+            kind: ChannelKind::Slack,
+            destination: destination.into(),
+            sealed_target: String::new(),
+            allow_private: false,
+            filter: ChannelFilter::default(),
+        };
+        Command::from(NotificationCommand::AddChannel { channel, replace })
+    };
+    let advance = |to| {
+        NotificationCommand::AdvanceChannel { name: name.clone(), delivered: EventSeq(to) }.into()
+    };
+    let cursor = |world: &World| world.state.channel(&name).expect("a channel").delivered.0;
+    world.ok(person("user:admin"), add("a", false));
+    let added = cursor(&world);
+    assert!(matches!(world.refused(person("user:admin"), add("b", false)), Refusal::Conflict(_)));
+    assert!(matches!(
+        world.refused(person("user:admin"), advance(added + 1)),
+        Refusal::Forbidden { .. }
+    ));
+    world.ok(person("user:admin"), add("b", true));
+    world.ok(ActorName::System, advance(added - 1));
+    assert_eq!(cursor(&world), added);
+    world.ok(ActorName::System, advance(added + 1));
+    assert_eq!(cursor(&world), added + 1);
+}

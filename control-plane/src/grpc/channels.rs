@@ -1,0 +1,116 @@
+//! The calls that manage notification channels.
+
+use tonic::Status;
+use writ_control_core::notifications::message::Notification;
+use writ_control_core::notifications::{Channel, ChannelFilter, NotificationCommand};
+use writ_control_core::{Submission, decide};
+use writ_model::ChannelName;
+use writ_proto::v1;
+use writ_proto::v1::add_channel_request::Target;
+
+use crate::grpc::admin_service::{AdminHandler, submit_reply};
+use crate::grpc::convert::{id, ids, invalid, some, status, texts};
+use crate::grpc::tokens::Caller;
+use crate::notifications::{ChannelTarget, MailTarget};
+
+fn target(wire: Target) -> ChannelTarget {
+    match wire {
+        Target::Webhook(v1::WebhookTarget { url, secret }) => {
+            ChannelTarget::Webhook { url, secret }
+        }
+        Target::Slack(v1::SlackTarget { url }) => ChannelTarget::Slack { url },
+        Target::Email(v1::EmailTarget { smtp_url, password, plaintext, from, to }) => {
+            ChannelTarget::Email(MailTarget { smtp_url, password, plaintext, from, to })
+        }
+    }
+}
+
+fn filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status> {
+    let v1::ChannelFilter { environments, groups, events } = wire;
+    Ok(ChannelFilter {
+        environments: ids("environments", &environments)?,
+        groups: ids("groups", &groups)?,
+        events: events
+            .iter()
+            .map(|name| name.parse())
+            .collect::<Result<_, _>>()
+            .map_err(invalid)?,
+    })
+}
+
+impl AdminHandler {
+    pub(crate) async fn set_channel(
+        &self,
+        caller: &Caller,
+        request: v1::AddChannelRequest,
+    ) -> Result<v1::SubmitReply, Status> {
+        let v1::AddChannelRequest {
+            name,
+            target: wire,
+            filter: wire_filter,
+            allow_private,
+            replace,
+        } = request;
+        let (name, target) = (id("name", &name)?, target(some("target", wire)?));
+        let channel = Channel {
+            kind: target.kind(),
+            destination: target.validate(allow_private).map_err(invalid)?,
+            sealed_target: self.notifier.seal(&name, &target).map_err(Status::internal)?,
+            allow_private,
+            filter: filter(wire_filter.unwrap_or_default())?,
+            name,
+        };
+        let command = NotificationCommand::AddChannel { channel, replace }.into();
+        let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
+        // Decide first, so that only an administrator can make this node resolve a name.
+        if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
+            target.check_address(allow_private).await.map_err(invalid)?;
+        }
+        let outcome = self.leader.submit(submission.actor, submission.command).await;
+        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+    }
+
+    pub(crate) async fn delete_channel(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<v1::SubmitReply, Status> {
+        let command = NotificationCommand::RemoveChannel { name: id("name", name)? };
+        let outcome = self.leader.submit(caller.name(), command.into()).await;
+        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+    }
+
+    pub(crate) fn channels(&self) -> v1::ListChannelsReply {
+        let state = self.leader.state();
+        let channels = state.log.notifications.channels.values().map(|cursor| {
+            let Channel { name, kind, destination, filter, .. } = &cursor.channel;
+            let (since, problem) = self.notifier.failure(name).unwrap_or_default();
+            v1::ChannelStatus {
+                name: name.to_string(),
+                kind: kind.as_str().to_owned(),
+                destination: destination.clone(),
+                filter: Some(v1::ChannelFilter {
+                    environments: texts(&filter.environments),
+                    groups: texts(&filter.groups),
+                    events: texts(&filter.events),
+                }),
+                problem,
+                waiting_since_micros: since.0,
+            }
+        });
+        v1::ListChannelsReply { channels: channels.collect() }
+    }
+
+    pub(crate) async fn send_test(&self, caller: &Caller, name: &str) -> Result<v1::Empty, Status> {
+        let (state, name): (_, ChannelName) = (self.leader.state(), id("name", name)?);
+        let cursor = state.channel(&name).map_err(|refusal| status(&refusal.into()))?;
+        let (now, summary) =
+            (self.leader.now(), format!("{} is testing the channel {name}", caller.id()));
+        let message = Notification::test(self.ids.fresh("msg", now), now, summary);
+        // `Unavailable` would make the client repeat the request.
+        let failed =
+            |problem| Status::aborted(format!("the test message was not delivered: {problem}"));
+        self.notifier.send(&cursor.channel, &message).await.map_err(failed)?;
+        Ok(v1::Empty {})
+    }
+}

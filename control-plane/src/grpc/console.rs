@@ -1,0 +1,113 @@
+//! The calls with which users sign in to the console.
+//!
+//! The console proves itself with its own URL, sealed by the cluster's keys. The proof grants no
+//! access. It only keeps other callers from choosing a redirect URI, or from turning a link into a
+//! token.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use tonic::Status;
+use writ_control_core::EventHash;
+use writ_model::{DurationMs, PrincipalId, PrincipalKind, Secret, Timestamp};
+use writ_proto::v1;
+
+use crate::grpc::admin_service::AdminHandler;
+use crate::grpc::tokens::Caller;
+use crate::pki::keys::ControlPlaneKeys;
+
+/// The purpose under which a console's URL is sealed.
+const PROOF: &str = "console";
+/// The lifetime of a link.
+const LINK_VALID: DurationMs = DurationMs::from_seconds(2 * 60);
+/// The maximum number of unused links per user.
+const LINKS_PER_USER_MAX: usize = 16;
+
+/// An unused link. It stands for the token with which it was created.
+struct PendingLink {
+    user: PrincipalId,
+    token: Secret<String>,
+    token_expires_at: Timestamp,
+    expires_at: Timestamp,
+}
+
+/// The unused links, by the hash of their code. Only the leader has them, so a failover voids them.
+pub(crate) struct ConsoleLinks {
+    /// The URL of this node's console, if it has one.
+    console_url: Option<String>,
+    pending: Mutex<HashMap<EventHash, PendingLink>>,
+}
+
+impl ConsoleLinks {
+    pub(crate) fn new(console_url: Option<String>) -> Self {
+        Self { console_url, pending: Mutex::default() }
+    }
+}
+
+/// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
+pub(crate) fn proof(keys: &ControlPlaneKeys, url: &str) -> String {
+    keys.get().client_values.seal(PROOF, &url).unwrap_or_default()
+}
+
+impl AdminHandler {
+    /// Returns the URL of the console that made `proof`.
+    pub(crate) fn console_of(&self, proof: &str) -> Result<String, Status> {
+        let url = self.keys.get().client_values.open(PROOF, proof);
+        url.ok_or_else(|| Status::permission_denied("only the console may make this call"))
+    }
+
+    pub(crate) fn console_link(
+        &self,
+        caller: &Caller,
+        token: &str,
+    ) -> Result<v1::ConsoleLink, Status> {
+        let console = self.links.console_url.as_ref().ok_or_else(|| {
+            Status::failed_precondition(
+                "the console is not enabled; set console_listen on every control plane node",
+            )
+        })?;
+        let user = caller.id().clone();
+        if user.kind() != PrincipalKind::User {
+            return Err(Status::permission_denied(format!(
+                "{user} cannot use the console; only users can"
+            )));
+        }
+        let now = self.leader.now();
+        let mut pending = self.links.pending.lock();
+        pending.retain(|_, link| link.expires_at > now);
+        if pending.values().filter(|link| link.user == user).count() >= LINKS_PER_USER_MAX {
+            return Err(Status::failed_precondition(
+                "you have too many unused links; try again in two minutes",
+            ));
+        }
+        let (code, token_expires_at) = (self.ids.secret("link"), caller.token_expires_at());
+        let expires_at = now.plus(LINK_VALID).min(token_expires_at);
+        let link = PendingLink {
+            user,
+            token: Secret::new(token.to_owned()),
+            token_expires_at,
+            expires_at,
+        };
+        pending.insert(EventHash::of(code.as_bytes()), link);
+        let url = format!("{console}/login/link?code={code}");
+        Ok(v1::ConsoleLink { url, expires_at_micros: expires_at.0 })
+    }
+
+    pub(crate) fn redeem_link(
+        &self,
+        request: &v1::RedeemConsoleLinkRequest,
+    ) -> Result<v1::LogInReply, Status> {
+        self.console_of(&request.console)?;
+        let link = self.links.pending.lock().remove(&EventHash::of(request.code.as_bytes()));
+        let link = link.filter(|link| link.expires_at > self.leader.now()).ok_or_else(|| {
+            Status::permission_denied(
+                "this link was already used or has expired; run `writ console` for a new one",
+            )
+        })?;
+        Ok(v1::LogInReply {
+            principal: link.user.to_string(),
+            token: link.token.expose().clone(),
+            expires_at_micros: link.token_expires_at.0,
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! Logs an event when an edge falls silent, recovers or loses audit records.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use writ_control_core::notifications::NotificationCommand;
+use writ_control_core::{ActorName, NodeKind};
+use writ_model::{DurationMs, EdgeId, Timestamp};
+
+use crate::fleet::FleetTracker;
+use crate::leader::LeaderHandle;
+
+/// The interval between checks.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// The time without a report after which an edge is silent. An edge reports every two seconds.
+const SILENT_AFTER: DurationMs = DurationMs::from_seconds(30);
+/// The shortest time between two gap alerts for one edge. A full spool loses records continuously.
+const GAP_ALERTS_EVERY: DurationMs = DurationMs::from_seconds(10 * 60);
+
+/// Checks the edges until the future is dropped. Call this when the node has become the leader.
+pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
+    // Edges need time to find a new leader, and a new edge needs time to connect.
+    let mut expected_since: HashMap<EdgeId, Timestamp> = HashMap::new();
+    let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let (state, now) = (leader.state(), leader.now());
+        let known = &state.log.notifications;
+        if known.channels.is_empty() {
+            continue;
+        }
+        expected_since.retain(|name, _| state.nodes.contains_key(name));
+        gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERTS_EVERY);
+        let mut commands = Vec::new();
+        for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
+            let (edge, (last_seen, gap)) = (name.clone(), fleet.health(name));
+            let is_overdue =
+                now.since(*expected_since.entry(edge.clone()).or_insert(now)) > SILENT_AFTER;
+            let is_heard = last_seen.is_some_and(|at| now.since(at) <= SILENT_AFTER);
+            if let Some(at) = gap.filter(|at| known.gaps.get(name) != Some(at))
+                && !gap_alerts.contains_key(name)
+            {
+                gap_alerts.insert(edge.clone(), now);
+                commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at });
+            }
+            match known.silent.contains(name) {
+                true if is_heard => commands.push(NotificationCommand::ReportRecovery { edge }),
+                // A drained edge is expected to stop.
+                false if is_overdue && !is_heard && node.drain.is_none() => {
+                    commands.push(NotificationCommand::ReportSilence { edge });
+                }
+                _ => {}
+            }
+        }
+        for command in commands {
+            if let Err(error) = leader.submit(ActorName::System, command.into()).await {
+                tracing::warn!(%error, "could not record an alert");
+            }
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Delivers notifications. The leader runs one task per channel, so a target that is down delays
+//! no other channel, and no command.
+//!
+//! A task reads the log after its channel's cursor, delivers each message, and then advances the
+//! cursor. A failover between those steps repeats messages, with the same ids.
+
+mod address;
+mod alerts;
+mod mail;
+mod payload;
+mod target;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
+use writ_control_core::ActorName;
+use writ_control_core::notifications::message::Notification;
+use writ_control_core::notifications::{Channel, NotificationCommand};
+use writ_model::{ChannelName, DurationMs, EventSeq, Timestamp};
+
+pub(crate) use self::mail::MailTarget;
+pub(crate) use self::target::ChannelTarget;
+use crate::fleet::FleetTracker;
+use crate::leader::LeaderHandle;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::raft::RaftStore;
+
+/// The timeout of one delivery attempt.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// The first and the longest delay between attempts.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The age at which a message is given up if its delivery fails. A message that the target always
+/// rejects would otherwise block its channel for ever.
+const MESSAGE_AGE_MAX: DurationMs = DurationMs::from_seconds(3 * 24 * 60 * 60);
+/// The number of events that are read at once.
+const PAGE_EVENTS: usize = 64;
+/// The number of events without a message after which the cursor is advanced anyway. This bounds
+/// the events that a new leader reads again.
+const UNSAVED_EVENTS_MAX: u64 = 10_000;
+
+/// Delivers the notifications of all channels.
+pub(crate) struct Notifier {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) store: Arc<RaftStore>,
+    /// The base of the links in messages. Without a console, messages have no link.
+    pub(crate) console_url: Option<String>,
+    /// For each failing channel, the time of the waiting message and the latest error.
+    pub(crate) failures: Mutex<BTreeMap<ChannelName, (Timestamp, String)>>,
+    pub(crate) smtp: mail::SmtpLocks,
+}
+
+/// Returns the purpose under which a target is sealed. A target cannot be moved to another channel.
+fn purpose(name: &ChannelName) -> String {
+    format!("channel {name}")
+}
+
+impl Notifier {
+    /// Encrypts a channel's target for the log.
+    pub(crate) fn seal(
+        &self,
+        name: &ChannelName,
+        target: &ChannelTarget,
+    ) -> Result<String, String> {
+        let sealed = self.keys.get().stored_values.seal(&purpose(name), target);
+        sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
+    }
+
+    /// Returns the time of a channel's waiting message and the latest error, if it is failing.
+    pub(crate) fn failure(&self, name: &ChannelName) -> Option<(Timestamp, String)> {
+        self.failures.lock().get(name).cloned()
+    }
+
+    /// Makes one attempt to deliver `message`. The error contains no secret.
+    pub(crate) async fn send(
+        &self,
+        channel: &Channel,
+        message: &Notification,
+    ) -> Result<(), String> {
+        let target =
+            self.keys.get().stored_values.open(&purpose(&channel.name), &channel.sealed_target);
+        let target: ChannelTarget =
+            target.ok_or("its settings cannot be decrypted; add the channel again")?;
+        let link = self.console_url.as_ref().map(|url| format!("{url}{}", message.path));
+        let sending = target.send(
+            channel.allow_private,
+            message,
+            link.as_deref(),
+            (self.leader.now(), &self.smtp),
+        );
+        let timed_out = |_| format!("no answer within {} s", SEND_TIMEOUT.as_secs());
+        tokio::time::timeout(SEND_TIMEOUT, sending).await.map_err(timed_out)?
+    }
+
+    /// Delivers messages and raises alerts whenever this node is the leader.
+    pub(crate) async fn run(self: Arc<Self>, fleet: Arc<FleetTracker>) {
+        loop {
+            self.leader.leads().await;
+            tokio::select! {
+                () = self.leader.leads_no_more() => self.failures.lock().clear(),
+                () = alerts::watch_edges(&self.leader, &fleet) => return,
+                () = self.supervise() => return,
+            }
+        }
+    }
+
+    /// Keeps one task running for each channel, and restarts it when the channel changes.
+    async fn supervise(self: &Arc<Self>) {
+        let mut tasks: BTreeMap<ChannelName, (Channel, AbortOnDropHandle<()>)> = BTreeMap::new();
+        let mut changes = self.leader.watch();
+        loop {
+            let channels = changes.borrow_and_update().log.notifications.channels.clone();
+            tasks.retain(|name, (own, _)| channels.get(name).is_some_and(|it| it.channel == *own));
+            self.failures.lock().retain(|name, _| tasks.contains_key(name));
+            for (name, cursor) in channels.iter() {
+                tasks.entry(name.clone()).or_insert_with(|| {
+                    let task = Arc::clone(self).follow(cursor.channel.clone(), cursor.delivered);
+                    (cursor.channel.clone(), AbortOnDropHandle::new(tokio::spawn(task)))
+                });
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn follow(self: Arc<Self>, channel: Channel, mut delivered: EventSeq) {
+        loop {
+            let Err(error) = self.deliver_after(&channel, &mut delivered).await;
+            tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
+            tokio::time::sleep(RETRY_MIN).await;
+        }
+    }
+
+    async fn deliver_after(
+        &self,
+        channel: &Channel,
+        delivered: &mut EventSeq,
+    ) -> Result<Infallible, String> {
+        let (mut changes, mut saved) = (self.leader.watch(), *delivered);
+        loop {
+            let state =
+                changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
+            let state = state.map_err(|error| error.to_string())?;
+            let (store, from) = (Arc::clone(&self.store), EventSeq(delivered.0 + 1));
+            let page = tokio::task::spawn_blocking(move || store.events(from, PAGE_EVENTS)).await;
+            let page = page.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            if page.is_empty() {
+                return Err(format!("event {from} could not be read"));
+            }
+            let mut has_sent = false;
+            for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
+                let message = Notification::of(&state, envelope);
+                if let Some(message) = message.filter(|message| channel.filter.matches(message)) {
+                    self.deliver(channel, &message).await;
+                    has_sent = true;
+                }
+                *delivered = envelope.seq;
+            }
+            if has_sent || delivered.0 - saved.0 >= UNSAVED_EVENTS_MAX {
+                let (name, delivered) = (channel.name.clone(), *delivered);
+                let advance = NotificationCommand::AdvanceChannel { name, delivered };
+                self.leader
+                    .submit(ActorName::System, advance.into())
+                    .await
+                    .map_err(|e| e.to_string())?;
+                saved = delivered;
+            }
+        }
+    }
+
+    /// Retries until the target accepts `message`, or the message is too old.
+    async fn deliver(&self, channel: &Channel, message: &Notification) {
+        let (name, mut pause) = (&channel.name, RETRY_MIN);
+        while let Err(problem) = self.send(channel, message).await {
+            if self.leader.now().since(message.at) > MESSAGE_AGE_MAX {
+                tracing::error!(channel = %name, id = message.id, problem, "gave up a notification");
+                self.failures.lock().insert(name.clone(), (message.at, problem));
+                return;
+            }
+            let before = self.failures.lock().insert(name.clone(), (message.at, problem.clone()));
+            if before.is_none() {
+                tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+        self.failures.lock().remove(name);
+    }
+}

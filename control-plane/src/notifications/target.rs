@@ -1,0 +1,131 @@
+//! The target of a channel: its validation, and delivery over HTTP.
+
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::header::CONTENT_TYPE;
+use serde::{Deserialize, Serialize};
+use url::Url;
+use writ_control_core::notifications::ChannelKind;
+use writ_control_core::notifications::message::Notification;
+use writ_model::Timestamp;
+use writ_node::error_chain;
+
+use super::address::{self, AddressError};
+use super::mail::{MailTarget, SmtpLocks};
+use super::payload;
+
+/// The sizes of a signing key that the Standard Webhooks specification allows, in bytes.
+const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
+
+/// The address and the credentials of a channel. All of it is secret, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ChannelTarget {
+    Webhook { url: String, secret: Vec<u8> },
+    Slack { url: String },
+    Email(MailTarget),
+}
+
+impl ChannelTarget {
+    pub(crate) fn kind(&self) -> ChannelKind {
+        match self {
+            Self::Webhook { .. } => ChannelKind::Webhook,
+            Self::Slack { .. } => ChannelKind::Slack,
+            Self::Email(_) => ChannelKind::Email,
+        }
+    }
+
+    fn url(&self) -> Result<Url, String> {
+        let text = match self {
+            Self::Webhook { url, .. } | Self::Slack { url } => url,
+            Self::Email(mail) => &mail.smtp_url,
+        };
+        let url = Url::parse(text).map_err(|error| format!("invalid URL: {error}"))?;
+        if url.has_host() { Ok(url) } else { Err("the URL has no host".to_owned()) }
+    }
+
+    /// Checks the settings, and returns a description of the destination without secrets.
+    pub(crate) fn validate(&self, allow_private: bool) -> Result<String, String> {
+        let url = self.url()?;
+        match (self, url.scheme()) {
+            (Self::Email(mail), _) => mail.validate(&url),
+            (Self::Webhook { secret, .. }, _) if !SECRET_BYTES.contains(&secret.len()) => {
+                Err("the signing key must have 24 to 64 bytes".to_owned())
+            }
+            (_, "https") => Ok(url.origin().ascii_serialization()),
+            (_, "http") if allow_private => Ok(url.origin().ascii_serialization()),
+            _ => Err("the URL must start with https://; for a server in your own network, --allow-private also allows http://".to_owned()),
+        }
+    }
+
+    /// Fails if the host has an address that is not allowed. A failed lookup may be temporary.
+    pub(crate) async fn check_address(&self, allow_private: bool) -> Result<(), String> {
+        match address::resolve(&self.url()?, 0, allow_private).await {
+            Ok(_) | Err(AddressError::Unresolved(_)) => Ok(()),
+            Err(refused) => Err(refused.to_string()),
+        }
+    }
+
+    /// Makes one delivery attempt at the time `now`.
+    pub(super) async fn send(
+        &self,
+        allow_private: bool,
+        message: &Notification,
+        link: Option<&str>,
+        (now, smtp): (Timestamp, &SmtpLocks),
+    ) -> Result<(), String> {
+        let url = self.url()?;
+        let (body, headers) = match self {
+            Self::Email(mail) => {
+                return mail.send((&url, smtp), allow_private, message, link).await;
+            }
+            Self::Slack { .. } => (payload::slack(message, link).to_string(), Vec::new()),
+            Self::Webhook { secret, .. } => {
+                let (body, time) = (payload::webhook(message, link).to_string(), now.seconds());
+                let headers = vec![
+                    ("webhook-id", message.id.clone()),
+                    ("webhook-timestamp", time.to_string()),
+                    ("webhook-signature", signature(secret, &message.id, time, &body)),
+                ];
+                (body, headers)
+            }
+        };
+        post(url, allow_private, headers, body).await
+    }
+}
+
+/// Returns a symmetric signature as in the Standard Webhooks specification.
+fn signature(secret: &[u8], id: &str, seconds: i64, body: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+    format!("v1,{}", STANDARD.encode(hmac::sign(&key, format!("{id}.{seconds}.{body}").as_bytes())))
+}
+
+async fn post(
+    url: Url,
+    allow_private: bool,
+    headers: Vec<(&str, String)>,
+    body: String,
+) -> Result<(), String> {
+    let port = url.port_or_known_default().unwrap_or_default();
+    let addresses = address::resolve(&url, port, allow_private).await.map_err(|e| e.to_string())?;
+    // The URL may be a secret.
+    let failed = |error: reqwest::Error| error_chain(&error.without_url());
+    // A proxy or a redirect would reach an address that was not checked.
+    let client = reqwest::Client::builder()
+        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_built_in_root_certs(url.scheme() == "https")
+        .user_agent("writ");
+    let request =
+        client.build().map_err(failed)?.post(url).header(CONTENT_TYPE, "application/json");
+    let request =
+        headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+    match request.body(body).send().await.map_err(failed)?.status() {
+        status if status.is_success() => Ok(()),
+        status if status.is_redirection() => Err(format!(
+            "the target answered {status}, and redirects are not followed; use the final URL"
+        )),
+        status => Err(format!("the target answered {status}")),
+    }
+}
