@@ -2,12 +2,14 @@
 
 import contextlib
 import os
+import shutil
 import threading
 
 import pytest
 
 pytest.register_assert_rewrite("testkit")
 
+from testkit import tools
 from testkit.dev import WritDev
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
@@ -82,6 +84,16 @@ def dev(request, shared_dev):
     yield shared_dev
     if request.node.stash.get(FAILED, False):
         shared_dev.recover()
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    """Debian's Chromium, driven by Playwright."""
+    tools.debian("chromium")
+    tools.importable("playwright", "playwright")
+    from playwright.sync_api import sync_playwright
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-quic"])
 
 
 # ---- scheduling ----------------------------------------------------------------------------------------------------

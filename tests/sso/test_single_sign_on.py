@@ -5,7 +5,6 @@ import concurrent.futures
 import http.server
 import json
 import os
-import shutil
 import signal
 import subprocess
 import threading
@@ -16,7 +15,7 @@ import urllib.request
 import psycopg2
 import pytest
 
-from testkit import browser, tools
+from testkit import browser
 from testkit.dev import SSN, until
 
 from .people import Employee, Machine, connect, events, is_closed, one, second_administrator_confirms
@@ -25,15 +24,6 @@ pytestmark = [pytest.mark.control, pytest.mark.edge]
 TOKEN_SECONDS = 12
 
 READ_SSN = "SELECT ssn FROM customers WHERE id = 1"
-
-
-@pytest.fixture(scope="module")
-def chromium():
-    tools.debian("chromium")
-    tools.importable("playwright", "playwright")
-    from playwright.sync_api import sync_playwright
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-quic"])
 
 
 def test_a_user_logs_in_with_chromium_and_runs_a_query(dev, chromium):

@@ -12,7 +12,7 @@ DANA = "u-1001"
 
 class StopAtCallback(urllib.request.HTTPRedirectHandler):
     def redirect_request(self, request, file, code, message, headers, url):
-        is_callback = urllib.parse.urlsplit(url).path == "/callback"
+        is_callback = urllib.parse.urlsplit(url).path.endswith("/callback")
         return None if is_callback else super().redirect_request(request, file, code, message, headers, url)
 
 

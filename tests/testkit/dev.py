@@ -195,6 +195,10 @@ class WritDev:
         """Returns the rows of a query on the audit lake, as dictionaries."""
         return json.loads(self.writ("audit", "sql", query, "--json").stdout)
 
+    def psql_lake(self, query):
+        """Returns psql's unaligned output for a query on the audit lake."""
+        return self.run(["psql", self.env["WRIT_LAKE_URL"], "-XAt", "-c", query]).stdout.strip()
+
     def edge_page(self, path):
         """Returns a page of the edge's HTTP port, such as /metrics."""
         port = int(self.env["WRIT_EDGE"].split(":")[1]) + 4

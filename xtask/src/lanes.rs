@@ -46,10 +46,13 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("core/decision/", &[Lane::Edge]),
     ("core/classify/", &[Lane::Edge]),
     ("control-plane/", &[Lane::Control]),
+    // The console reads the lake through this crate.
+    ("audit-lake/client/", &[Lane::Control, Lane::Lake, Lane::Evidence]),
     ("audit-lake/", &[Lane::Lake, Lane::Evidence]),
     ("core/evidence/", &[Lane::Evidence]),
     ("deploy/verify-evidence.py", &[Lane::Evidence]),
     ("tests/evidence/", &[Lane::Evidence]),
+    ("tests/console/", &[Lane::Control]),
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
     // Tests run the commands on these pages.

@@ -74,6 +74,18 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-edge-core",
         ],
     ),
+    ("writ-lake-client", &["writ-model", "writ-audit", "writ-evidence", "writ-node"]),
+    (
+        "writ-console",
+        &[
+            "writ-model",
+            "writ-audit",
+            "writ-evidence",
+            "writ-proto",
+            "writ-node",
+            "writ-lake-client",
+        ],
+    ),
     ("writ-lake-store", &["writ-model", "writ-audit", "writ-proto", "writ-node"]),
     ("writ-lake-pg-dialect", &["writ-model"]),
     (
@@ -122,6 +134,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-proto",
             "writ-node",
             "writ-control-plane",
+            "writ-console",
+            "writ-lake-client",
             "writ-edge-proxy",
             "writ-audit-lake",
             "writ-lake-store",

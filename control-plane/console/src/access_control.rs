@@ -1,0 +1,121 @@
+//! The middleware around every page: security headers, the defence against cross-site requests,
+//! and the sign-in check. It also puts each [`Page`] into its layout.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use sha2::{Digest, Sha256};
+
+use crate::error::{PageError, PageResult};
+use crate::user::SignedInUser;
+use crate::view::layout;
+use crate::view::{Page, link};
+use crate::{Console, login};
+
+/// The maximum size of a form, in bytes.
+const FORM_BYTES_MAX: usize = 32 * 1024;
+/// The name of the form field that holds the session's CSRF token.
+pub(crate) const CSRF_FIELD: &str = "csrf";
+
+const SECURITY_HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+/// Refuses cross-site forms, renders pages that have no layout yet, and adds the security headers.
+pub(crate) async fn protect(
+    State(console): State<Arc<Console>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match check_form(&console, request).await {
+        Ok(request) => next.run(request).await,
+        Err(error) => error.into_response(),
+    };
+    if let Some(page) = response.extensions_mut().remove::<Page>() {
+        *response.body_mut() = layout::signed_out(&page, console.now()).into_string().into();
+    }
+    let is_https = console.settings.url.starts_with("https:");
+    let hsts = is_https.then_some(("strict-transport-security", "max-age=31536000"));
+    for (name, value) in SECURITY_HEADERS.into_iter().chain(hsts) {
+        let entry = response.headers_mut().entry(HeaderName::from_static(name));
+        entry.or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Passes a request that changes nothing, or a form that comes from one of the session's own pages.
+async fn check_form(console: &Console, request: Request) -> PageResult<Request> {
+    if matches!(*request.method(), Method::GET | Method::HEAD) {
+        return Ok(request);
+    }
+    let (head, body) = request.into_parts();
+    let forged = || {
+        PageError::forbidden(
+            "This form did not come from your current console session, so nothing was changed. Reload the page and try again.",
+        )
+    };
+    if is_cross_site(&head.headers, &console.settings.url) {
+        return Err(forged());
+    }
+    let session = console.session(&head.headers).ok_or_else(session_ended)?;
+    let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
+    let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
+    let token = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
+    // Comparing digests keeps the time independent of the token.
+    if token.map(|(_, token)| Sha256::digest(&*token)) != Some(Sha256::digest(&session.csrf)) {
+        return Err(forged());
+    }
+    Ok(Request::from_parts(head, Body::from(body)))
+}
+
+fn is_cross_site(headers: &HeaderMap, origin: &str) -> bool {
+    headers.get(header::ORIGIN).is_some_and(|value| value != origin)
+        || headers.get("sec-fetch-site").is_some_and(|value| value != "same-origin")
+}
+
+fn session_ended() -> PageError {
+    let message = "Your session has ended, so nothing was changed. Sign in and try again.";
+    PageError::new(StatusCode::UNAUTHORIZED, "Signed out", message)
+}
+
+/// Gives the handler a [`SignedInUser`], or sends the browser to the sign-in page.
+pub(crate) async fn require_user(
+    State(console): State<Arc<Console>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let user = match SignedInUser::of(&console, request.headers()).await {
+        Ok(user) => user,
+        Err(error) if !error.is_unauthenticated() => return error.into_response(),
+        Err(_) if request.method() == Method::POST => return session_ended().into_response(),
+        Err(_) => {
+            let wanted = request.uri().path_and_query().map_or("/", |path| path.as_str());
+            return login::redirect(&console, &link("/login", &[("next", wanted)]));
+        }
+    };
+    let path = request.uri().path().to_owned();
+    request.extensions_mut().insert(user.clone());
+    let mut response = next.run(request).await;
+    if response.status().is_client_error() && response.extensions().get::<Page>().is_none() {
+        // An extractor or the router rejected the request, in plain text.
+        let message = "The address or the form is incomplete or has an invalid value.";
+        response = PageError::new(response.status(), "Invalid request", message).into_response();
+    }
+    if let Some(page) = response.extensions_mut().remove::<Page>() {
+        *response.body_mut() = layout::signed_in(&page, &user, &path).await.into_string().into();
+    }
+    response
+}

@@ -1,0 +1,94 @@
+//! The errors that a user sees in place of a page or a part of one.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, html};
+use tonic::Code;
+
+use crate::view::Page;
+use crate::view::text::Message;
+
+/// The result of building a page or a part of one.
+pub(crate) type PageResult<T = Page> = Result<T, PageError>;
+
+/// An error with its HTTP status, a heading and an explanation.
+#[derive(Debug, Clone)]
+pub(crate) struct PageError {
+    pub(crate) status: StatusCode,
+    pub(crate) title: &'static str,
+    pub(crate) message: String,
+}
+
+impl PageError {
+    pub(crate) fn new(status: StatusCode, title: &'static str, message: impl Into<String>) -> Self {
+        Self { status, title, message: message.into() }
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Not found", message)
+    }
+
+    pub(crate) fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Not permitted", message)
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "Invalid request", message)
+    }
+
+    /// Returns the error for a lake that is down or failed a query.
+    pub(crate) fn lake(reason: impl std::fmt::Display) -> Self {
+        let message = format!("This page cannot show current data: {reason}");
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "The lake is not available", message)
+    }
+
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        self.status == StatusCode::UNAUTHORIZED
+    }
+
+    /// Renders the error inside a page.
+    pub(crate) fn notice(&self) -> Markup {
+        html! { p.notice.bad role="alert" { strong { (self.title) ". " } (Message(&self.message)) } }
+    }
+}
+
+impl From<tonic::Status> for PageError {
+    fn from(status: tonic::Status) -> Self {
+        let message = status.message();
+        match status.code() {
+            Code::Unauthenticated => Self::new(StatusCode::UNAUTHORIZED, "Signed out", message),
+            Code::PermissionDenied => Self::forbidden(message),
+            Code::NotFound => Self::not_found(message),
+            Code::InvalidArgument => Self::invalid(message),
+            Code::FailedPrecondition => Self::new(StatusCode::CONFLICT, "Refused", message),
+            Code::Aborted => {
+                Self::new(StatusCode::BAD_GATEWAY, "The request did not complete", message)
+            }
+            _ => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "The control plane is not available",
+                message,
+            ),
+        }
+    }
+}
+
+impl IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        let content = html! {
+            .empty.card {
+                h1 { (self.title) }
+                p { (Message(&self.message)) }
+                p { a.button href="/" { "Go to the console" } }
+            }
+        };
+        let refresh_seconds = (self.status == StatusCode::SERVICE_UNAVAILABLE).then_some(5);
+        let page = Page {
+            status: self.status,
+            is_error: true,
+            refresh_seconds,
+            ..Page::new(self.title, content)
+        };
+        page.into_response()
+    }
+}

@@ -1,0 +1,218 @@
+//! Runs `writ evidence export` for the compliance page, which shows the results of that very pack.
+//!
+//! An export holds its period's records in memory. It runs as a child process, so that a large one
+//! cannot exhaust the control plane's own memory.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use url::Url;
+use writ_evidence::Moment;
+use writ_evidence::checks::TestKind;
+use writ_evidence::details::ItemDetail;
+use writ_evidence::evidence::{RESULTS, TestStatus};
+
+use crate::error::PageResult;
+use crate::lake::timestamp;
+use crate::session::BrowserSession;
+use crate::user::SignedInUser;
+
+/// The number of exports that run at once. Further ones wait.
+pub(crate) const CONCURRENT_EXPORTS_MAX: usize = 1;
+/// The time after which an export is stopped, and for which a finished pack can be downloaded.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const PACK_KEPT: Duration = Duration::from_secs(30 * 60);
+/// An edge without a counter reading for this long is late.
+const READINGS_WITHIN_MICROS: i64 = 5 * 60 * 1_000_000;
+/// The number of exceptions that are kept for each test. The pack has all of them.
+const DETAILS_MAX: usize = 10;
+
+/// The options of an export.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PackOptions {
+    /// The framework's name on the command line.
+    pub(crate) framework: &'static str,
+    pub(crate) from: Moment,
+    /// `None` stands for the latest time up to which the edges have reported.
+    pub(crate) to: Option<Moment>,
+    pub(crate) dormant_days: u32,
+    pub(crate) leaver_hours: u32,
+    pub(crate) review_days: u32,
+}
+
+/// The result of one test, as in the pack's `results.json`.
+#[derive(Deserialize)]
+pub(crate) struct TestOutcome {
+    pub(crate) id: String,
+    pub(crate) kind: TestKind,
+    pub(crate) status: TestStatus,
+    /// The size of the population.
+    pub(crate) cases: u64,
+    /// One element for each item found.
+    pub(crate) items: Vec<IgnoredAny>,
+    #[serde(deserialize_with = "first_details")]
+    pub(crate) details: Vec<ItemDetail>,
+}
+
+/// The parts of `results.json` that the page shows.
+#[derive(Deserialize)]
+pub(crate) struct PackResults {
+    /// The mismatches between the records and the signed checkpoints.
+    pub(crate) doubts: Vec<String>,
+    /// The reasons why the audit log may be incomplete.
+    pub(crate) incomplete: Vec<String>,
+    pub(crate) tests: Vec<TestOutcome>,
+}
+
+/// The parts of the command's output that the page shows.
+#[derive(Deserialize)]
+pub(crate) struct PackSummary {
+    pub(crate) records: u64,
+    pub(crate) conclusion: String,
+}
+
+/// A finished pack.
+pub(crate) struct EvidencePack {
+    pub(crate) summary: PackSummary,
+    pub(crate) results: PackResults,
+    /// The name of the pack's directory.
+    pub(crate) name: String,
+    /// A tar archive of that directory, in a file without a name.
+    pub(crate) archive: File,
+}
+
+type ExportOutcome = Option<Result<Arc<EvidencePack>, String>>;
+
+/// An export that is running or has finished. Dropping it stops the export.
+pub(crate) struct EvidenceExport {
+    pub(crate) id: String,
+    pub(crate) options: PackOptions,
+    pub(crate) started_at: Moment,
+    /// The end of the period.
+    pub(crate) end: Moment,
+    /// `None` while the export is running.
+    pub(crate) outcome: watch::Receiver<ExportOutcome>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl EvidenceExport {
+    /// Starts an export as `user`. It replaces the session's previous export.
+    pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
+        let (host, port, login) = user.lake_login().await?;
+        let (console, started_at) = (Arc::clone(&user.console), Moment::at(user.now()));
+        let url =
+            lake_url((host, port), &user.principal.id, &login.token, &console.settings.ca_file);
+        let to = match options.to {
+            Some(to) => to,
+            None => reported_until(user, options.from, started_at).await?,
+        };
+        let mut command = Command::new(&console.settings.program);
+        command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
+        command.args(["evidence", "export", "--json", "--framework", options.framework]);
+        command.args([format!("--from={}", options.from), format!("--to={to}")]);
+        command.arg(format!("--dormant-days={}", options.dormant_days));
+        command.arg(format!("--leaver-hours={}", options.leaver_hours));
+        command.arg(format!("--review-days={}", options.review_days));
+        let name = format!(
+            "writ-{}-{}-to-{}",
+            options.framework,
+            options.from.day().short(),
+            to.day().short()
+        );
+        let (sender, outcome) = watch::channel(None);
+        let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
+        let task = tokio::spawn(async move {
+            let turn = console.exports.acquire().await;
+            let result = tokio::time::timeout(
+                EXPORT_TIMEOUT,
+                run(command, &console.settings.export_dir, name),
+            )
+            .await;
+            drop(turn);
+            let result = result
+                .unwrap_or_else(|_| Err(io::Error::other("the export took more than 10 minutes")));
+            sender.send_replace(Some(result.map(Arc::new).map_err(|error| error.to_string())));
+            tokio::time::sleep(PACK_KEPT).await;
+            // A later export would have stopped this task, so the session's export is this one.
+            drop(session.upgrade().and_then(|session| session.export.lock().take()));
+        });
+        let (id, _task) = (user.console.secret(), AbortOnDropHandle::new(task));
+        let export = Arc::new(Self { id, options, started_at, end: to, outcome, _task });
+        *user.session.export.lock() = Some(Arc::clone(&export));
+        Ok(export)
+    }
+}
+
+/// Returns the latest time before which every running edge has read its databases' connection
+/// counters. A period that ended later would make healthy edges look late.
+async fn reported_until(user: &SignedInUser, from: Moment, now: Moment) -> PageResult<Moment> {
+    let query = format!(
+        "SELECT min(last) AS last FROM (SELECT max(\"at\") AS last FROM records \
+         WHERE kind = 'server_sessions' AND \"at\" > {} GROUP BY source, database_name) readings",
+        timestamp(now.micros() - READINGS_WITHIN_MICROS)
+    );
+    let last = user.lake().await?.row(query).await?.and_then(|row| row.time("last"));
+    Ok(last.map(Moment::at).filter(|last| from < *last && *last < now).unwrap_or(now))
+}
+
+fn lake_url((host, port): (&str, u16), user: &str, token: &str, ca_file: &Path) -> Option<String> {
+    let mut url = Url::parse(&format!("postgresql://{host}:{port}/lake")).ok()?;
+    url.set_username(user).ok()?;
+    url.set_password(Some(token)).ok()?;
+    url.query_pairs_mut().append_pair("sslrootcert", ca_file.to_str()?);
+    Some(url.into())
+}
+
+async fn run(mut command: Command, export_dir: &Path, name: String) -> io::Result<EvidencePack> {
+    std::fs::create_dir_all(export_dir)?;
+    let scratch = tempfile::tempdir_in(export_dir)?;
+    let pack = scratch.path().join(&name);
+    let output =
+        command.arg("--out").arg(&pack).stdin(Stdio::null()).kill_on_drop(true).output().await?;
+    // The command also fails if it wrote a pack whose records do not verify. The page shows that.
+    let Ok(summary) = serde_json::from_slice(&output.stdout) else {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let reason = errors.lines().rev().find_map(|line| line.strip_prefix("writ: "));
+        return Err(io::Error::other(
+            reason
+                .map_or_else(|| format!("the export ended with {}", output.status), str::to_owned),
+        ));
+    };
+    let finish = move || {
+        let results = serde_json::from_reader(BufReader::new(File::open(pack.join(RESULTS))?))?;
+        let mut archive = tar::Builder::new(tempfile::tempfile_in(scratch.path())?);
+        archive.mode(tar::HeaderMode::Deterministic);
+        archive.append_dir_all(&name, &pack)?;
+        Ok(EvidencePack { summary, results, archive: archive.into_inner()?, name })
+    };
+    tokio::task::spawn_blocking(finish).await?
+}
+
+/// Reads the first [`DETAILS_MAX`] elements of a list, and skips the rest.
+fn first_details<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ItemDetail>, D::Error> {
+    struct PrefixVisitor;
+    impl<'de> Visitor<'de> for PrefixVisitor {
+        type Value = Vec<ItemDetail>;
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list")
+        }
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut first = Vec::new();
+            while let Some(detail) = list.next_element()? {
+                first.extend((first.len() < DETAILS_MAX).then_some(detail));
+            }
+            Ok(first)
+        }
+    }
+    deserializer.deserialize_seq(PrefixVisitor)
+}

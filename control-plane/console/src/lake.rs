@@ -1,0 +1,194 @@
+//! Queries the lake as the signed-in user. The lake filters the rows, and records each query.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_postgres::SimpleQueryRow;
+use tokio_postgres::config::SslMode;
+use tokio_util::task::AbortOnDropHandle;
+use writ_lake_client::{LakeReader, RustlsConnector, columns, explain};
+use writ_node::peer::PeerRole;
+use writ_proto::v1;
+
+use crate::error::{PageError, PageResult};
+use crate::user::SignedInUser;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of one query. The listener closes a connection that is silent for a minute.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(25);
+/// The lake allows only 128 sessions, so few connections are kept, and not for long.
+const IDLE_CONNECTIONS_MAX: usize = 2;
+const IDLE_MAX: Duration = Duration::from_secs(40);
+/// A connection is not reused if its token expires within this time, in microseconds.
+const TOKEN_MARGIN_MICROS: i64 = 30_000_000;
+
+/// Quotes text as an SQL string literal.
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''").replace('\0', "\u{fffd}"))
+}
+
+/// Returns an SQL literal for a time in microseconds since the Unix epoch.
+pub(crate) fn timestamp(micros: i64) -> String {
+    format!("'{}'", writ_evidence::Moment::at(micros))
+}
+
+/// A row of a query's result. NULL reads as empty text or 0.
+pub(crate) struct LakeRow(SimpleQueryRow);
+
+impl LakeRow {
+    pub(crate) fn text(&self, column: &str) -> &str {
+        self.0.try_get(column).ok().flatten().unwrap_or_default()
+    }
+
+    pub(crate) fn number(&self, column: &str) -> u64 {
+        self.text(column).parse().unwrap_or_default()
+    }
+
+    /// Returns a time in microseconds since the Unix epoch.
+    pub(crate) fn time(&self, column: &str) -> Option<i64> {
+        columns::time(&self.0, column).ok().map(|at| at.0)
+    }
+}
+
+struct LakeConnection {
+    reader: LakeReader,
+    /// The records that the user may read, such as "of user:dana". `None` means all.
+    scope: Option<String>,
+    /// The user's groups at the login, which determine the scope.
+    groups: Vec<String>,
+    token_expires_at: i64,
+    /// Dropping the socket makes the lake cancel a running query.
+    _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
+}
+
+type IdleConnections = Mutex<Vec<(Instant, LakeConnection)>>;
+
+/// The idle connections of one browser session.
+#[derive(Default)]
+pub(crate) struct LakePool(Arc<IdleConnections>);
+
+/// A connection that one request uses. It returns to the pool unless a query failed or was cancelled.
+pub(crate) struct LakeSession {
+    connection: Option<LakeConnection>,
+    scope: Option<String>,
+    pool: Weak<IdleConnections>,
+}
+
+impl SignedInUser {
+    /// Returns the lake's host and port, and a token for it.
+    pub(crate) async fn lake_login(&self) -> PageResult<(&str, u16, v1::IssueTokenReply)> {
+        let (host, port) = self.console.settings.lake.as_ref().ok_or_else(|| {
+            PageError::lake(
+                "no lake is configured; set `lake_sql` in the control plane's configuration",
+            )
+        })?;
+        let request = v1::IssueTokenRequest { audience: "lake".to_owned(), ..Default::default() };
+        Ok((host, *port, self.client().issue_token(request).await?.into_inner()))
+    }
+
+    /// Connects to the lake, or reuses an idle connection.
+    pub(crate) async fn lake(&self) -> PageResult<LakeSession> {
+        let pool = &self.session.lake.0;
+        let is_usable = |it: &LakeConnection| {
+            !it.reader.is_closed()
+                && it.groups == self.principal.groups
+                && it.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
+        };
+        let idle = std::iter::from_fn(|| pool.lock().pop()).map(|(_, it)| it).find(is_usable);
+        let connection = match idle {
+            Some(connection) => connection,
+            None => {
+                let connecting = tokio::time::timeout(CONNECT_TIMEOUT, self.connect()).await;
+                connecting.map_err(|_| PageError::lake("the lake did not answer in time"))??
+            }
+        };
+        Ok(LakeSession {
+            scope: connection.scope.clone(),
+            connection: Some(connection),
+            pool: Arc::downgrade(pool),
+        })
+    }
+
+    async fn connect(&self) -> PageResult<LakeConnection> {
+        let (host, port, login) = self.lake_login().await?;
+        let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
+            .map_err(PageError::lake)?;
+        let mut config = tokio_postgres::Config::new();
+        config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
+        config.user(&self.principal.id).password(&login.token).application_name("writ console");
+        let (client, socket) =
+            config.connect(tls).await.map_err(|error| PageError::lake(explain(&error)))?;
+        let (reader, socket) =
+            (LakeReader::new(client), AbortOnDropHandle::new(tokio::spawn(socket)));
+        let rows = reader.rows("SELECT session_scope()").await.map_err(PageError::lake)?;
+        Ok(LakeConnection {
+            scope: rows.first().and_then(|row| row.get(0)).map(str::to_owned),
+            groups: self.principal.groups.clone(),
+            token_expires_at: login.expires_at_micros,
+            reader,
+            _socket: socket,
+        })
+    }
+}
+
+impl LakeSession {
+    /// Returns the records that the user may read, such as "of user:dana". `None` means all.
+    pub(crate) fn scope(&self) -> Option<&str> {
+        self.scope.as_deref()
+    }
+
+    /// Runs `work` on the connection, with the query timeout.
+    pub(crate) async fn with<T>(
+        &mut self,
+        work: impl for<'r> FnOnce(
+            &'r LakeReader,
+        )
+            -> futures::future::BoxFuture<'r, writ_lake_client::Result<T>>,
+    ) -> PageResult<T> {
+        let connection =
+            self.connection.take().ok_or_else(|| PageError::lake("an earlier query failed"))?;
+        let result = tokio::time::timeout(QUERY_TIMEOUT, work(&connection.reader)).await;
+        let result = result
+            .map_err(|_| PageError::lake("the query took too long; choose a shorter period"))?;
+        let value = result.map_err(PageError::lake)?;
+        self.connection = Some(connection);
+        Ok(value)
+    }
+
+    pub(crate) async fn rows(&mut self, query: String) -> PageResult<Vec<LakeRow>> {
+        let rows = self.with(|reader| Box::pin(async move { reader.rows(&query).await })).await?;
+        Ok(rows.into_iter().map(LakeRow).collect())
+    }
+
+    /// Returns the first row of a query.
+    pub(crate) async fn row(&mut self, query: String) -> PageResult<Option<LakeRow>> {
+        Ok(self.rows(query).await?.into_iter().next())
+    }
+
+    /// Returns the number of rows in `source`, which is a table with an optional WHERE clause.
+    pub(crate) async fn count(&mut self, source: &str) -> PageResult<u64> {
+        let row = self.row(format!("SELECT count(*) AS n FROM {source}")).await?;
+        Ok(row.map_or(0, |row| row.number("n")))
+    }
+}
+
+impl Drop for LakeSession {
+    fn drop(&mut self) {
+        let Some((connection, pool)) = self.connection.take().zip(self.pool.upgrade()) else {
+            return;
+        };
+        let mut idle = pool.lock();
+        if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push((Instant::now(), connection));
+        }
+        let pool = Weak::clone(&self.pool);
+        tokio::spawn(async move {
+            tokio::time::sleep(IDLE_MAX).await;
+            if let Some(pool) = pool.upgrade() {
+                pool.lock().retain(|(since, _)| since.elapsed() < IDLE_MAX);
+            }
+        });
+    }
+}

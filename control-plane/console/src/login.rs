@@ -1,0 +1,233 @@
+//! Signing in and out, and the fresh login that a `@step_up` vote needs.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use maud::html;
+use serde::Deserialize;
+use writ_model::DurationMs;
+use writ_proto::v1;
+
+use crate::Console;
+use crate::error::{PageError, PageResult};
+use crate::session::{BrowserSession, SESSION_COOKIE};
+use crate::user::SignedInUser;
+use crate::view::{Page, link};
+
+/// The cookie that ties the provider's redirect to the browser that started the login.
+const LOGIN_COOKIE: &str = "writ-login";
+/// The same for a fresh login. The session cookie does not do, because a thief may share it.
+const STEP_UP_COOKIE: &str = "writ-step-up";
+const LOGIN_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
+/// The maximum length of the path to return to, in bytes. It must fit into the login cookie.
+const NEXT_BYTES_MAX: usize = 600;
+
+/// The query parameters of the sign-in routes.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct LoginQuery {
+    next: String,
+    provider: String,
+    code: String,
+    state: String,
+    iss: String,
+    error: String,
+}
+
+/// An approving vote that waits for its voter to log in again.
+pub(crate) struct PendingVote {
+    login: v1::StartLoginReply,
+    /// The value of the step-up cookie in the browser in which the button was pressed.
+    browser: String,
+    vote: v1::VoteApproval,
+}
+
+/// Redirects to a path of the console. The origin is always the console's own.
+pub(crate) fn redirect(console: &Console, path: &str) -> Response {
+    Redirect::to(&format!("{}{}", console.settings.url, local_path(path))).into_response()
+}
+
+fn local_path(path: &str) -> &str {
+    let is_valid = path.len() <= NEXT_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid && path.starts_with('/') { path } else { "/" }
+}
+
+pub(crate) async fn show(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Query(query): Query<LoginQuery>,
+) -> PageResult<Response> {
+    if console.session(&headers).is_some() {
+        return Ok(redirect(&console, &query.next));
+    }
+    let providers = console.client("").list_providers(v1::Empty {}).await?.into_inner().names;
+    let start = |name| link("/login/sso", &[("provider", name), ("next", local_path(&query.next))]);
+    let content = html! {
+        .card.sign-in {
+            h1 { "Sign in to Writ" }
+            @for name in &providers {
+                a.button.primary href={ (console.settings.url) (start(name)) } { "Continue with " (name) }
+            }
+            p.muted {
+                @if providers.is_empty() { "Run this command in a terminal. It opens the console with a one-time link." }
+                @else { "Or get a one-time link from a terminal:" }
+            }
+            pre.sql { "writ console" }
+        }
+    };
+    Ok(Page::new("Sign in", content).into_response())
+}
+
+pub(crate) async fn redeem_link(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Query(query): Query<LoginQuery>,
+) -> PageResult<Response> {
+    // Another site must not sign this browser in to an account of its choice.
+    if headers.get("sec-fetch-site").is_some_and(|site| site != "none" && site != "same-origin") {
+        return Err(PageError::forbidden(
+            "A sign-in link cannot be opened from another web page. If you made it with `writ console`, paste it into the address bar.",
+        ));
+    }
+    let request =
+        v1::RedeemConsoleLinkRequest { code: query.code, console: (console.ports.proof)() };
+    let reply = console.client("").redeem_console_link(request).await?.into_inner();
+    let v1::LogInReply { principal, token, expires_at_micros } = reply;
+    let login =
+        v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
+    console.end_session(&headers);
+    let cookie = console.start_session(login, String::new());
+    Ok(([(header::SET_COOKIE, cookie)], redirect(&console, "/")).into_response())
+}
+
+async fn start_login(
+    console: &Console,
+    provider: &str,
+    fresh: bool,
+) -> PageResult<v1::StartLoginReply> {
+    let (provider, proof) = (provider.to_owned(), (console.ports.proof)());
+    let request = v1::StartLoginRequest { provider, callback_port: 0, fresh, console: proof };
+    Ok(console.client("").start_login(request).await?.into_inner())
+}
+
+async fn finish_login(
+    console: &Console,
+    attempt: &str,
+    query: LoginQuery,
+) -> PageResult<v1::FederatedLoginReply> {
+    if !query.error.is_empty() {
+        return Err(PageError::forbidden(format!(
+            "the identity provider refused the login ({})",
+            query.error
+        )));
+    }
+    let request =
+        v1::FinishLoginRequest { attempt: attempt.to_owned(), code: query.code, issuer: query.iss };
+    let login = console.client("").finish_login(request).await?.into_inner();
+    if login.token.is_empty() { Err(unknown_login()) } else { Ok(login) }
+}
+
+fn unknown_login() -> PageError {
+    PageError::forbidden("This login has expired or was started in another browser. Start again.")
+}
+
+pub(crate) async fn start(
+    State(console): State<Arc<Console>>,
+    Query(query): Query<LoginQuery>,
+) -> PageResult<Response> {
+    let login = start_login(&console, &query.provider, false).await?;
+    let (next, provider) = (hex::encode(local_path(&query.next)), hex::encode(&query.provider));
+    let value = [login.state, login.attempt, next, provider].join(".");
+    let cookie = console.set_cookie(LOGIN_COOKIE, &value, LOGIN_VALID);
+    Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
+}
+
+/// Receives the provider's redirect, after a sign-in or a fresh login for a vote.
+pub(crate) async fn callback(
+    State(console): State<Arc<Console>>,
+    headers: HeaderMap,
+    Query(query): Query<LoginQuery>,
+) -> PageResult<Response> {
+    if let Some(session) = console.session(&headers) {
+        let pending = session.pending_vote.lock().take_if(|it| it.login.state == query.state);
+        if let Some(pending) = pending {
+            // C6: the thief of a session must not get its owner to complete the thief's vote.
+            if console.cookie(&headers, STEP_UP_COOKIE) != Some(&pending.browser) {
+                return Err(PageError::forbidden(
+                    "This approval was started in another browser, so nothing was approved. If you did not start it, sign out and tell an administrator.",
+                ));
+            }
+            return finish_step_up(&console, &session, pending, query).await;
+        }
+    }
+    let fields: Vec<&str> =
+        console.cookie(&headers, LOGIN_COOKIE).unwrap_or_default().split('.').collect();
+    let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login()) };
+    if state != query.state {
+        return Err(unknown_login());
+    }
+    let decode =
+        |text| String::from_utf8(hex::decode(text).unwrap_or_default()).unwrap_or_default();
+    let login = finish_login(&console, attempt, query).await?;
+    console.end_session(&headers);
+    let cookies = [
+        console.start_session(login, decode(provider)),
+        console.set_cookie(LOGIN_COOKIE, "", DurationMs(0)),
+    ];
+    let cookies = AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie)));
+    Ok((cookies, redirect(&console, &decode(next))).into_response())
+}
+
+/// Sends the user to the identity provider, and casts `vote` when the user returns.
+pub(crate) async fn start_step_up(
+    user: &SignedInUser,
+    vote: v1::VoteApproval,
+) -> PageResult<Response> {
+    let login = start_login(&user.console, &user.session.provider, true).await?;
+    let content = html! {
+        .empty.card {
+            h1 { "Confirm that it is you" }
+            p { "Your approval counts after you log in at your identity provider again." }
+            p { a.button.primary href=(login.url) { "Continue to your identity provider" } }
+        }
+    };
+    // The content security policy does not let a form redirect to another site.
+    let refresh = (header::REFRESH, format!("0; url={}", login.url));
+    let browser = user.console.secret();
+    let cookie =
+        (header::SET_COOKIE, user.console.set_cookie(STEP_UP_COOKIE, &browser, LOGIN_VALID));
+    *user.session.pending_vote.lock() = Some(PendingVote { login, browser, vote });
+    Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
+}
+
+/// Casts the vote with the token of the fresh login. The session does not keep that token, so a
+/// stolen cookie gains nothing from it.
+async fn finish_step_up(
+    console: &Console,
+    session: &BrowserSession,
+    PendingVote { login, vote, .. }: PendingVote,
+    query: LoginQuery,
+) -> PageResult<Response> {
+    let fresh = finish_login(console, &login.attempt, query).await?;
+    if fresh.principal != session.principal {
+        let (own, other) = (&session.principal, &fresh.principal);
+        let message = format!(
+            "You are signed in as {own}, but you logged in as {other}. Nothing was approved. This request needs an approver who signs in to Writ with single sign-on, and logs in again with the same account."
+        );
+        return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
+    }
+    let page = format!("/approvals/{}", vote.id);
+    let command = Some(v1::command::Command::VoteApproval(vote));
+    console.client(&fresh.token).submit(v1::Command { command }).await?;
+    Ok(redirect(console, &page))
+}
+
+pub(crate) async fn sign_out(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    if let Some(session) = console.end_session(&headers) {
+        session.log_out(&console).await;
+    }
+    let cookie = console.set_cookie(SESSION_COOKIE, "", DurationMs(0));
+    ([(header::SET_COOKIE, cookie)], redirect(&console, "/login")).into_response()
+}

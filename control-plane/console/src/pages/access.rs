@@ -1,0 +1,263 @@
+//! Live sessions and principals, with the actions that end a session and disable a principal.
+
+use axum::extract::Query;
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_model::text::grouped;
+use writ_proto::v1::{self, SessionState};
+
+use crate::error::{PageError, PageResult};
+use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
+use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
+use crate::view::{self, Page, Tone, badge, counted, fact, link, live, text_fact, time};
+
+/// The prefix of each kind of principal, and the label of its tab.
+const KINDS: [(&str, &str); 3] = [("user", "People"), ("agent", "Agents"), ("service", "Services")];
+
+/// The parameters of the lists, and the fields of the two forms.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AccessQuery {
+    kind: String,
+    search: String,
+    page: usize,
+    id: String,
+    reason: String,
+}
+
+/// Renders a list below the tabs and the search form. `kind` is empty for sessions.
+fn page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> Page {
+    let principals = KINDS.map(|(tab, label)| {
+        (label.to_owned(), link("/access/principals", &[("kind", tab)]), tab == kind)
+    });
+    let principals = principals.into_iter().filter(|_| user.is_in(READERS));
+    let tabs: Vec<_> = [("Live sessions".to_owned(), "/access".to_owned(), kind.is_empty())]
+        .into_iter()
+        .chain(principals)
+        .collect();
+    let content = html! {
+        (view::heading("Access", "Who can reach your databases, and who is connected now."))
+        (view::tabs("Views", &tabs))
+        form.filters role="search" {
+            @if !kind.is_empty() { input type="hidden" name="kind" value=(kind); }
+            (view::input(if kind.is_empty() { "Name or database" } else { "Name or group" }, "search", "search", &query.search))
+            button.primary { "Search" }
+        }
+        (live("access", list))
+    };
+    Page::new("Access", content)
+}
+
+fn contains(search: &str, texts: &[&str]) -> bool {
+    let search = search.trim().to_lowercase();
+    texts.iter().any(|text| text.to_lowercase().contains(&search))
+}
+
+async fn edges(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
+    Ok(user.client().list_sessions(v1::ListSessionsRequest::default()).await?.into_inner().edges)
+}
+
+pub(crate) async fn sessions(
+    Extension(user): CurrentUser,
+    Query(query): Query<AccessQuery>,
+) -> PageResult {
+    let (edges, databases) = (edges(&user).await?, user.environments().await?.databases);
+    let all = edges
+        .iter()
+        .flat_map(|edge| edge.sessions.iter().map(move |session| (&edge.edge, session)));
+    let is_found = |it: &v1::LiveSession| {
+        contains(&query.search, &[&it.principal, &it.on_behalf_of.join(" "), &it.database])
+    };
+    let mut sessions: Vec<_> = all.filter(|(_, session)| is_found(session)).collect();
+    sessions.sort_by_key(|(_, session)| (session.opened_at_micros, &session.session));
+    let (shown, pages) = view::paginate(&sessions, query.page, |page| {
+        link("/access", &[("search", &query.search), ("page", page)])
+    });
+    // A user who gets no list of databases sees only the sessions of databases that the user owns.
+    let owner =
+        |name: &str| databases.iter().find(|it| it.name == name).map(|it| it.owner.as_str());
+    let may_end =
+        |name: &str| user.is_in(ADMINS) || owner(name).is_none_or(|group| user.is_in(&[group]));
+    let rows = html! { @for (edge, session) in shown { (session_row(edge, session, may_end(&session.database))) } };
+    let list = html! {
+        @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.left_off > 0) {
+            p.notice.warning {
+                strong { "This list is incomplete. " } (Untrusted(&edge.edge)) " "
+                @if edge.problem.is_empty() { "has " (grouped(edge.left_off)) " more sessions" } @else { (Untrusted(&edge.problem)) } "."
+            }
+        }
+        section.card {
+            h2 { (counted(sessions.len() as u64, "session")) }
+            @if shown.is_empty() { (view::empty("No session matches", "A session appears here when a client connects through an edge.")) }
+            @else { (view::table("Sessions", &["Who", "Database", "Client", "Connected", "State", "#Statements", "Action"], &rows)) (pages) }
+        }
+    };
+    Ok(page(&user, &query, "", &list).refresh(Some(5)))
+}
+
+fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
+    let (tone, state) = match session.state() {
+        SessionState::Idle => (Tone::Neutral, "Idle"),
+        SessionState::InTransaction => (Tone::Info, "In transaction"),
+        SessionState::FailedTransaction => (Tone::Bad, "Failed transaction"),
+        SessionState::Running | SessionState::Recording => (Tone::Good, "Running"),
+        SessionState::Held => (Tone::Warning, "Held"),
+        SessionState::WaitingForConnection => (Tone::Warning, "Waiting for a connection"),
+        SessionState::Unspecified => (Tone::Neutral, "Unknown"),
+    };
+    html! {
+        tr {
+            th.name scope="row" { (text::actor(&session.principal, &session.on_behalf_of.join(","))) }
+            td { (Untrusted(&session.database)) small { (Untrusted(edge)) } }
+            td.name { (Excerpt(&session.application_name, 63)) small { (Untrusted(&session.client_address)) } }
+            td { (time::moment(session.opened_at_micros)) }
+            td.name {
+                (badge(tone, state))
+                @if !session.approval.is_empty() { " " a href={ "/approvals/" (session.approval) } { "Request" } }
+                @if !session.statement_text.is_empty() { small { code { (Excerpt(&session.statement_text, 60)) } } }
+            }
+            td.number { (grouped(session.statements)) }
+            td { @if may_end { a.button.small href=(link("/access/end-session", &[("id", &session.session)])) { "End session…" } } }
+        }
+    }
+}
+
+async fn identities(user: &SignedInUser) -> PageResult<Vec<v1::Principal>> {
+    Ok(user.client().list_identities(v1::Empty {}).await?.into_inner().principals)
+}
+
+pub(crate) async fn principals(
+    Extension(user): CurrentUser,
+    Query(query): Query<AccessQuery>,
+) -> PageResult {
+    let (kind, label) = KINDS.into_iter().find(|(kind, _)| *kind == query.kind).unwrap_or(KINDS[0]);
+    let mut principals = identities(&user).await?;
+    principals.retain(|it| {
+        it.id.starts_with(kind)
+            && contains(&query.search, &[&it.id, &it.display_name, &it.groups.join(" ")])
+    });
+    let url = |page: &str| {
+        link("/access/principals", &[("kind", kind), ("search", &query.search), ("page", page)])
+    };
+    let (shown, pages) = view::paginate(&principals, query.page, url);
+    let rows = html! {
+        @for it in shown {
+            tr {
+                th.name scope="row" { (text::actor(&it.id, &it.on_behalf_of)) small { (Excerpt(&it.display_name, 80)) } }
+                td.wide { @for group in &it.groups { code.chip { (Untrusted(group)) } " " } }
+                td { (if it.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }) }
+                td.actions {
+                    a.button.small href=(link("/audit", &[("person", &it.id)])) { "Activity" } " "
+                    @if user.is_in(ADMINS) && !it.disabled { a.button.small href=(link("/access/disable", &[("id", &it.id)])) { "Disable…" } }
+                }
+            }
+        }
+    };
+    let list = html! {
+        section.card {
+            h2 { (label) " " span.muted { (principals.len()) } }
+            @if shown.is_empty() { (view::empty("Nobody matches", "People appear after their first single sign-on. Add services and agents with `writ identities add`.")) }
+            @else { (view::table(label, &["Name", "Groups", "Status", "Actions"], &rows)) (pages) }
+        }
+    };
+    Ok(page(&user, &query, kind, &list))
+}
+
+/// Renders a page that asks before an action, or reports it.
+fn dialog(title: &str, content: &Markup) -> Page {
+    Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
+}
+
+pub(crate) async fn confirm_end(
+    Extension(user): CurrentUser,
+    Query(query): Query<AccessQuery>,
+) -> PageResult {
+    let session = edges(&user)
+        .await?
+        .into_iter()
+        .flat_map(|edge| edge.sessions)
+        .find(|it| it.session == query.id);
+    let session = session.ok_or_else(|| {
+        PageError::not_found("This session has already ended, or its edge is not answering.")
+    })?;
+    Ok(dialog(
+        "End this session?",
+        &html! {
+            dl.facts {
+                (fact("Who", &text::actor(&session.principal, &session.on_behalf_of.join(","))))
+                (text_fact("Database", &session.database))
+                (text_fact("Application", &session.application_name))
+                (fact("Connected", &time::moment(session.opened_at_micros)))
+            }
+            p { "Its open transaction is rolled back. The client can connect again." }
+            form.stack method="post" action="/access/end-session" {
+                (user.csrf_field())
+                input type="hidden" name="id" value=(session.session);
+                .field { label for="reason" { "Reason, shown to the client" } input #reason name="reason" required maxlength="1000"; }
+                .buttons { button.danger { "End session" } a.button href="/access" { "Cancel" } }
+            }
+        },
+    ))
+}
+
+pub(crate) async fn end_session(
+    Extension(user): CurrentUser,
+    Form(form): Form<AccessQuery>,
+) -> PageResult {
+    let request = v1::KillSessionRequest { session: form.id, reason: form.reason };
+    let session =
+        user.client().kill_session(request).await?.into_inner().session.unwrap_or_default();
+    Ok(dialog(
+        "Session ended",
+        &html! {
+            p { "The session of " (PrincipalName(&session.principal)) " on " (Untrusted(&session.database)) " has ended." }
+            p { a.button href="/access" { "Back to sessions" } }
+        },
+    ))
+}
+
+pub(crate) async fn confirm_disable(
+    Extension(user): CurrentUser,
+    Query(query): Query<AccessQuery>,
+) -> PageResult {
+    let principal = identities(&user).await?.into_iter().find(|it| it.id == query.id);
+    let principal = principal
+        .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
+    Ok(dialog(
+        "Disable this account?",
+        &html! {
+            dl.facts {
+                (fact("Account", &text::actor(&principal.id, &principal.on_behalf_of)))
+                (text_fact("Name", &principal.display_name))
+                (text_fact("Groups", &principal.groups.join(", ")))
+            }
+            p { "Its sessions end and its tokens are revoked at once. Agents that act for it stop too. An administrator can undo this with " code { "writ identities enable" } "." }
+            form.buttons method="post" action="/access/disable" {
+                (user.csrf_field())
+                input type="hidden" name="id" value=(principal.id);
+                button.danger { "Disable " (Untrusted(&principal.id)) }
+                a.button href="/access/principals" { "Cancel" }
+            }
+        },
+    ))
+}
+
+pub(crate) async fn disable(
+    Extension(user): CurrentUser,
+    Form(form): Form<AccessQuery>,
+) -> PageResult {
+    let command =
+        v1::command::Command::DisablePrincipal(v1::DisablePrincipal { id: form.id.clone() });
+    let reply = user.submit(command).await?;
+    let list =
+        link("/access/principals", &[("kind", form.id.split(':').next().unwrap_or_default())]);
+    Ok(dialog(
+        "Account disabled",
+        &html! {
+            p { (PrincipalName(&form.id)) " can no longer connect." }
+            @for step in &reply.left_to_do { p.notice.warning { (Message(step)) } }
+            p { a.button href=(list) { "Back to the list" } }
+        },
+    ))
+}

@@ -1,0 +1,283 @@
+//! The audit log: searches over statements and approvals, and the log's own completeness.
+
+use axum::Extension;
+use axum::extract::Query;
+use maud::{Markup, html};
+use writ_model::text::grouped;
+
+use super::audit_filter::AuditFilter;
+use crate::error::{PageError, PageResult};
+use crate::lake::{LakeRow, LakeSession};
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{self, Excerpt, PrincipalName, Untrusted};
+use crate::view::{self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, select, time};
+
+/// The period that a search covers by default.
+const DEFAULT_PERIOD: i64 = 7 * time::DAY;
+/// The filter values for approvals, with their labels and colours.
+pub(super) const STATUSES: [(&str, &str, Tone); 5] = [
+    ("granted,used", "Approved", Tone::Good),
+    ("denied,revoked", "Denied or revoked", Tone::Bad),
+    ("pending", "Waiting", Tone::Warning),
+    ("expired", "Expired", Tone::Neutral),
+    ("cancelled", "Cancelled", Tone::Neutral),
+];
+/// The path and the label of each view.
+const VIEWS: [(&str, &str); 3] = [
+    ("/audit", "Statements"),
+    ("/audit/approvals", "Approvals"),
+    ("/audit/completeness", "Completeness"),
+];
+
+fn with_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
+    if filter.from.is_empty() && filter.to.is_empty() {
+        filter.from = time::iso((user.now() - DEFAULT_PERIOD) / time::DAY * time::DAY);
+    }
+    filter
+}
+
+/// Renders a view with its search form. `fields` go before the period.
+fn page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> Page {
+    let period =
+        AuditFilter { from: filter.from.clone(), to: filter.to.clone(), ..AuditFilter::default() };
+    let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), period.url(tab), tab == path));
+    let content = html! {
+        (view::heading("Audit log", "Every statement, with its decision and its outcome."))
+        (view::tabs("Views", &tabs))
+        form.filters action=(path) role="search" {
+            (fields)
+            (time_input("From (UTC)", "from", &filter.from))
+            (time_input("To (UTC)", "to", &filter.to))
+            button.primary { "Search" }
+            a.button href=(path) { "Reset" }
+        }
+        (results)
+    };
+    Page::new("Audit log", content)
+}
+
+fn time_input(label: &str, name: &str, value: &str) -> Markup {
+    let value = super::audit_filter::parse_time(value).map(time::iso).unwrap_or_default();
+    input(label, "datetime-local", name, &value)
+}
+
+/// Renders the environment filter.
+pub(super) async fn environment_field(user: &SignedInUser, current: &str) -> PageResult<Markup> {
+    let environments = user.environments().await?.environments;
+    let options = environments.iter().map(|it| (it.name.as_str(), it.name.as_str()));
+    Ok(select("Environment", "environment", current, [("", "All")].into_iter().chain(options)))
+}
+
+/// Renders a list of results with its total, and a link to the next page.
+fn results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>) -> Markup {
+    html! {
+        (view::scope_notice(lake.scope()))
+        section.card aria-labelledby="total" {
+            h2 #total { (total) }
+            (list)
+            @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
+        }
+    }
+}
+
+fn position(filter: &AuditFilter) -> PageResult<Option<u32>> {
+    let parsed = (!filter.after.is_empty()).then(|| filter.after.parse()).transpose();
+    parsed.map_err(|_| PageError::invalid("the parameter `after` must be a number"))
+}
+
+pub(crate) async fn statements(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult {
+    let filter = with_period(&user, filter);
+    let (source, mut lake) = (filter.statements()?, user.lake().await?);
+    let total = lake.count(&source).await?;
+    let before = filter
+        .after
+        .parse::<u64>()
+        .map(|index| format!(" AND lake_index < {index}"))
+        .unwrap_or_default();
+    let query = format!(
+        "SELECT lake_index, time, actor_user, on_behalf_of, environment, database, decision, effect, rows, sqlstate, \
+         left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
+        PAGE_ROWS + 1
+    );
+    let mut rows = lake.rows(query).await?;
+    let older = rows.get(PAGE_ROWS).map(|_| {
+        filter.statements_url(|it| rows[PAGE_ROWS - 1].text("lake_index").clone_into(&mut it.after))
+    });
+    rows.truncate(PAGE_ROWS);
+    let list = match rows.is_empty() {
+        true => view::empty(
+            "No statement matches",
+            "A misspelt name also gives this result. Write names as `dana`, `customers` and `customers.ssn`, in the same case as the database, and check the period.",
+        ),
+        false => view::table(
+            "Statements",
+            &["Time", "Who", "Statement", "Database", "Decision", "#Rows"],
+            &html! { @for row in &rows { (statement_row(row)) } },
+        ),
+    };
+    let decisions =
+        [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
+    let fields = html! {
+        (input("Person", "text", "person", &filter.person))
+        (input("Table", "text", "table", &filter.table))
+        (input("Column", "text", "column", &filter.column))
+        (select("Sensitive data", "sensitive", &filter.sensitive, [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")]))
+        (select("Decision", "decision", &filter.decision, decisions))
+        (environment_field(&user, &filter.environment).await?)
+        @for (label, name, value) in [("Database", "database", &filter.database), ("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind)] {
+            @if !value.is_empty() { (input(label, "text", name, value)) }
+        }
+    };
+    Ok(page(
+        "/audit",
+        &filter,
+        &fields,
+        &results(&lake, &counted(total, "statement"), &list, older),
+    ))
+}
+
+fn statement_row(row: &LakeRow) -> Markup {
+    html! {
+        tr {
+            td { (time::optional(row.time("time"))) }
+            td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+            td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
+            td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
+            td {
+                (view::decision_badge(row.text("decision")))
+                @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else { "not run" } } }
+            }
+            td.number {
+                @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { (badge(Tone::Neutral, "Error")) }
+                @else if !row.text("rows").is_empty() && row.text("effect") == "forwarded" { (grouped(row.number("rows"))) }
+            }
+        }
+    }
+}
+
+fn sql_excerpt(sql: &str) -> Markup {
+    html! { @if sql.trim().is_empty() { "SQL not shown" } @else { code { (Excerpt(sql, 110)) } } }
+}
+
+pub(crate) async fn approvals(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult {
+    let filter = with_period(&user, filter);
+    let (source, skipped, mut lake) =
+        (filter.approvals()?, position(&filter)?.unwrap_or(0), user.lake().await?);
+    let total = lake.count(&source).await?;
+    let query = format!(
+        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, approved_by, denied_by, \
+         left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
+    );
+    let rows = lake.rows(query).await?;
+    let shown = u64::from(skipped) + PAGE_ROWS as u64;
+    let older = (shown < total).then(|| {
+        AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
+    });
+    let body = html! {
+        @for row in &rows {
+            tr {
+                td { (time::optional(row.time("time"))) }
+                td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (sql_excerpt(row.text("sql"))) } }
+                td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
+                td { (view::status_badge(row.text("status"))) }
+                td { (voters(row)) }
+            }
+        }
+    };
+    let list = match rows.is_empty() {
+        true => view::empty("No approval request matches", "Try a longer period or fewer filters."),
+        false => view::table(
+            "Approvals",
+            &["Time", "Requester", "Statement", "Database", "Status", "Voters"],
+            &body,
+        ),
+    };
+    let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
+    let fields = html! {
+        (input("Person", "text", "person", &filter.person))
+        (select("Status", "status", &filter.status, statuses))
+        (environment_field(&user, &filter.environment).await?)
+    };
+    Ok(page(
+        "/audit/approvals",
+        &filter,
+        &fields,
+        &results(&lake, &counted(total, "request"), &list, older),
+    ))
+}
+
+/// Renders the voters in a row of the `approvals` table.
+pub(super) fn voters(row: &LakeRow) -> Markup {
+    html! {
+        @for (column, vote) in [("approved_by", " approved"), ("denied_by", " denied")] {
+            @for voter in row.text(column).split(',').filter(|it| !it.is_empty()) { div { (PrincipalName(voter)) (vote) } }
+        }
+    }
+}
+
+/// Fails unless the user may read all records. Other users would see empty tables, which would look
+/// like a clean result.
+pub(super) fn require_all_records(lake: &LakeSession) -> PageResult<()> {
+    match lake.scope() {
+        None => Ok(()),
+        Some(_) => Err(PageError::forbidden(
+            "This page needs all audit records. Members of `auditors` and `admins` can open it.",
+        )),
+    }
+}
+
+pub(crate) async fn completeness(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult {
+    let (filter, mut lake) = (with_period(&user, filter), user.lake().await?);
+    require_all_records(&lake)?;
+    let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period()?);
+    let total = lake.count(&source).await?;
+    let gaps = lake
+        .rows(format!(
+            "SELECT time, source, reason FROM {source} ORDER BY time DESC LIMIT {PAGE_ROWS}"
+        ))
+        .await?;
+    let query = format!(
+        "SELECT time, number, tree_size, root FROM checkpoints WHERE {} ORDER BY number DESC LIMIT 10",
+        filter.period()?
+    );
+    let checkpoints = lake.rows(query).await?;
+    let gap_rows = html! {
+        @for gap in &gaps {
+            tr { td { (time::optional(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
+        }
+    };
+    let checkpoint_rows = html! {
+        @for it in &checkpoints {
+            tr {
+                td { (time::optional(it.time("time"))) }
+                td.number { (grouped(it.number("number"))) }
+                td.number { (grouped(it.number("tree_size"))) }
+                td.wide { code { (Untrusted(it.text("root").trim_start_matches("\\x"))) } }
+            }
+        }
+    };
+    let content = html! {
+        section.card aria-labelledby="total" {
+            h2 #total { (counted(total, "gap")) }
+            @if gaps.is_empty() {
+                (view::empty("No edge has reported lost records", "An edge that is offline may still hold records. The System page shows each edge."))
+            } @else { (view::table("Gaps", &["Time", "Source", "Cause"], &gap_rows)) }
+        }
+        section.card {
+            h2 { "Latest signed checkpoints" }
+            p.hint { "A checkpoint makes any later change to the records before it detectable. To check all records, run " code { "writ audit verify" } "." }
+            (view::table("Checkpoints", &["Signed", "#Number", "#Records covered", "Merkle root"], &checkpoint_rows))
+        }
+    };
+    Ok(page("/audit/completeness", &filter, &html! {}, &content))
+}

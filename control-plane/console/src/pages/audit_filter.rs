@@ -1,0 +1,194 @@
+//! The filter of the audit log. Other pages build their links and their counts from it, so a number
+//! always equals the number of records that its link shows.
+
+use serde::Deserialize;
+use writ_evidence::Moment;
+
+use crate::error::{PageError, PageResult};
+use crate::lake::{literal, timestamp};
+use crate::view::link;
+
+/// The condition on `access` for sensitive data that the database returned.
+pub(super) const SENSITIVE_READ: &str =
+    "operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL";
+
+/// The query parameters of the audit log. An empty value matches everything.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AuditFilter {
+    /// A principal's name or id. It also matches the agents that act for that principal.
+    pub(super) person: String,
+    /// An exact principal id.
+    pub(super) actor: String,
+    /// `user`, `service` or `agent`.
+    pub(super) kind: String,
+    pub(super) environment: String,
+    pub(super) database: String,
+    pub(super) schema: String,
+    pub(super) table: String,
+    pub(super) column: String,
+    pub(super) decision: String,
+    /// `masked` or `unmasked`: the statement read a sensitive column in this way.
+    pub(super) sensitive: String,
+    /// The comma-separated statuses of approvals.
+    pub(super) status: String,
+    /// The start and the exclusive end of the period, in UTC.
+    pub(super) from: String,
+    pub(super) to: String,
+    /// The position after which a list continues.
+    pub(super) after: String,
+}
+
+/// Parses a date or a time in UTC, into microseconds since the Unix epoch.
+pub(super) fn parse_time(text: &str) -> PageResult<i64> {
+    text.parse::<Moment>()
+        .map(Moment::micros)
+        .map_err(|error| PageError::invalid(error.to_string()))
+}
+
+fn equalities<'c>(pairs: &'c [(&str, &String)]) -> impl Iterator<Item = String> + 'c {
+    let present = pairs.iter().filter(|(_, value)| !value.is_empty());
+    present.map(|(column, value)| format!("{column} = {}", literal(value)))
+}
+
+/// Returns a condition that matches `name` with or without its qualifiers, such as `ssn` and
+/// `customers.ssn`. `columns` go from the name outwards.
+fn name_condition(name: &str, columns: &[&str]) -> Option<String> {
+    // A name can itself contain dots and blanks, so every reading of it is tried.
+    let values = format!("({}, {})", literal(name), literal(name.trim()));
+    let reading = |parts: usize| {
+        let qualified: Vec<&str> = columns.iter().take(parts).rev().copied().collect();
+        format!("{} IN {values}", qualified.join(" || '.' || "))
+    };
+    let readings: Vec<String> =
+        (1..=columns.len().min(name.split('.').count())).map(reading).collect();
+    (!name.is_empty()).then(|| format!("({})", readings.join(" OR ")))
+}
+
+impl AuditFilter {
+    /// Returns the URL of `path` with this filter.
+    pub(super) fn url(&self, path: &str) -> String {
+        let Self {
+            person,
+            actor,
+            kind,
+            environment,
+            database,
+            schema,
+            table,
+            column,
+            decision,
+            sensitive,
+            status,
+            from,
+            to,
+            after,
+        } = self;
+        link(
+            path,
+            &[
+                ("person", person),
+                ("actor", actor),
+                ("kind", kind),
+                ("environment", environment),
+                ("database", database),
+                ("schema", schema),
+                ("table", table),
+                ("column", column),
+                ("decision", decision),
+                ("sensitive", sensitive),
+                ("status", status),
+                ("from", from),
+                ("to", to),
+                ("after", after),
+            ],
+        )
+    }
+
+    /// Returns the URL of the statements that match this filter after `change`.
+    pub(super) fn statements_url(&self, change: impl FnOnce(&mut Self)) -> String {
+        let mut filter = self.clone();
+        change(&mut filter);
+        filter.url("/audit")
+    }
+
+    /// Returns the condition for the period, which every table with a `time` accepts.
+    pub(super) fn period(&self) -> PageResult<String> {
+        let mut conditions = vec!["true".to_owned()];
+        for (operator, text) in [(">=", &self.from), ("<", &self.to)] {
+            if !text.is_empty() {
+                conditions.push(format!("time {operator} {}", timestamp(parse_time(text)?)));
+            }
+        }
+        Ok(conditions.join(" AND "))
+    }
+
+    /// Returns the conditions that `statements`, `access` and `approvals` all accept.
+    pub(super) fn common(&self) -> PageResult<String> {
+        let exact = [
+            ("environment", &self.environment),
+            ("database", &self.database),
+            ("actor_user", &self.actor),
+        ];
+        let mut conditions: Vec<String> =
+            [self.period()?].into_iter().chain(equalities(&exact)).collect();
+        let person = self.person.trim();
+        if !person.is_empty() {
+            let ids = ["", "user:", "service:", "agent:"].map(|kind| format!("{kind}{person}"));
+            let is_one = |id: &String| {
+                let (id, listed) = (literal(id), literal(&format!(",{id},")));
+                format!("actor_user = {id} OR strpos(',' || on_behalf_of || ',', {listed}) > 0")
+            };
+            conditions.push(format!("({})", ids.each_ref().map(is_one).join(" OR ")));
+        }
+        Ok(conditions.join(" AND "))
+    }
+
+    /// Returns the conditions on `access`, beyond [`Self::common`].
+    pub(super) fn access(&self) -> PageResult<Vec<String>> {
+        let mut conditions: Vec<String> = equalities(&[("schema_name", &self.schema)]).collect();
+        conditions.extend(name_condition(&self.table, &["relation_name", "schema_name"]));
+        conditions
+            .extend(name_condition(&self.column, &["column_name", "relation_name", "schema_name"]));
+        match self.sensitive.as_str() {
+            "" => {}
+            "masked" => conditions.push(format!("{SENSITIVE_READ} AND masked")),
+            "unmasked" => conditions.push(format!("{SENSITIVE_READ} AND NOT masked")),
+            _ => {
+                return Err(PageError::invalid(
+                    "the filter `sensitive` must be `masked` or `unmasked`",
+                ));
+            }
+        }
+        Ok(conditions)
+    }
+
+    /// Returns the table and the WHERE clause for the matching statements.
+    pub(super) fn statements(&self) -> PageResult<String> {
+        let (common, access) = (self.common()?, self.access()?);
+        let exact = [("actor_kind", &self.kind), ("decision", &self.decision)];
+        let mut conditions: Vec<String> =
+            [common.clone()].into_iter().chain(equalities(&exact)).collect();
+        if !self.sensitive.is_empty() {
+            conditions.push("effect = 'forwarded'".to_owned());
+        }
+        if !access.is_empty() {
+            let access = access.join(" AND ");
+            conditions.push(format!(
+                "statement_id IN (SELECT statement_id FROM access WHERE {common} AND {access})"
+            ));
+        }
+        Ok(format!("statements WHERE {}", conditions.join(" AND ")))
+    }
+
+    /// Returns the table and the WHERE clause for the matching approvals.
+    pub(super) fn approvals(&self) -> PageResult<String> {
+        let statuses: Vec<String> = self.status.split(',').map(literal).collect();
+        let status = if self.status.is_empty() {
+            String::new()
+        } else {
+            format!(" AND status IN ({})", statuses.join(", "))
+        };
+        Ok(format!("approvals WHERE {}{status}", self.common()?))
+    }
+}

@@ -1,0 +1,342 @@
+//! The controls of a compliance framework, with the test results of a freshly exported evidence pack.
+
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Query;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_evidence::checks::{CHECKS, TestKind};
+use writ_evidence::evidence::TestStatus;
+use writ_evidence::framework::Control;
+use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
+use writ_evidence::{Framework, Moment};
+use writ_model::text::grouped;
+
+use super::audit::require_all_records;
+use super::audit_filter::parse_time;
+use crate::error::{PageError, PageResult};
+use crate::evidence_export::{EvidenceExport, EvidencePack, PackOptions, TestOutcome};
+use crate::login::redirect;
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{Excerpt, Message, PrincipalName};
+use crate::view::{self, Page, Tone, badge, counted, input, link, live, time};
+
+const FRAMEWORKS: [(&str, Framework); 3] = [
+    ("soc2", Framework::Soc2),
+    ("fedramp", Framework::Fedramp),
+    ("nist-800-53", Framework::Nist80053),
+];
+const DEFAULT_PERIOD: i64 = 30 * time::DAY;
+/// The longest that a request waits for an export. The page then updates itself.
+const EXPORT_WAIT: Duration = Duration::from_millis(500);
+/// The size of one piece of a download, in bytes.
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// The page's parameters, and the fields of its forms.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ComplianceQuery {
+    framework: String,
+    from: String,
+    to: String,
+    dormant_days: Option<u32>,
+    leaver_hours: Option<u32>,
+    review_days: Option<u32>,
+    /// The id of the export whose results the page showed.
+    export: String,
+}
+
+impl ComplianceQuery {
+    fn options(&self, now: i64) -> PageResult<(Framework, PackOptions)> {
+        let known = FRAMEWORKS
+            .into_iter()
+            .find(|(name, _)| self.framework.is_empty() || *name == self.framework);
+        let (name, framework) = known.ok_or_else(|| {
+            PageError::invalid("the framework must be soc2, fedramp or nist-800-53")
+        })?;
+        let day = |text: &str| {
+            (!text.is_empty()).then(|| parse_time(text).map(|at| Moment::at(at).day())).transpose()
+        };
+        let from = day(&self.from)?.unwrap_or(Moment::at(now - DEFAULT_PERIOD).day());
+        // The form names the last day of the period, which may not be over.
+        let to = day(&self.to)?.map(|last| last.plus(time::DAY)).filter(|end| end.micros() <= now);
+        if from.micros() >= to.map_or(now, Moment::micros) {
+            return Err(PageError::invalid(
+                "The first day must not be in the future or after the last day.",
+            ));
+        }
+        let options = PackOptions {
+            framework: name,
+            from,
+            to,
+            dormant_days: self.dormant_days.unwrap_or(DORMANT_DAYS),
+            leaver_hours: self.leaver_hours.unwrap_or(LEAVER_HOURS),
+            review_days: self.review_days.unwrap_or(REVIEW_DAYS),
+        };
+        Ok((framework, options))
+    }
+}
+
+fn last_day(options: &PackOptions) -> String {
+    options.to.map(|end| end.plus(-time::DAY).short()).unwrap_or_default()
+}
+
+fn url(options: &PackOptions, framework: &str) -> String {
+    let [dormant, leaver, review] =
+        [options.dormant_days, options.leaver_hours, options.review_days].map(|it| it.to_string());
+    link(
+        "/compliance",
+        &[
+            ("framework", framework),
+            ("from", &options.from.short()),
+            ("to", &last_day(options)),
+            ("dormant_days", &dormant),
+            ("leaver_hours", &leaver),
+            ("review_days", &review),
+        ],
+    )
+}
+
+/// Returns the session's export. The user's rights are checked again, because they may have changed.
+async fn current_export(user: &SignedInUser) -> PageResult<Option<Arc<EvidenceExport>>> {
+    require_all_records(&user.lake().await?)?;
+    Ok(user.session.export.lock().clone())
+}
+
+pub(crate) async fn show(
+    Extension(user): CurrentUser,
+    Query(query): Query<ComplianceQuery>,
+) -> PageResult {
+    let (framework, options) = query.options(user.now())?;
+    let export = match current_export(&user).await?.filter(|export| export.options == options) {
+        Some(export) => export,
+        None => EvidenceExport::start(&user, options.clone()).await?,
+    };
+    let mut outcome = export.outcome.clone();
+    let _ = tokio::time::timeout(EXPORT_WAIT, outcome.wait_for(Option::is_some)).await;
+    let outcome = outcome.borrow().clone();
+    let again = html! { form method="post" action=(url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
+    let results = match &outcome {
+        None => {
+            html! { .card.empty { p { strong { "Testing the controls…" } } progress aria-label="Testing the controls" {} p.muted { "Writ reads and verifies every audit record of the period." } } }
+        }
+        Some(Err(problem)) => html! {
+            .card.stack {
+                p.notice.bad role="alert" { strong { "The tests could not run. " } (Message(problem)) }
+                p.hint { "For a long period, run " code { "writ evidence export" } " on a machine of your own." }
+                (again)
+            }
+        },
+        Some(Ok(pack)) => {
+            html! { (conclusion(&user, &export, pack, &again)) (controls(framework, pack)) }
+        }
+    };
+    let tabs = FRAMEWORKS
+        .map(|(name, it)| (it.controls().title.clone(), url(&options, name), it == framework));
+    let content = html! {
+        (view::heading("Compliance", "Your controls, tested against the audit log. This is evidence for an audit, not an auditor's opinion."))
+        (view::tabs("Frameworks", &tabs))
+        form.filters action="/compliance" {
+            input type="hidden" name="framework" value=(options.framework);
+            (input("First day (UTC)", "date", "from", &options.from.short()))
+            (input("Last day (UTC, optional)", "date", "to", &last_day(&options)))
+            (input("Dormant after (days)", "number", "dormant_days", &options.dormant_days.to_string()))
+            (input("Disable leavers within (hours)", "number", "leaver_hours", &options.leaver_hours.to_string()))
+            (input("Access review every (days)", "number", "review_days", &options.review_days.to_string()))
+            button { "Apply" }
+        }
+        (live("results", &results))
+    };
+    Ok(Page::new("Compliance", content).refresh(outcome.is_none().then_some(1)))
+}
+
+pub(crate) async fn run_again(
+    Extension(user): CurrentUser,
+    Query(query): Query<ComplianceQuery>,
+) -> PageResult<Response> {
+    let (_, options) = query.options(user.now())?;
+    user.session.export.lock().take();
+    Ok(redirect(&user.console, &url(&options, options.framework)))
+}
+
+fn conclusion(
+    user: &SignedInUser,
+    export: &EvidenceExport,
+    pack: &EvidencePack,
+    again: &Markup,
+) -> Markup {
+    let (verdict, reason) =
+        pack.summary.conclusion.split_once(". ").unwrap_or((&pack.summary.conclusion, ""));
+    html! {
+        section.card {
+            .toolbar {
+                div { h2 { (verdict) } p { (reason) } }
+                .buttons {
+                    (again)
+                    form method="post" action="/compliance/pack" data-download {
+                        (user.csrf_field())
+                        input type="hidden" name="export" value=(export.id);
+                        button.primary { "Export evidence pack" }
+                    }
+                }
+            }
+            @for doubt in &pack.results.doubts { p.notice.bad { strong { "Do not rely on these results. " } (Message(doubt)) } }
+            @if !pack.results.incomplete.is_empty() {
+                .notice.warning { strong { "Completeness" } ul { @for gap in &pack.results.incomplete { li { (Message(gap)) } } } }
+            }
+            p.hint {
+                "Tested " (time::moment(export.started_at.micros())) " on " (counted(pack.summary.records, "audit record"))
+                ", for the period from " (export.options.from.short()) " to " (export.end.short()) " UTC."
+            }
+        }
+    }
+}
+
+/// Returns the state of a control from the results of its tests. `None` is a test that did not run.
+///
+/// A control is green only if every test that can pass or fail had data and passed.
+fn control_state(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
+    let any = |status| tests.iter().flatten().any(|test| test.status == status);
+    let lacks_data = tests.iter().any(|test| {
+        test.is_none_or(|it| it.status == TestStatus::NotTested && it.kind != TestKind::Review)
+    });
+    let needs_review = tests
+        .iter()
+        .flatten()
+        .any(|test| test.status == TestStatus::ManualReview && !test.items.is_empty());
+    match () {
+        () if any(TestStatus::ExceptionsNoted) => (Tone::Bad, "Exceptions noted"),
+        () if any(TestStatus::Inconclusive) => (Tone::Warning, "Inconclusive"),
+        () if needs_review => (Tone::Warning, "Needs review"),
+        () if !any(TestStatus::NoExceptions) => (Tone::Neutral, "Not tested"),
+        () if lacks_data => (Tone::Neutral, "Partly tested"),
+        () => (Tone::Good, "No exceptions noted"),
+    }
+}
+
+fn controls(framework: Framework, pack: &EvidencePack) -> Markup {
+    let catalog = framework.controls();
+    let elsewhere = html! {
+        @for it in &catalog.not_shown { tr { th scope="row" { (it.id) } td.wide { (it.why) } td.wide { (it.elsewhere) } } }
+    };
+    html! {
+        section.card.list aria-label="Controls" { @for it in &catalog.shown { (control(it, pack)) } }
+        details.card {
+            summary { (counted(catalog.not_shown.len() as u64, "control")) " need evidence from other systems" }
+            (view::table("Controls outside Writ", &["Control", "Subject", "Evidence"], &elsewhere))
+        }
+    }
+}
+
+fn control(control: &Control, pack: &EvidencePack) -> Markup {
+    let tests: Vec<_> =
+        control.tests.iter().map(|id| pack.results.tests.iter().find(|it| it.id == *id)).collect();
+    let (tone, state) = control_state(&tests);
+    let rows =
+        html! { @for (id, outcome) in control.tests.iter().zip(tests) { (test_row(id, outcome)) } };
+    html! {
+        details.control {
+            summary { strong { (control.id) } span { (control.question) } (badge(tone, state)) }
+            (view::table(&format!("Tests of {}", control.id), &["Test", "#Population", "Result"], &rows))
+            @if !control.limit.is_empty() { p.hint { "Limit: " (control.limit) "." } }
+        }
+    }
+}
+
+fn test_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
+    let title = CHECKS.iter().find(|check| check.id == id).map_or(id, |check| check.title);
+    let Some(test) = outcome else {
+        let advice =
+            "This test needs a termination list. Run `writ evidence export` with `--leavers`.";
+        return html! { tr { td.wide { (title) small { (Message(advice)) } } td {} td { (badge(Tone::Neutral, "Not tested")) } } };
+    };
+    let tone = match test.status {
+        TestStatus::NoExceptions => Tone::Good,
+        TestStatus::ExceptionsNoted => Tone::Bad,
+        TestStatus::Inconclusive => Tone::Warning,
+        TestStatus::ManualReview if !test.items.is_empty() => Tone::Warning,
+        TestStatus::ManualReview | TestStatus::NotTested => Tone::Neutral,
+    };
+    let more = test.items.len().saturating_sub(test.details.len());
+    html! {
+        tr {
+            td.wide {
+                (title)
+                @if !test.items.is_empty() {
+                    ul.items {
+                        @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::moment(it.time.micros())) } }
+                        @if more > 0 { li { "The evidence pack lists " (grouped(more as u64)) " more." } }
+                    }
+                }
+            }
+            td.number { (grouped(test.cases)) }
+            td { (badge(tone, &test.status.describe(test.kind, test.items.len()))) }
+        }
+    }
+}
+
+/// Sends the pack whose results the page showed.
+pub(crate) async fn download(
+    Extension(user): CurrentUser,
+    Form(form): Form<ComplianceQuery>,
+) -> PageResult<Response> {
+    let export = current_export(&user).await?.filter(|export| export.id == form.export);
+    let pack = export.and_then(|export| export.outcome.borrow().clone()?.ok());
+    let pack = pack.ok_or_else(|| {
+        PageError::not_found(
+            "These results are no longer kept. Open the Compliance page to run the tests again.",
+        )
+    })?;
+    let headers = [
+        (header::CONTENT_TYPE, "application/x-tar".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{}.tar\"", pack.name)),
+    ];
+    let chunks = futures::stream::try_unfold((pack, 0), async |(pack, offset)| {
+        let read = move || {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let length = pack.archive.read_at(&mut chunk, offset)?;
+            chunk.truncate(length);
+            Ok::<_, std::io::Error>((length > 0).then_some((chunk, (pack, offset + length as u64))))
+        };
+        tokio::task::spawn_blocking(read).await?
+    });
+    Ok((headers, Body::from_stream(chunks)).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_control_without_data_is_never_green() {
+        let test = |kind, status| TestOutcome {
+            id: String::new(),
+            kind,
+            status,
+            cases: 0,
+            items: Vec::new(),
+            details: Vec::new(),
+        };
+        let passed = test(TestKind::Exception, TestStatus::NoExceptions);
+        let empty = test(TestKind::Exception, TestStatus::NotTested);
+        let review = test(TestKind::Review, TestStatus::ManualReview);
+        assert_eq!(control_state(&[Some(&passed), Some(&review)]).0, Tone::Good, "control");
+        let without_data = [
+            &[][..],
+            &[None],
+            &[Some(&empty)],
+            &[Some(&review)],
+            &[Some(&passed), Some(&empty)],
+            &[Some(&passed), None],
+        ];
+        for tests in without_data {
+            assert_eq!(control_state(tests).0, Tone::Neutral);
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! The dashboard: one view of the activity in all environments. Every number links to its records.
+
+use axum::Extension;
+use axum::extract::Query;
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_model::text::grouped;
+
+use super::audit::{STATUSES, environment_field};
+use super::audit_filter::{AuditFilter, SENSITIVE_READ};
+use crate::error::{PageError, PageResult};
+use crate::lake::{LakeRow, LakeSession};
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::chart::{self, ChartColumn};
+use crate::view::text::Untrusted;
+use crate::view::time::{self, DAY, HOUR, MINUTE, SECOND};
+use crate::view::{self, DECISIONS, Page, Tone, badge, count_link, counted, live};
+
+/// The name, label and length of each period.
+const PERIODS: [(&str, &str, i64); 5] = [
+    ("1h", "Last hour", HOUR),
+    ("24h", "Last 24 hours", DAY),
+    ("7d", "Last 7 days", 7 * DAY),
+    ("30d", "Last 30 days", 30 * DAY),
+    ("90d", "Last 90 days", 90 * DAY),
+];
+/// The intervals that one column of the chart can stand for.
+const INTERVALS: [i64; 11] = [
+    5 * SECOND,
+    15 * SECOND,
+    30 * SECOND,
+    MINUTE,
+    2 * MINUTE,
+    5 * MINUTE,
+    15 * MINUTE,
+    30 * MINUTE,
+    4 * HOUR,
+    DAY,
+    2 * DAY,
+];
+const COLUMNS_MIN: i64 = 24;
+const COLUMNS_MAX: i64 = 62;
+/// The number of sensitive columns that are listed.
+const TOP_COLUMNS: usize = 6;
+const ACTOR_KINDS: [(&str, &str); 3] =
+    [("user", "People"), ("service", "Services"), ("agent", "AI agents")];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct DashboardQuery {
+    period: Option<String>,
+    environment: String,
+}
+
+/// The statements of the period, counted by decision and kind of principal, and over time.
+struct StatementCounts {
+    groups: Vec<LakeRow>,
+    /// The length of a column's interval, in microseconds.
+    interval: i64,
+    columns: Vec<ChartColumn>,
+}
+
+impl StatementCounts {
+    async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
+        let source = filter.statements()?;
+        let groups = lake.rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
+        // The chart starts at the first statement, so that a new installation has more than one column.
+        let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
+        let interval =
+            INTERVALS.into_iter().find(|it| now / it - first / it < COLUMNS_MAX).unwrap_or(2 * DAY);
+        let query = format!(
+            "SELECT floor(extract(epoch FROM time) / {})::bigint AS bucket, decision, count(*) AS n FROM {source} GROUP BY 1, 2",
+            interval / SECOND
+        );
+        let rows = lake.rows(query).await?;
+        let column = |bucket: i64| {
+            let name = bucket.to_string();
+            let count = |decision| {
+                rows.iter()
+                    .find(|row| row.text("bucket") == name && row.text("decision") == decision)
+            };
+            let segments = DECISIONS.map(|(decision, label, tone)| {
+                (label, tone, count(decision).map_or(0, |row| row.number("n")))
+            });
+            ChartColumn { start: bucket * interval, segments: segments.into() }
+        };
+        let last = now / interval;
+        let columns = ((first / interval).min(last + 1 - COLUMNS_MIN)..=last).map(column).collect();
+        Ok(Self { groups, interval, columns })
+    }
+
+    /// Returns the number of statements with this decision and kind. An empty value matches all.
+    fn count(&self, decision: &str, kind: &str) -> u64 {
+        let matches =
+            |row: &LakeRow, column, value: &str| value.is_empty() || row.text(column) == value;
+        let rows = self
+            .groups
+            .iter()
+            .filter(|row| matches(row, "decision", decision) && matches(row, "actor_kind", kind));
+        rows.map(|row| row.number("n")).sum()
+    }
+}
+
+pub(crate) async fn show(
+    Extension(user): CurrentUser,
+    Query(query): Query<DashboardQuery>,
+) -> PageResult {
+    let period = query.period.as_deref().unwrap_or("24h");
+    let length = PERIODS.iter().find(|(name, ..)| *name == period).map(|(.., length)| *length);
+    let length =
+        length.ok_or_else(|| PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"))?;
+    // The lake records each distinct query, so the start moves in steps.
+    let (now, step) = (user.now(), if length > HOUR { HOUR } else { MINUTE });
+    let from = (now - length) / step * step;
+    let filter = AuditFilter {
+        from: time::iso(from),
+        environment: query.environment,
+        ..AuditFilter::default()
+    };
+    let mut lake = user.lake().await?;
+    let counts = StatementCounts::load(&mut lake, &filter, now).await?;
+    let panels = html! {
+        (view::scope_notice(lake.scope()))
+        (totals(&counts, &filter))
+        (timeline(&counts, &filter))
+        .columns.even {
+            (sensitive_data(&mut lake, &filter).await?)
+            .stack { (actors(&counts, &filter)) (completeness(&user, &mut lake, &filter).await?) }
+        }
+        (approvals(&mut lake, &filter).await?)
+        p.hint { "From " (time::moment(from)) " to " (time::moment(now)) }
+    };
+    let content = html! {
+        .toolbar {
+            (view::heading("Dashboard", "Activity in all databases behind Writ."))
+            form.filters action="/dashboard" {
+                (view::select("Period", "period", period, PERIODS.map(|(name, label, _)| (name, label))))
+                (environment_field(&user, &filter.environment).await?)
+                button { "Apply" }
+            }
+        }
+        (live("panels", &panels))
+    };
+    Ok(Page::new("Dashboard", content).refresh(Some(if counts.interval < MINUTE {
+        10
+    } else {
+        60
+    })))
+}
+
+fn figure(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Markup {
+    html! {
+        a.figure href=(url) {
+            span.label { @if let Some(tone) = tone { span class={ "dot " (tone.class()) } {} } (label) } " "
+            strong { (value) }
+        }
+    }
+}
+
+fn totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+    html! {
+        .figures.cards {
+            (figure(&filter.url("/audit"), "Statements", None, &grouped(counts.count("", ""))))
+            @for (decision, label, tone) in DECISIONS {
+                @let url = filter.statements_url(|it| decision.clone_into(&mut it.decision));
+                (figure(&url, label, Some(tone), &grouped(counts.count(decision, ""))))
+            }
+        }
+    }
+}
+
+fn timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+    let interval = time::duration(counts.interval);
+    let rows = html! {
+        @for column in counts.columns.iter().rev().filter(|it| it.total() > 0) {
+            @let from = time::iso(column.start).max(filter.from.clone());
+            @let slice = AuditFilter { from, to: time::iso(column.start + counts.interval), ..filter.clone() };
+            tr {
+                td { (time::moment(column.start)) }
+                @for ((decision, ..), (.., count)) in DECISIONS.iter().zip(&column.segments) {
+                    td.number { (count_link(*count, &slice.statements_url(|it| (*decision).clone_into(&mut it.decision)))) }
+                }
+            }
+        }
+    };
+    html! {
+        section.card {
+            h2 { "Statements by decision " span.muted { "per " (interval) } }
+            @if counts.groups.is_empty() {
+                (view::empty("No statements in this period", "Statements appear a few seconds after a client sends them through an edge. For sample traffic, start Writ with `writ dev --demo`."))
+            } @else {
+                (chart::stacked_columns(&format!("Statements per {interval}, by decision. The table below has the numbers."), &counts.columns))
+                details #timeline {
+                    summary { "Show as a table" }
+                    (view::table("Statements over time", &["From", "#Allowed", "#Masked", "#Held", "#Denied"], &rows))
+                }
+            }
+        }
+    }
+}
+
+fn actors(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+    let largest =
+        ACTOR_KINDS.map(|(kind, _)| counts.count("", kind)).into_iter().max().unwrap_or(0);
+    let rows = html! {
+        @for (kind, label) in ACTOR_KINDS {
+            @let of_kind = AuditFilter { kind: kind.to_owned(), ..filter.clone() };
+            tr {
+                th scope="row" { (label) }
+                td.fill { (chart::bar(&DECISIONS.map(|(decision, _, tone)| (tone, counts.count(decision, kind))), largest)) }
+                td.number { (count_link(counts.count("", kind), &of_kind.url("/audit"))) }
+                td.number { (count_link(counts.count("deny", kind), &of_kind.statements_url(|it| "deny".clone_into(&mut it.decision)))) }
+            }
+        }
+    };
+    html! { section.card { h2 { "People, services and agents" } (view::table("Statements by kind of principal", &["Sent by", "Decisions", "#Statements", "#Denied"], &rows)) } }
+}
+
+/// The select list that counts the statements with masked and with unmasked reads.
+pub(super) const READ_COUNTS: &str = "count(DISTINCT CASE WHEN masked THEN statement_id END) AS masked_reads, \
+    count(DISTINCT CASE WHEN NOT masked THEN statement_id END) AS unmasked_reads";
+
+/// Renders the two cells for a row with [`READ_COUNTS`]. `None` counts as no reads.
+pub(super) fn read_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
+    html! {
+        @for how in ["masked", "unmasked"] {
+            @let count = row.map_or(0, |row| row.number(&format!("{how}_reads")));
+            td.number { (count_link(count, &filter.statements_url(|it| how.clone_into(&mut it.sensitive)))) }
+        }
+    }
+}
+
+async fn sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+    let source = format!("access WHERE {} AND {SENSITIVE_READ}", filter.common()?);
+    let query = format!(
+        "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, {READ_COUNTS} FROM {source} \
+         GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {TOP_COLUMNS}"
+    );
+    let columns = lake.rows(query).await?;
+    // Records keep arriving, so the totals come second. They are then never below a row.
+    let totals = lake.row(format!("SELECT {READ_COUNTS} FROM {source}")).await?;
+    let rows = html! {
+        @for row in &columns {
+            @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());
+            tr {
+                th.name scope="row" { code { (Untrusted(&table)) "." (Untrusted(&column)) } small { (Untrusted(&database)) " · " (Untrusted(row.text("tag"))) } }
+                (read_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
+            }
+        }
+    };
+    Ok(html! {
+        section.card {
+            h2 { "Statements that read sensitive data" }
+            .figures {
+                @for (how, label) in [("masked", "Read masked"), ("unmasked", "Read unmasked")] {
+                    @let count = totals.as_ref().map_or(0, |row| row.number(&format!("{how}_reads")));
+                    (figure(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &grouped(count)))
+                }
+            }
+            @if columns.is_empty() { (view::empty("No sensitive column was read", "Writ finds sensitive columns by their names and values.")) }
+            @else { (view::table("Most read sensitive columns", &["Column", "#Masked", "#Unmasked"], &rows)) }
+        }
+    })
+}
+
+async fn approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+    let source = filter.approvals()?;
+    let groups =
+        lake.rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
+    let query = format!(
+        "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint AS median \
+         FROM {source} AND status IN ('granted', 'used', 'denied')"
+    );
+    let median = lake.row(query).await?.and_then(|row| row.text("median").parse().ok());
+    let count = |statuses: &str| {
+        groups
+            .iter()
+            .filter(|row| statuses.split(',').any(|it| it == row.text("status")))
+            .map(|row| row.number("n"))
+            .sum::<u64>()
+    };
+    let url = |status: &str| {
+        AuditFilter { status: status.to_owned(), ..filter.clone() }.url("/audit/approvals")
+    };
+    let segments = STATUSES.map(|(statuses, _, tone)| (tone, count(statuses)));
+    Ok(html! {
+        section.card {
+            h2 { "Approvals" }
+            .figures {
+                @for (statuses, label, tone) in STATUSES { (figure(&url(statuses), label, Some(tone), &grouped(count(statuses)))) }
+                (figure(&url("granted,used,denied"), "Median time to decide", None, &median.map_or_else(|| "None".to_owned(), time::duration)))
+            }
+            (chart::bar(&segments, segments.iter().map(|(_, count)| count).sum()))
+        }
+    })
+}
+
+async fn completeness(
+    user: &SignedInUser,
+    lake: &mut LakeSession,
+    filter: &AuditFilter,
+) -> PageResult<Markup> {
+    let section = |content: Markup| html! { section.card { h2 { "Audit log completeness " span.muted { "all environments" } } (content) } };
+    if lake.scope().is_some() {
+        return Ok(section(
+            html! { p.muted { "Only auditors and administrators can check this." } },
+        ));
+    }
+    let gaps = lake.count(&format!("gaps WHERE kind = 'gap' AND {}", filter.period()?)).await?;
+    let checkpoint = lake
+        .row("SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned())
+        .await?;
+    let nodes = user.client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
+    let troubled =
+        nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count() as u64;
+    let url = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
+        .url("/audit/completeness");
+    Ok(section(html! {
+        p {
+            @if gaps > 0 { (badge(Tone::Bad, "Records were lost")) }
+            @else if troubled > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", counted(troubled, "node")))) } }
+            @else if checkpoint.is_none() { (badge(Tone::Neutral, "Nothing is signed yet")) }
+            @else { (badge(Tone::Good, "No gaps reported")) }
+        }
+        .figures {
+            (figure(&url, "Gaps", None, &grouped(gaps)))
+            (figure(&url, "Signed records", None, &grouped(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
+        }
+        p.hint { "Last checkpoint: " (time::optional(checkpoint.and_then(|row| row.time("time")))) }
+    }))
+}

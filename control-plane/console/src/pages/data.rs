@@ -1,0 +1,183 @@
+//! The sensitive columns of each database, and who read them.
+
+use axum::Extension;
+use axum::extract::Query;
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1;
+
+use super::audit_filter::{AuditFilter, SENSITIVE_READ};
+use super::dashboard::{READ_COUNTS, read_cells};
+use crate::error::{PageError, PageResult};
+use crate::lake::LakeRow;
+use crate::user::{CurrentUser, OPERATORS, SignedInUser};
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{self, Page, Tone, badge, counted, link, time};
+
+/// The period over which reads are counted.
+const PERIOD: i64 = 30 * time::DAY;
+/// The maximum number of readers that are listed for a column.
+const READERS_MAX: usize = 200;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct DataQuery {
+    database: String,
+    search: String,
+    page: usize,
+}
+
+fn period_start(user: &SignedInUser) -> String {
+    time::iso((user.now() - PERIOD) / time::DAY * time::DAY)
+}
+
+fn heading() -> Markup {
+    view::heading(
+        "Data",
+        "The sensitive columns that Writ has found, and who read them in the last 30 days.",
+    )
+}
+
+/// Returns the page for a user to whom the control plane lists no database.
+fn without_databases(user: &SignedInUser) -> PageResult {
+    if !user.is_in(OPERATORS) {
+        return Err(PageError::forbidden(
+            "Members of `admins`, `auditors` and `dba` can open this page.",
+        ));
+    }
+    let advice = "Add one with `writ databases add`. Writ then classifies its columns.";
+    Ok(Page::new("Data", html! { (heading()) .card { (view::empty("No databases yet", advice)) } }))
+}
+
+pub(crate) async fn columns(
+    Extension(user): CurrentUser,
+    Query(query): Query<DataQuery>,
+) -> PageResult {
+    let databases = user.environments().await?.databases;
+    let Some(first) = databases.first() else { return without_databases(&user) };
+    let database = if query.database.is_empty() { first.name.clone() } else { query.database };
+    let request = v1::ShowClassificationRequest { database: database.clone() };
+    let mut columns = user.client().show_classification(request).await?.into_inner().columns;
+    let (examined, search) = (columns.len() as u64, query.search.trim().to_lowercase());
+    let is_found = |it: &v1::ColumnClassification| {
+        format!("{}.{}.{} {}", it.schema, it.relation, it.column, it.tag)
+            .to_lowercase()
+            .contains(&search)
+    };
+    columns.retain(|it| !it.tag.is_empty() && is_found(it));
+    let url = |page: &str| {
+        link("/data", &[("database", &database), ("search", &query.search), ("page", page)])
+    };
+    let (shown, pages) = view::paginate(&columns, query.page, url);
+    let filter = AuditFilter {
+        database: database.clone(),
+        from: period_start(&user),
+        ..AuditFilter::default()
+    };
+    let mut lake = user.lake().await?;
+    let reads = format!(
+        "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS} \
+         FROM access WHERE {} AND {SENSITIVE_READ} GROUP BY 1, 2, 3",
+        filter.common()?
+    );
+    let reads = lake.rows(reads).await?;
+    let rows = html! {
+        @for column in shown {
+            @let names = [column.schema.as_str(), &column.relation, &column.column];
+            @let row = reads.iter().find(|row| ["schema_name", "relation_name", "column_name"].map(|it| row.text(it)) == names);
+            (column_row(column, row, &filter))
+        }
+    };
+    let content = html! {
+        (heading())
+        form.filters action="/data" role="search" {
+            (view::select("Database", "database", &database, databases.iter().map(|it| (it.name.as_str(), it.name.as_str()))))
+            (view::input("Table, column or tag", "search", "search", &query.search))
+            button.primary { "Search" }
+        }
+        (view::scope_notice(lake.scope()))
+        section.card {
+            h2 { (counted(columns.len() as u64, "sensitive column")) " " span.muted { "of " (counted(examined, "column")) " examined" } }
+            @if examined == 0 { (view::empty("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
+            @else if shown.is_empty() { (view::empty("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
+            @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
+        }
+    };
+    Ok(Page::new("Data", content))
+}
+
+fn column_row(
+    column: &v1::ColumnClassification,
+    reads: Option<&LakeRow>,
+    filter: &AuditFilter,
+) -> Markup {
+    let (schema, table) = (column.schema.clone(), column.relation.clone());
+    let filter = AuditFilter { schema, table, column: column.column.clone(), ..filter.clone() };
+    let readers = filter.url("/data/readers");
+    html! {
+        tr {
+            th.wide scope="row" { a href=(readers) { (column_name(&filter)) } }
+            td { (badge(Tone::Info, &column.tag)) }
+            td.wide {
+                @if column.source() == v1::ClassificationSource::Override { "By hand" } @else { (column.confidence_percent) "% confidence" }
+                small { (Excerpt(&column.reason, 100)) }
+            }
+            td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
+            (read_cells(reads, &filter))
+        }
+    }
+}
+
+fn column_name(filter: &AuditFilter) -> Markup {
+    html! { code { @if filter.schema != "public" { (Untrusted(&filter.schema)) "." } (Untrusted(&filter.table)) "." (Untrusted(&filter.column)) } }
+}
+
+pub(crate) async fn readers(
+    Extension(user): CurrentUser,
+    Query(query): Query<AuditFilter>,
+) -> PageResult {
+    let AuditFilter { database, schema, table, column, .. } = query;
+    if [&database, &schema, &table, &column].iter().any(|name| name.is_empty()) {
+        return Err(PageError::invalid("Choose a column on the Data page."));
+    }
+    let filter = AuditFilter {
+        database,
+        schema,
+        table,
+        column,
+        from: period_start(&user),
+        ..AuditFilter::default()
+    };
+    let mut lake = user.lake().await?;
+    let query = format!(
+        "SELECT actor_user, max(time) AS last, {READ_COUNTS} FROM access WHERE {} AND {} AND {SENSITIVE_READ} \
+         GROUP BY 1 ORDER BY unmasked_reads DESC, masked_reads DESC, 1 LIMIT {}",
+        filter.common()?,
+        filter.access()?.join(" AND "),
+        READERS_MAX + 1
+    );
+    let readers = lake.rows(query).await?;
+    let rows = html! {
+        @for row in readers.iter().take(READERS_MAX) {
+            tr {
+                th.name scope="row" { (PrincipalName(row.text("actor_user"))) }
+                td { (time::optional(row.time("last"))) }
+                (read_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
+            }
+        }
+    };
+    let content = html! {
+        header.heading {
+            p.muted { a href=(link("/data", &[("database", &filter.database)])) { "Data" } " / " (Untrusted(&filter.database)) }
+            h1 { "Who read " (column_name(&filter)) }
+        }
+        (view::scope_notice(lake.scope()))
+        section.card {
+            h2 { "Last 30 days" }
+            @if readers.is_empty() { (view::empty("Nobody read this column", "Only reads since the column was classified as sensitive are counted.")) }
+            @else { (view::table("Readers", &["Reader", "Last read", "#Masked reads", "#Unmasked reads"], &rows)) }
+            @if readers.len() > READERS_MAX { p.hint { "Only the first " (READERS_MAX) " readers are shown." } }
+        }
+    };
+    Ok(Page::new("Readers", content))
+}

@@ -1,0 +1,220 @@
+//! The inbox: the lists of approval requests, and the stream that keeps them current.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::Query;
+use axum::response::sse::{Event, Sse};
+use futures::{Stream, StreamExt};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1;
+
+use crate::error::PageResult;
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{Excerpt, Untrusted};
+use crate::view::{self, Page, link, live, time};
+
+/// The number of ended requests that the lists draw from, and the most rows in a history.
+const ENDED_MAX: u32 = 200;
+const ROWS_MAX: usize = 100;
+/// The longest silence on the stream. The script treats a longer one as a broken connection.
+const HEARTBEAT: Duration = Duration::from_secs(3);
+
+/// One of the inbox's lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum InboxView {
+    Waiting,
+    Others,
+    Mine,
+    Decided,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct InboxQuery {
+    pub(crate) view: Option<InboxView>,
+}
+
+/// Returns true if the signed-in user can vote on the request now.
+pub(crate) fn waits_for_user(approval: &v1::Approval) -> bool {
+    approval.status() == v1::ApprovalStatus::Pending && approval.cannot_vote.is_empty()
+}
+
+/// Returns true if the user, or an agent that acts for the user, made the request.
+pub(super) fn is_own(approval: &v1::Approval, user: &SignedInUser) -> bool {
+    let id = &user.principal.id;
+    approval.request.as_ref().is_some_and(|it| it.principal == *id || it.on_behalf_of.contains(id))
+}
+
+/// Renders a request's status.
+pub(super) fn status_badge(approval: &v1::Approval) -> Markup {
+    let name = approval.status().as_str_name().trim_start_matches("APPROVAL_STATUS_");
+    view::status_badge(&name.to_lowercase())
+}
+
+impl InboxView {
+    const ALL: [Self; 4] = [Self::Waiting, Self::Others, Self::Mine, Self::Decided];
+
+    /// Returns the list that a request is most naturally found in.
+    pub(super) fn of(approval: &v1::Approval, user: &SignedInUser) -> Self {
+        let order = [Self::Mine, Self::Waiting, Self::Others];
+        order.into_iter().find(|view| view.contains(approval, user)).unwrap_or(Self::Decided)
+    }
+
+    /// Returns the list's name in URLs, and its label.
+    pub(super) fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Waiting => ("waiting", "Waiting for you"),
+            Self::Others => ("others", "Waiting for others"),
+            Self::Mine => ("mine", "Your requests"),
+            Self::Decided => ("decided", "Decided"),
+        }
+    }
+
+    fn contains(self, approval: &v1::Approval, user: &SignedInUser) -> bool {
+        let is_pending = approval.status() == v1::ApprovalStatus::Pending;
+        match self {
+            Self::Waiting => waits_for_user(approval),
+            Self::Others => is_pending && !waits_for_user(approval) && !is_own(approval, user),
+            Self::Mine => is_own(approval, user),
+            Self::Decided => !is_pending,
+        }
+    }
+
+    fn empty(self) -> Markup {
+        match self {
+            Self::Waiting => view::empty(
+                "Nothing is waiting for you",
+                "When a policy holds a statement that you may approve, it appears here at once. By default, a `DELETE` without `WHERE` in production waits for a DBA.",
+            ),
+            Self::Others => view::empty(
+                "Nothing is waiting for others",
+                "Requests that you can see but not decide appear here.",
+            ),
+            Self::Mine => view::empty(
+                "You have no recent requests",
+                "When a policy holds one of your statements, you can follow it here.",
+            ),
+            Self::Decided => view::empty(
+                "Nothing was decided recently",
+                "The audit log has all earlier requests.",
+            ),
+        }
+    }
+}
+
+pub(crate) async fn show(
+    Extension(user): CurrentUser,
+    Query(query): Query<InboxQuery>,
+) -> PageResult {
+    let approvals = approvals(&user).await?;
+    // A requester who approves nothing would otherwise always start at an empty list.
+    let has = |view: InboxView| approvals.iter().any(|it| view.contains(it, &user));
+    let only_asks = has(InboxView::Mine) && approvals.iter().all(|it| is_own(it, &user));
+    match query.view {
+        None if only_asks => Ok(page(&user, &approvals, InboxView::Mine, None)),
+        view => Ok(page(&user, &approvals, view.unwrap_or(InboxView::Waiting), None)),
+    }
+}
+
+/// Returns the pending and the recently ended requests that the user may see, oldest first.
+pub(super) async fn approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
+    let request = v1::ListApprovalsRequest { all: false, recent: ENDED_MAX };
+    Ok(user.client().list_approvals(request).await?.into_inner().approvals)
+}
+
+/// Renders one list and, if given, the id and the details of the open request beside it.
+pub(super) fn page(
+    user: &SignedInUser,
+    approvals: &[v1::Approval],
+    view: InboxView,
+    open: Option<(&str, &Markup)>,
+) -> Page {
+    let members = |view: InboxView| approvals.iter().filter(move |it| view.contains(it, user));
+    let tabs = InboxView::ALL.map(|tab| {
+        let (name, label) = tab.names();
+        let label =
+            match members(tab).filter(|it| it.status() == v1::ApprovalStatus::Pending).count() {
+                0 => label.to_owned(),
+                count => format!("{label} ({count})"),
+            };
+        (label, link("/inbox", &[("view", name)]), tab == view)
+    });
+    // A queue grows at its end, so a new request moves no other. A history starts with the newest.
+    let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
+    let rows: Vec<&v1::Approval> =
+        if is_queue { members(view).collect() } else { members(view).rev().collect() };
+    // A queue is never cut, or one requester could push everybody else's requests out of it.
+    let shown = if is_queue { rows.len() } else { ROWS_MAX };
+    let open_id = open.as_ref().map(|(id, _)| *id);
+    let content = html! {
+        (view::heading("Inbox", "Statements that wait for approval before they run."))
+        (live("inbox-tabs", &view::tabs("Lists", &tabs)))
+        .inbox.split[open.is_some()] {
+            section.card.list aria-label=(view.names().1) {
+                ul #requests.requests data-queue[is_queue] {
+                    @for approval in rows.iter().take(shown) { (row(approval, view, open_id, user.now())) }
+                }
+                (live("inbox-empty", &html! {
+                    @if rows.is_empty() { (view.empty()) }
+                    @if rows.len() > shown { p.hint.padded { "This list shows " (shown) " of " (rows.len()) " requests." } }
+                }))
+            }
+            @if let Some((_, details)) = &open { (details) }
+        }
+    };
+    let path = open_id.map_or_else(|| "/inbox".to_owned(), |id| format!("/approvals/{id}"));
+    let url = Some(link(&path, &[("view", view.names().0)]));
+    Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
+}
+
+/// Skips a simple block comment at the start, which would fill a row's preview.
+fn without_leading_comment(sql: &str) -> &str {
+    let parts = sql.trim_start().strip_prefix("/*").and_then(|rest| rest.split_once("*/"));
+    // Comments can nest, and then the first `*/` does not end the outer one.
+    parts
+        .filter(|(comment, _)| !comment.contains("/*") && !comment.ends_with('/'))
+        .map_or(sql, |(_, rest)| rest)
+}
+
+fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -> Markup {
+    let request = approval.request.clone().unwrap_or_default();
+    let url = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
+    let content = html! {
+        a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
+            span.summary { (Untrusted(&approval.summary)) }
+            code { (Excerpt(without_leading_comment(&request.statement_text), 120)) }
+            span.meta {
+                span.state {
+                    @if approval.status() == v1::ApprovalStatus::Pending {
+                        span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
+                    } @else { (status_badge(approval)) }
+                }
+                span { (Untrusted(&request.database)) }
+                (time::moment(approval.requested_at_micros))
+            }
+        }
+    };
+    html! { li id=(approval.id) data-version=(view::version(&content)) { (content) } }
+}
+
+/// Streams an event whenever a request that the user may see changes. The events carry no data: the
+/// script loads the page again, with all of its checks.
+pub(crate) async fn changes(
+    Extension(user): CurrentUser,
+) -> PageResult<Sse<impl Stream<Item = Result<Event, Infallible>>>> {
+    let changes = user.client().watch_approvals(v1::Empty {}).await?.into_inner().ready_chunks(256);
+    let events = futures::stream::unfold(changes, async |mut changes| {
+        let name = match tokio::time::timeout(HEARTBEAT, changes.next()).await {
+            Err(_silence) => "heartbeat",
+            Ok(Some(batch)) if batch.iter().all(Result::is_ok) => "change",
+            Ok(_) => return None,
+        };
+        Some((Ok(Event::default().data(name)), changes))
+    });
+    // The first event covers the time between loading the page and opening the stream.
+    let first = Event::default().retry(Duration::from_secs(1)).data("change");
+    Ok(Sse::new(futures::stream::iter([Ok(first)]).chain(events)))
+}

@@ -1,0 +1,299 @@
+//! One approval request: its details, the vote, and the outcome.
+
+use std::time::Duration;
+
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::inbox::{self, InboxQuery, InboxView, is_own, waits_for_user};
+use crate::error::{PageError, PageResult};
+use crate::lake::{LakeRow, literal, timestamp};
+use crate::login;
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_block};
+use crate::view::{Page, Tone, badge, counted, fact, link, live, text_fact, time};
+
+/// The longest that the page waits for the lake. The next update shows a later answer.
+const OUTCOME_WAIT: Duration = Duration::from_millis(700);
+/// The time after the last vote during which the page keeps asking for the outcome.
+const OUTCOME_EXPECTED: i64 = 10 * time::MINUTE;
+/// The maximum number of sensitive columns that are listed.
+const COLUMNS_MAX: usize = 50;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum VoteChoice {
+    Approve,
+    Deny,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct VoteForm {
+    vote: VoteChoice,
+    #[serde(default)]
+    reason: String,
+    /// C4: the number of waiting sessions that the button named.
+    #[serde(default)]
+    sessions: u32,
+}
+
+async fn load(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
+    let reply = user.client().show_approval(v1::ShowApprovalRequest { id: id.to_owned() }).await;
+    reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+        tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(
+            "This request does not exist, is too old for the inbox, or is not yours to see. Its requester, its approvers and auditors can open it.",
+        ),
+        _ => status.into(),
+    })
+}
+
+pub(crate) async fn show(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Query(query): Query<InboxQuery>,
+) -> PageResult {
+    page(&user, &id, query.view, None).await
+}
+
+pub(crate) async fn vote(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+    Query(query): Query<InboxQuery>,
+    Form(form): Form<VoteForm>,
+) -> PageResult<Response> {
+    let approval = load(&user, &id).await?;
+    let (approve, reason) =
+        (matches!(form.vote, VoteChoice::Approve), form.reason.trim().to_owned());
+    let vote =
+        v1::VoteApproval { id: approval.id.clone(), approve, reason, sessions: form.sessions };
+    let needs_login =
+        waits_for_user(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
+    let cast = if approve && needs_login {
+        login::start_step_up(&user, vote).await
+    } else if !approve && vote.reason.is_empty() {
+        Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
+    } else {
+        let view = query.view.unwrap_or(InboxView::Waiting).names().0;
+        let next = link(&format!("/approvals/{}", approval.id), &[("view", view)]);
+        let reply = user.submit(v1::command::Command::VoteApproval(vote)).await;
+        reply.map(|_| login::redirect(&user.console, &next))
+    };
+    match cast {
+        Ok(response) => Ok(response),
+        // The vote may have been counted, so the page must not say otherwise.
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
+        Err(error) => Ok(page(&user, &id, query.view, Some(error)).await?.into_response()),
+    }
+}
+
+/// `refusal` is the reason why the user's vote was just refused.
+async fn page(
+    user: &SignedInUser,
+    id: &str,
+    view: Option<InboxView>,
+    refusal: Option<PageError>,
+) -> PageResult {
+    let approval = load(user, id).await?;
+    let request = approval.request.clone().unwrap_or_default();
+    let view = view.unwrap_or_else(|| InboxView::of(&approval, user));
+    let runs = if approval.used > 0 { runs(user, &approval).await } else { Some(Ok(Vec::new())) };
+    let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.used.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
+    let is_recent =
+        approval.votes.last().is_some_and(|vote| user.now() - vote.at_micros < OUTCOME_EXPECTED);
+    let refresh = (runs.is_none() || (!is_known && is_recent)).then_some(2);
+    let form = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
+    let details = html! {
+        article.card.request aria-labelledby="summary" {
+            @if let Some(error) = &refusal {
+                p.notice.bad role="alert" { strong { "Your vote was not counted. " } (Message(&error.message)) }
+            }
+            (live("request-head", &html! {
+                .request-head {
+                    h2 #summary { (Untrusted(&approval.summary)) }
+                    (inbox::status_badge(&approval))
+                }
+                (facts(&approval, &request, user.now()))
+            }))
+            h3 { "Statement" }
+            (sql_block(&request.statement_text))
+            @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
+            // A live update must not change what the button approves, so the form has one version.
+            @if waits_for_user(&approval) {
+                div.live #decision data-version="form" { (vote_form(user, &approval, &request, &form)) }
+            } @else {
+                (live("decision", &outcome(user, &approval, runs)))
+            }
+        }
+    };
+    let page =
+        inbox::page(user, &inbox::approvals(user).await?, view, Some((&approval.id, &details)));
+    let status = refusal.map_or(StatusCode::OK, |error| error.status);
+    Ok(Page { status, title: "Approval request".to_owned(), ..page }.refresh(refresh))
+}
+
+/// Returns the text of the comment at the start of a statement.
+fn leading_comment(sql: &str) -> Option<&str> {
+    let sql = sql.trim_start();
+    let block = sql.strip_prefix("/*").and_then(|rest| rest.split("*/").next());
+    let comment = block.or_else(|| sql.strip_prefix("--")?.split(['\n', '\r']).next());
+    comment.map(str::trim).filter(|text| !text.is_empty())
+}
+
+fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
+    let is_pending = approval.status() == ApprovalStatus::Pending;
+    let client = [&request.application_name, &request.client_address]
+        .into_iter()
+        .filter(|it| !it.is_empty());
+    html! {
+        dl.facts {
+            (text_fact("Why it is held", &request.reason))
+            @if let Some(comment) = leading_comment(&request.statement_text) {
+                (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
+            }
+            (fact("Sensitive columns", &sensitive_columns(request)))
+            (fact("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
+            (fact(if is_pending { "Time left" } else { "Requested" }, &html! {
+                @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::moment(approval.requested_at_micros)) } }
+                @else { (time::moment(approval.requested_at_micros)) }
+            }))
+            (fact("Requester", &html! {
+                (text::actor(&request.principal, &request.on_behalf_of.join(",")))
+                span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
+            }))
+            (text_fact("Database", &format!("{} in {}", request.database, request.environment)))
+            @if approval.waiting > 1 {
+                (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.waiting)))
+            }
+            (fact("Approvers", &html! {
+                (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
+                @if request.step_up { ", after a fresh login" }
+                @for vote in &approval.votes {
+                    .vote {
+                        (if vote.approve { badge(Tone::Good, "Approved") } else { badge(Tone::Bad, "Denied") })
+                        " " (PrincipalName(&vote.approver)) " " (time::moment(vote.at_micros))
+                        @if !vote.reason.is_empty() { " " q { (Untrusted(&vote.reason)) } }
+                    }
+                }
+            }))
+        }
+    }
+}
+
+fn sensitive_columns(request: &v1::ApprovalRequest) -> Markup {
+    let sensitive: Vec<_> =
+        request.columns.iter().filter(|column| !column.tag.is_empty()).collect();
+    html! {
+        @if sensitive.is_empty() { @if request.objects.is_empty() { "None" } @else { "Not determined for schema changes and cascades. Check the statement." } }
+        @for column in sensitive.iter().take(COLUMNS_MAX) {
+            div {
+                code { (Untrusted(&column.relation)) "." (Untrusted(&column.column)) } " "
+                (badge(Tone::Info, &column.tag)) " " span.muted { @if column.written { "written" } @else { "read" } }
+            }
+        }
+        @if sensitive.len() > COLUMNS_MAX { "and " (sensitive.len() - COLUMNS_MAX) " more" }
+    }
+}
+
+fn vote_form(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    request: &v1::ApprovalRequest,
+    url: &str,
+) -> Markup {
+    html! {
+        .decision {
+            form method="post" action=(url) {
+                (user.csrf_field())
+                input type="hidden" name="vote" value="approve";
+                input type="hidden" name="sessions" value=(approval.waiting.max(1));
+                button.primary {
+                    "Approve: " (Untrusted(&approval.consequence))
+                    @if approval.waiting > 1 { ", in each of " (approval.waiting) " sessions" }
+                }
+            }
+            details {
+                summary.button { "Deny…" }
+                form method="post" action=(url) {
+                    (user.csrf_field())
+                    input type="hidden" name="vote" value="deny";
+                    .field { label for="reason" { "Reason, shown to the requester" } input #reason name="reason" required maxlength="1000"; }
+                    button.danger { "Deny the request" }
+                }
+            }
+        }
+        p.hint {
+            @if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
+            @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
+            @else { "The statement runs as soon as you approve it." }
+            @if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
+            @if request.step_up { " You will be asked to log in at your identity provider again." }
+        }
+    }
+}
+
+/// Returns the statements that ran under the approval, or `None` if the lake has not answered yet.
+async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult<Vec<LakeRow>>> {
+    let query = format!(
+        "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
+         WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
+        literal(&approval.id),
+        timestamp(approval.requested_at_micros - time::HOUR),
+    );
+    // The task outlives the wait, so that the next update finds an open connection.
+    let user = user.clone();
+    let task = tokio::spawn(async move { user.lake().await?.rows(query).await });
+    tokio::time::timeout(OUTCOME_WAIT, task).await.ok()?.ok()
+}
+
+fn outcome(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    runs: Option<PageResult<Vec<LakeRow>>>,
+) -> Markup {
+    let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
+    let (tone, title, detail) = match approval.status() {
+        ApprovalStatus::Pending if is_own(approval, user) => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "You cannot approve your own request. To withdraw it, cancel the statement in your client.",
+        ),
+        ApprovalStatus::Pending if has_voted => {
+            (Tone::Warning, "Your approval is recorded.", "The request needs another approver.")
+        }
+        ApprovalStatus::Pending => {
+            (Tone::Neutral, "You cannot vote on this request.", approval.cannot_vote.as_str())
+        }
+        ApprovalStatus::Granted => (Tone::Good, "Approved.", "The statement can now run."),
+        ApprovalStatus::Used => {
+            (Tone::Good, "Approved.", "The statement was sent to the database.")
+        }
+        ApprovalStatus::Denied => (Tone::Bad, "Denied.", "The statement did not run."),
+        ApprovalStatus::Revoked => (Tone::Bad, "Revoked.", approval.ended_reason.as_str()),
+        ApprovalStatus::Expired => (Tone::Neutral, "Expired.", approval.ended_reason.as_str()),
+        ApprovalStatus::Cancelled | ApprovalStatus::Unspecified => {
+            (Tone::Neutral, "Cancelled.", approval.ended_reason.as_str())
+        }
+    };
+    html! {
+        div class={ "notice outcome " (tone.class()) } {
+            p { strong { (title) } " " (Message(detail)) }
+            @match runs {
+                Some(Ok(runs)) if runs.is_empty() && approval.used > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
+                Some(Ok(runs)) => @for run in &runs {
+                    p { (super::statement::result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
+                },
+                Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
+                None => p { "Looking up its result…" },
+            }
+            @if approval.used > 1 { p { (counted(approval.used.into(), "session")) " used this approval." } }
+            @if !approval.follow_up.is_empty() {
+                p { "Sessions that arrived later wait in " a href={ "/approvals/" (approval.follow_up) } { "a new request" } "." }
+            }
+        }
+    }
+}

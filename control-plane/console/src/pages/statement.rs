@@ -1,0 +1,261 @@
+//! One statement of the audit log, with its decision, its approval and its inclusion proof.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use maud::{Markup, html};
+use serde_json::json;
+use writ_audit::{Record, RecordBody, TextValue};
+use writ_lake_client::{LakeError, RecordProof};
+use writ_model::text::grouped;
+
+use super::audit::{require_all_records, voters};
+use crate::error::{PageError, PageResult};
+use crate::lake::{LakeRow, LakeSession, literal, timestamp};
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{self, Excerpt, Message, Untrusted, sql_block};
+use crate::view::{self, Page, Tone, badge, counted, fact, live, text_fact, time};
+
+/// The longest that the page waits for a proof. The next update continues the work.
+const PROOF_WAIT: Duration = Duration::from_secs(15);
+/// The maximum number of columns that are listed.
+const COLUMNS_MAX: usize = 200;
+
+/// Renders the outcome of a forwarded statement as a sentence.
+pub(super) fn result(row: &LakeRow) -> Markup {
+    let duration = time::duration(i64::try_from(row.number("duration_us")).unwrap_or(0));
+    html! {
+        @match (row.time("ended_at"), row.text("sqlstate"), row.text("command_tag")) {
+            (None, ..) => "No result is recorded yet.",
+            (_, "", "") => { "Finished in " (duration) "." }
+            (_, "", tag) => { "The database answered " code { (Untrusted(tag)) } " in " (duration) "." }
+            (_, code, _) => { "Failed with SQLSTATE " code { (Untrusted(code)) } " after " (duration) "." }
+        }
+    }
+}
+
+pub(crate) async fn show(Extension(user): CurrentUser, Path(index): Path<u64>) -> PageResult {
+    let mut lake = user.lake().await?;
+    let row = lake.row(format!("SELECT * FROM statements WHERE lake_index = {index}")).await?;
+    let row = row.ok_or_else(|| {
+        PageError::not_found("This statement does not exist, or you may not read its record.")
+    })?;
+    let query = format!(
+        "SELECT schema_name, relation_name, column_name, operation, tag, masked FROM access \
+         WHERE source = {} AND seq = {} AND time = {} ORDER BY tag IS NULL, 1, 2, 3, 4 LIMIT {}",
+        literal(row.text("source")),
+        row.number("seq"),
+        timestamp(row.time("time").unwrap_or(0)),
+        COLUMNS_MAX + 1,
+    );
+    let columns = lake.rows(query).await?;
+    let approval = match row.text("approval_id") {
+        "" => None,
+        id => {
+            lake.row(format!(
+                "SELECT status, approved_by, denied_by FROM approvals WHERE approval_id = {}",
+                literal(id)
+            ))
+            .await?
+        }
+    };
+    let (proof, is_final) = proof_section(&user, &mut lake, &row, &columns).await;
+    let content = html! {
+        header.heading {
+            p.muted { a href="/audit" { "Audit log" } " / Record " (grouped(index)) }
+            h1 { "Statement by " (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+        }
+        .columns {
+            section.card {
+                h2 { "Statement" }
+                @if row.text("statement_text").is_empty() { p.muted { "The SQL text is not shown to you, or was not recorded." } }
+                @else { (sql_block(row.text("statement_text"))) }
+                (facts(&row, approval.as_ref()))
+            }
+            .stack {
+                section.card { h2 { "Inclusion proof" } (live("proof", &proof)) }
+                @if !columns.is_empty() { section.card { h2 { "Data used" } (column_table(&columns)) } }
+            }
+        }
+    };
+    Ok(Page::new("Statement", content).refresh((!is_final).then_some(2)))
+}
+
+fn facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+    html! {
+        dl.facts {
+            (fact("Decision", &html! { (view::decision_badge(row.text("decision"))) " " (Untrusted(row.text("reason"))) }))
+            (fact("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
+            (fact("Approval", &html! {
+                @if row.text("approval_id").is_empty() { "None" } @else {
+                    @if let Some(approval) = approval { (view::status_badge(approval.text("status"))) (voters(approval)) }
+                    a href={ "/approvals/" (row.text("approval_id")) } { (Untrusted(row.text("approval_id"))) }
+                }
+            }))
+            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (result(row)) } @else { "Not sent to the database." } }))
+            @if !matches!(row.text("bind_values"), "" | "[]") { (fact("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
+            (fact("Time", &time::optional(row.time("time"))))
+            (text_fact("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
+            (text_fact("Database role", row.text("database_role")))
+            (text_fact("Application", row.text("application_name")))
+            (text_fact("Client address", row.text("client_address")))
+            (text_fact("Session", row.text("session_id")))
+            (text_fact("Recorded by", &format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"))))
+        }
+    }
+}
+
+fn column_table(columns: &[LakeRow]) -> Markup {
+    let rows = html! {
+        @for it in columns.iter().take(COLUMNS_MAX) {
+            @let parts = [it.text("schema_name"), it.text("relation_name"), it.text("column_name")];
+            tr {
+                td.name { code { (Untrusted(parts.join(".").trim_end_matches('.'))) } }
+                td { (Untrusted(it.text("operation"))) }
+                td {
+                    @if !it.text("tag").is_empty() {
+                        @if it.text("masked") == "t" { (badge(Tone::Info, "Masked")) }
+                        @else if it.text("operation") == "read" { (badge(Tone::Warning, "Unmasked")) }
+                        small { (Untrusted(it.text("tag"))) }
+                    }
+                }
+            }
+        }
+    };
+    html! {
+        (view::table("Columns", &["Column", "Use", "Sensitive data"], &rows))
+        @if columns.len() > COLUMNS_MAX { p.hint { "Only the first " (COLUMNS_MAX) " columns are shown." } }
+    }
+}
+
+async fn prove(
+    user: &SignedInUser,
+    lake: &mut LakeSession,
+    index: u64,
+) -> PageResult<Option<RecordProof>> {
+    let console = Arc::clone(&user.console);
+    lake.with(|reader| Box::pin(async move { reader.prove(index, &console.subtrees).await })).await
+}
+
+/// Checks that the proven record says what the page shows. The page reads the lake's derived tables,
+/// which no checkpoint covers.
+fn compare(proof: &RecordProof, row: &LakeRow, columns: &[LakeRow]) -> Result<(), LakeError> {
+    let differs = || LakeError("the lake's tables differ from the signed record".to_owned());
+    let Ok(Record { at, body: RecordBody::Intent(intent), .. }) = Record::decode(&proof.record)
+    else {
+        return Err(differs());
+    };
+    let (session, profile) = (&intent.session, &intent.profile);
+    let behalf: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
+    let fields = [
+        ("statement_id", intent.statement.to_string()),
+        ("actor_user", session.principal.to_string()),
+        ("on_behalf_of", behalf.join(",")),
+        ("database", session.database.to_string()),
+        ("environment", session.environment.to_string()),
+        ("decision", profile.decision.as_str().to_owned()),
+        ("effect", intent.effect.as_str().to_owned()),
+        ("approval_id", intent.approval.iter().map(ToString::to_string).collect()),
+    ];
+    let has_text = match &profile.text {
+        TextValue::Clear(text) => row.text("statement_text") == text,
+        // The lake shows a placeholder such as `(redacted)`.
+        _ => row.text("statement_text").starts_with('('),
+    };
+    let is_recorded = |shown: &LakeRow| {
+        let relations =
+            if shown.text("operation") == "read" { &profile.reads } else { &profile.writes };
+        let named = relations.iter().filter(|it| {
+            it.schema == shown.text("schema_name") && it.relation == shown.text("relation_name")
+        });
+        let is_masked = shown.text("masked") == "t";
+        shown.text("column_name").is_empty()
+            || named
+                .flat_map(|it| &it.columns)
+                .any(|it| it.name == shown.text("column_name") && it.masked == is_masked)
+    };
+    let is_same = fields.iter().all(|(column, value)| row.text(column) == value)
+        && row.time("time") == Some(at.0)
+        && has_text
+        && columns.iter().all(is_recorded);
+    is_same.then_some(()).ok_or_else(differs)
+}
+
+/// Returns the proof's markup, and false if a later attempt may show more.
+async fn proof_section(
+    user: &SignedInUser,
+    lake: &mut LakeSession,
+    row: &LakeRow,
+    columns: &[LakeRow],
+) -> (Markup, bool) {
+    let index = row.number("lake_index");
+    if lake.scope().is_some() {
+        return (
+            html! { p.muted { "Only auditors and administrators can read the checkpoints that prove a record." } },
+            true,
+        );
+    }
+    let proof = match tokio::time::timeout(PROOF_WAIT, prove(user, lake, index)).await {
+        Ok(Ok(Some(proof))) => proof,
+        Ok(Ok(None)) => {
+            return (
+                html! { p.notice.neutral { "No checkpoint covers this record yet. The lake signs one every few seconds." } },
+                false,
+            );
+        }
+        Ok(Err(error)) => return (error.notice(), true),
+        Err(_) => {
+            return (
+                html! { p.notice.neutral { "Building the proof. The first proof after a restart reads the hashes of all earlier records." } },
+                false,
+            );
+        }
+    };
+    let checkpoint = &proof.checkpoint.content;
+    let markup = html! {
+        @match proof.verify().and_then(|()| compare(&proof, row, columns)) {
+            Ok(()) => p.notice.good { strong { "Verified. " } "This record is in a checkpoint that the lake signed." },
+            Err(error) => p.notice.bad role="alert" { strong { "Verification failed. " } (Message(&error.0)) " Run " code { "writ audit verify" } "." },
+        }
+        dl.facts {
+            (text_fact("Checkpoint", &format!("Number {}, over {}", grouped(checkpoint.number), counted(checkpoint.tree_size, "record"))))
+            (fact("Signed", &time::moment(checkpoint.at.0)))
+            (fact("Merkle root", &html! { code { (checkpoint.root) } }))
+            (fact("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))
+        }
+        details {
+            summary { "Path from the record to the root" }
+            ol.hashes { @for hash in &proof.path { li { code { (hash) } } } }
+        }
+        p.hint { "The key comes from the lake. Compare it with your own copy." }
+        p { a.button href={ "/audit/statements/" (index) "/proof" } { "Download proof" } }
+    };
+    (markup, true)
+}
+
+pub(crate) async fn download_proof(
+    Extension(user): CurrentUser,
+    Path(index): Path<u64>,
+) -> PageResult<Response> {
+    let mut lake = user.lake().await?;
+    require_all_records(&lake)?;
+    let proof = prove(&user, &mut lake, index).await?;
+    let proof =
+        proof.ok_or_else(|| PageError::not_found("No checkpoint covers this record yet."))?;
+    let document = json!({
+        "index": index,
+        "record": hex::encode(&proof.record),
+        "leaf": proof.leaf().to_string(),
+        "path": proof.path.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "tree_size": proof.checkpoint.content.tree_size,
+        "root": proof.checkpoint.content.root.to_string(),
+        "signed_checkpoint": hex::encode(proof.checkpoint.to_bytes()),
+        "public_key": proof.key.to_string(),
+    });
+    let disposition = format!("attachment; filename=\"writ-proof-{index}.json\"");
+    Ok(([(header::CONTENT_DISPOSITION, disposition)], Json(document)).into_response())
+}

@@ -1,0 +1,175 @@
+//! The health of edges, lakes, control plane nodes and channels, and recent configuration changes.
+
+use axum::Extension;
+use maud::{Markup, html};
+use serde_json::Value;
+use writ_model::text::grouped;
+use writ_proto::v1;
+
+use crate::error::PageResult;
+use crate::user::{CurrentUser, READERS, SignedInUser};
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{self, Page, Tone, badge, counted, live, time};
+
+/// The kinds of event that change the configuration, with their labels and the JSON pointer to
+/// their subject.
+const CHANGES: [(&str, &str, &str); 18] = [
+    ("policies_applied", "Policies applied", ""),
+    ("environment_set", "Environment saved", "/environment/name"),
+    ("database_set", "Database saved", "/database/name"),
+    ("database_removed", "Database removed", "/name"),
+    ("classification_overridden", "Column classified by hand", "/classification/column/column"),
+    ("classification_reset", "Classification reset", "/column/column"),
+    ("principal_added", "Account added", "/principal/id"),
+    ("principal_disabled", "Account disabled", "/id"),
+    ("principal_enabled", "Account enabled", "/id"),
+    ("principal_groups_set", "Groups changed", "/id"),
+    ("trust_added", "Single sign-on setting added", "/trust/kind"),
+    ("trust_removed", "Single sign-on setting removed", ""),
+    ("channel_set", "Channel saved", "/channel/name"),
+    ("channel_removed", "Channel removed", "/name"),
+    ("node_enrolled", "Node enrolled", "/name"),
+    ("node_removed", "Node removed", "/name"),
+    ("edge_drained", "Edge drained", "/name"),
+    ("keys_rotated", "Keys rotated", ""),
+];
+
+pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
+    let fleet = user.client().list_edges(v1::Empty {}).await?.into_inner();
+    let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.notice());
+    let sections = html! {
+        section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (nodes(&fleet, v1::NodeKind::Edge)) }
+        section.card { h2 { "Lake" } (nodes(&fleet, v1::NodeKind::Lake)) }
+        @if user.is_in(READERS) {
+            section.card { h2 { "Control plane" } (or_notice(cluster(&user).await)) }
+            section.card { h2 { "Notification channels" } (or_notice(channels(&user).await)) }
+            section.card { h2 { "Recent configuration changes" } (or_notice(changes(&user).await)) }
+        } @else {
+            p.hint { "Auditors and administrators also see the control plane, the channels and recent changes." }
+        }
+    };
+    let content = html! {
+        (view::heading("System", "The health of Writ itself."))
+        (live("system", &sections))
+    };
+    Ok(Page::new("System", content).refresh(Some(10)))
+}
+
+/// Returns the state of an edge or a lake, and its details.
+fn health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
+    match node {
+        it if !it.connected => (Tone::Bad, "Not connected", String::new()),
+        it if !it.diverged.is_empty() => (Tone::Bad, "Records rejected", it.diverged.clone()),
+        it if !it.reject_reason.is_empty() => {
+            (Tone::Bad, "Configuration rejected", it.reject_reason.clone())
+        }
+        it if it.draining || !it.drained_by.is_empty() => {
+            (Tone::Warning, "Draining", it.drain_reason.clone())
+        }
+        it if !it.unreached.is_empty() => {
+            (Tone::Warning, "Database unreachable", it.unreached.join(", "))
+        }
+        it if it.epoch_acknowledged < epoch => {
+            (Tone::Warning, "Behind", format!("at epoch {}", it.epoch_acknowledged))
+        }
+        _ => (Tone::Good, "Up to date", String::new()),
+    }
+}
+
+fn nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
+    let nodes: Vec<_> = fleet.edges.iter().filter(|node| node.kind() == kind).collect();
+    let is_edge = kind == v1::NodeKind::Edge;
+    let rows = html! {
+        @for node in &nodes {
+            @let (tone, state, details) = health(node, fleet.epoch);
+            tr {
+                th.name scope="row" { (Untrusted(&node.id)) small { (Untrusted(&node.environment)) } }
+                td.name { (badge(tone, state)) small { (Excerpt(&details, 200)) } }
+                td { (time::optional(Some(node.last_seen_micros))) }
+                td { (time::moment(node.certificate_expires_at_micros)) }
+                td { (Excerpt(&node.software_version, 40)) }
+                // The last report of a disconnected edge is not its current state.
+                @for count in [node.sessions, node.held].into_iter().filter(|_| is_edge) {
+                    td.number { @if node.connected { (grouped(count)) } @else { "Unknown" } }
+                }
+            }
+        }
+    };
+    let titles =
+        ["Name", "State", "Last report", "Certificate expires", "Version", "#Sessions", "#Held"];
+    match (nodes.is_empty(), is_edge) {
+        (true, _) => view::empty("None is enrolled", "Get a join token with `writ join-token`."),
+        (false, true) => view::table("Edges", &titles, &rows),
+        (false, false) => view::table("Lakes", &titles[..5], &rows),
+    }
+}
+
+async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
+    let status = user.client().cluster_status(v1::Empty {}).await?.into_inner();
+    let rows = html! {
+        @for member in &status.members {
+            tr {
+                th scope="row" { "Node " (member.id) }
+                td { @match (member.silent, member.behind) {
+                    (true, _) => (badge(Tone::Bad, "Not answering")),
+                    (_, 0) => (badge(Tone::Good, "Up to date")),
+                    (_, behind) => (badge(Tone::Warning, &format!("Behind by {}", grouped(behind)))),
+                } }
+                td { @if member.id == status.leader { "Leader" } @else if member.voter { "Voter" } @else { "Learner" } }
+                td.wide { (Untrusted(&member.address)) }
+            }
+        }
+    };
+    Ok(html! {
+        @for problem in [&status.unrecorded, &status.diverged].into_iter().filter(|it| !it.is_empty()) {
+            p.notice.warning { strong { "The lake's copy of the event log is not current: " } (Untrusted(problem)) }
+        }
+        (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
+        p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.recorded)) "." }
+    })
+}
+
+async fn channels(user: &SignedInUser) -> PageResult<Markup> {
+    let channels = user.client().list_channels(v1::Empty {}).await?.into_inner().channels;
+    let rows = html! {
+        @for it in &channels {
+            tr {
+                th.name scope="row" { (Untrusted(&it.name)) small { (Untrusted(&it.kind)) } }
+                td.name {
+                    @if it.problem.is_empty() { (badge(Tone::Good, "No failures")) } @else { (badge(Tone::Bad, "Failing")) small { (Excerpt(&it.problem, 200)) } }
+                }
+                td.name { (Excerpt(&it.destination, 100)) }
+                td.wide { (Untrusted(&it.filter.clone().unwrap_or_default().describe())) }
+            }
+        }
+    };
+    Ok(match channels.is_empty() {
+        true => view::empty(
+            "No channels yet",
+            "To tell approvers by Slack, e-mail or webhook, run `writ channels add`.",
+        ),
+        false => view::table("Channels", &["Name", "State", "Destination", "Receives"], &rows),
+    })
+}
+
+async fn changes(user: &SignedInUser) -> PageResult<Markup> {
+    let kinds = CHANGES.map(|(kind, ..)| format!("'{kind}'")).join(", ");
+    // A policy set can be large, and its files are not shown.
+    let query = format!(
+        "SELECT time, actor, kind, CASE WHEN kind <> 'policies_applied' THEN payload END AS payload \
+         FROM control_events WHERE kind IN ({kinds}) ORDER BY time DESC, event_seq DESC LIMIT 15"
+    );
+    let events = user.lake().await?.rows(query).await?;
+    let rows = html! {
+        @for event in &events {
+            @let (_, label, pointer) = CHANGES.into_iter().find(|(kind, ..)| *kind == event.text("kind")).unwrap_or_default();
+            @let payload: Value = serde_json::from_str(event.text("payload")).unwrap_or_default();
+            tr {
+                td { (time::optional(event.time("time"))) }
+                td.name { (PrincipalName(event.text("actor"))) }
+                td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } }
+            }
+        }
+    };
+    Ok(view::table("Changes", &["Time", "By", "Change"], &rows))
+}

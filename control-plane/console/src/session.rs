@@ -1,0 +1,167 @@
+//! Browser sessions. A session keeps the user's tokens in this node's memory, and the browser gets
+//! only a random id.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use writ_model::{DurationMs, Timestamp};
+use writ_proto::v1;
+
+use crate::Console;
+use crate::error::PageResult;
+use crate::evidence_export::EvidenceExport;
+use crate::lake::LakePool;
+use crate::login::PendingVote;
+
+/// The maximum lifetime of a session.
+pub(crate) const SESSION_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+/// The maximum number of sessions per user. A further one ends the oldest.
+const SESSIONS_PER_USER_MAX: usize = 16;
+/// The name of the session cookie, before [`Console::cookie_name`] qualifies it.
+pub(crate) const SESSION_COOKIE: &str = "writ";
+
+/// A token for the control plane, and the means to renew it.
+struct SessionTokens {
+    token: String,
+    /// Empty unless the session comes from single sign-on.
+    refresh_token: String,
+    /// The middle of the token's lifetime.
+    refresh_at: Timestamp,
+}
+
+impl SessionTokens {
+    fn new(login: v1::FederatedLoginReply, now: Timestamp) -> Self {
+        let refresh_at = Timestamp(now.0.midpoint(login.expires_at_micros));
+        Self { token: login.token, refresh_token: login.refresh_token, refresh_at }
+    }
+}
+
+/// The state of one signed-in browser.
+pub(crate) struct BrowserSession {
+    pub(crate) principal: String,
+    /// The identity provider of the login. Empty after a one-time link.
+    pub(crate) provider: String,
+    /// The token that every form of this session must contain.
+    pub(crate) csrf: String,
+    started_at: Timestamp,
+    tokens: Arc<tokio::sync::Mutex<SessionTokens>>,
+    pub(crate) lake: LakePool,
+    pub(crate) pending_vote: Mutex<Option<PendingVote>>,
+    pub(crate) export: Mutex<Option<Arc<EvidenceExport>>>,
+}
+
+impl BrowserSession {
+    fn is_current(&self, now: Timestamp) -> bool {
+        now < self.started_at.plus(SESSION_VALID)
+    }
+
+    /// Returns the user's token, and renews it first if that is due.
+    pub(crate) async fn token(&self, console: &Arc<Console>) -> PageResult<String> {
+        let mut tokens = Arc::clone(&self.tokens).lock_owned().await;
+        if tokens.refresh_token.is_empty() || console.now() < tokens.refresh_at {
+            return Ok(tokens.token.clone());
+        }
+        let console = Arc::clone(console);
+        // A refresh token works only once. A browser that disconnects must not lose its successor.
+        let renewal = tokio::spawn(async move {
+            let request = v1::RefreshLoginRequest { refresh_token: tokens.refresh_token.clone() };
+            match console.client("").refresh_login(request).await.map(tonic::Response::into_inner) {
+                Ok(login) if !login.token.is_empty() => {
+                    *tokens = SessionTokens::new(login, console.now())
+                }
+                Ok(interrupted) => tokens.refresh_token = interrupted.refresh_token,
+                // If the provider has ended the login, the control plane refuses the token as well.
+                Err(status) => tracing::debug!(%status, "could not renew a console session"),
+            }
+            tokens.token.clone()
+        });
+        Ok(renewal.await.map_err(|error| tonic::Status::internal(error.to_string()))?)
+    }
+
+    /// Revokes the session's login, if the console made it. A link shares the login of the CLI.
+    pub(crate) async fn log_out(&self, console: &Console) {
+        let refresh_token = self.tokens.lock().await.refresh_token.clone();
+        if !refresh_token.is_empty()
+            && let Err(status) =
+                console.client("").log_out(v1::RefreshLoginRequest { refresh_token }).await
+        {
+            tracing::warn!(%status, "could not revoke the login of a console session");
+        }
+    }
+}
+
+/// The sessions, by the hash of their id.
+#[derive(Default)]
+pub(crate) struct SessionStore(Mutex<HashMap<[u8; 32], Arc<BrowserSession>>>);
+
+impl Console {
+    /// Starts a session, and returns the `Set-Cookie` value for it.
+    pub(crate) fn start_session(&self, login: v1::FederatedLoginReply, provider: String) -> String {
+        let (id, now) = (self.secret(), self.now());
+        let session = BrowserSession {
+            principal: login.principal.clone(),
+            provider,
+            csrf: self.secret(),
+            started_at: now,
+            tokens: Arc::new(SessionTokens::new(login, now).into()),
+            lake: LakePool::default(),
+            pending_vote: Mutex::default(),
+            export: Mutex::default(),
+        };
+        let mut sessions = self.sessions.0.lock();
+        sessions.retain(|_, other| other.is_current(now));
+        let own = || sessions.iter().filter(|(_, other)| other.principal == session.principal);
+        let oldest = own().min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
+        if let Some(oldest) = oldest.filter(|_| own().count() >= SESSIONS_PER_USER_MAX) {
+            sessions.remove(&oldest);
+        }
+        sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
+        self.set_cookie(SESSION_COOKIE, &id, SESSION_VALID)
+    }
+
+    fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {
+        self.cookie(headers, SESSION_COOKIE).map(|id| Sha256::digest(id).into())
+    }
+
+    /// Returns the session that the request's cookie names.
+    pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
+        let session = self.sessions.0.lock().get(&self.session_key(headers)?).cloned();
+        session.filter(|session| session.is_current(self.now()))
+    }
+
+    /// Removes and returns the session that the request's cookie names.
+    pub(crate) fn end_session(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
+        self.sessions.0.lock().remove(&self.session_key(headers)?)
+    }
+
+    /// Over HTTPS, the `__Host-` prefix keeps sibling hosts from setting the cookie. On loopback,
+    /// the port keeps several consoles apart.
+    fn cookie_name(&self, name: &str) -> String {
+        match self.settings.url.strip_prefix("http://") {
+            None => format!("__Host-{name}"),
+            Some(address) => format!("{name}-{}", address.rsplit(':').next().unwrap_or_default()),
+        }
+    }
+
+    /// Returns a `Set-Cookie` value. `Lax` lets a link in a notification open the page directly.
+    pub(crate) fn set_cookie(&self, name: &str, value: &str, valid: DurationMs) -> String {
+        let secure = if self.settings.url.starts_with("https:") { "; Secure" } else { "" };
+        let (name, seconds) = (self.cookie_name(name), valid.0 / 1_000);
+        format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}")
+    }
+
+    pub(crate) fn cookie<'h>(&self, headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+        let prefix = format!("{}=", self.cookie_name(name));
+        // Another application on this host may have set a cookie that is not ASCII.
+        let pairs = headers
+            .get_all(header::COOKIE)
+            .iter()
+            .flat_map(|it| it.as_bytes().split(|b| *b == b';'));
+        pairs
+            .filter_map(|pair| str::from_utf8(pair).ok())
+            .find_map(|pair| pair.trim().strip_prefix(&prefix))
+    }
+}

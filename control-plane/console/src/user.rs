@@ -1,0 +1,108 @@
+//! The signed-in user of a request, and the control plane client that carries that user's token.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::http::HeaderMap;
+use maud::{Markup, html};
+use tonic::Status;
+use tonic::service::interceptor::InterceptedService;
+use tonic::service::{Interceptor, Routes};
+use writ_proto::v1::admin_service_client::AdminServiceClient;
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+
+use crate::Console;
+use crate::access_control::CSRF_FIELD;
+use crate::error::PageResult;
+use crate::session::BrowserSession;
+
+/// The groups that may change everything.
+pub(crate) const ADMINS: &[&str] = &["admins"];
+/// The groups that may read everything.
+pub(crate) const READERS: &[&str] = &["admins", "auditors"];
+/// The groups that may read the fleet, its sessions and the classifications.
+pub(crate) const OPERATORS: &[&str] = &["admins", "auditors", "dba"];
+
+/// Adds a bearer token to each call, unless the token is empty.
+#[derive(Clone)]
+pub(crate) struct TokenInterceptor(String);
+
+impl Interceptor for TokenInterceptor {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        if !self.0.is_empty() {
+            let bearer = format!("Bearer {}", self.0).parse();
+            let bearer = bearer.map_err(|_| Status::unauthenticated("the token is malformed"))?;
+            request.metadata_mut().insert("authorization", bearer);
+        }
+        Ok(request)
+    }
+}
+
+pub(crate) type ControlPlaneClient =
+    AdminServiceClient<InterceptedService<Routes, TokenInterceptor>>;
+
+impl Console {
+    /// Returns a client that calls with `token`, or anonymously if it is empty.
+    pub(crate) fn client(&self, token: &str) -> ControlPlaneClient {
+        let service = self.ports.admin_service.clone();
+        AdminServiceClient::with_interceptor(service, TokenInterceptor(token.to_owned()))
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+}
+
+/// The extractor with which a handler receives its user.
+pub(crate) type CurrentUser = Extension<SignedInUser>;
+
+/// A user whose token the control plane has accepted during this request.
+#[derive(Clone)]
+pub(crate) struct SignedInUser {
+    pub(crate) console: Arc<Console>,
+    pub(crate) session: Arc<BrowserSession>,
+    pub(crate) principal: v1::Principal,
+    token: String,
+}
+
+impl SignedInUser {
+    /// Authenticates a request. A session whose token is refused ends.
+    pub(crate) async fn of(console: &Arc<Console>, headers: &HeaderMap) -> PageResult<Self> {
+        let session =
+            console.session(headers).ok_or_else(|| Status::unauthenticated("no session"))?;
+        let token = session.token(console).await?;
+        let reply = console.client(&token).who_am_i(v1::Empty {}).await;
+        if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated) {
+            console.end_session(headers);
+        }
+        let principal = reply?.into_inner().principal.unwrap_or_default();
+        Ok(Self { console: Arc::clone(console), session, principal, token })
+    }
+
+    pub(crate) fn client(&self) -> ControlPlaneClient {
+        self.console.client(&self.token)
+    }
+
+    /// Returns the current time, in microseconds since the Unix epoch.
+    pub(crate) fn now(&self) -> i64 {
+        self.console.now().0
+    }
+
+    pub(crate) fn is_in(&self, groups: &[&str]) -> bool {
+        self.principal.groups.iter().any(|group| groups.contains(&group.as_str()))
+    }
+
+    /// Renders the hidden field that every POST form needs.
+    pub(crate) fn csrf_field(&self) -> Markup {
+        html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf); }
+    }
+
+    pub(crate) async fn submit(
+        &self,
+        command: v1::command::Command,
+    ) -> PageResult<v1::SubmitReply> {
+        Ok(self.client().submit(v1::Command { command: Some(command) }).await?.into_inner())
+    }
+
+    /// Returns the environments that the user may see and, for operators, all databases.
+    pub(crate) async fn environments(&self) -> PageResult<v1::ListEnvironmentsReply> {
+        Ok(self.client().list_environments(v1::Empty {}).await?.into_inner())
+    }
+}

@@ -1,0 +1,115 @@
+//! The frame around every page: the document head, the navigation and the user's menu.
+
+use maud::{DOCTYPE, Markup, html};
+use writ_model::Timestamp;
+use writ_proto::v1;
+
+use super::text::{PrincipalName, Untrusted};
+use super::{Page, live};
+use crate::assets;
+use crate::pages::inbox::waits_for_user;
+use crate::user::{OPERATORS, READERS, SignedInUser};
+
+/// An entry of the navigation.
+struct NavigationEntry {
+    label: &'static str,
+    /// The entry's path, then the other paths that belong to it.
+    paths: &'static [&'static str],
+    /// The groups that see the entry. Empty means everyone.
+    groups: &'static [&'static str],
+    /// The outline of the icon, as an SVG path in a square of 20 units.
+    icon: &'static str,
+}
+
+const fn entry(
+    label: &'static str,
+    paths: &'static [&'static str],
+    groups: &'static [&'static str],
+    icon: &'static str,
+) -> NavigationEntry {
+    NavigationEntry { label, paths, groups, icon }
+}
+
+const NAVIGATION: [NavigationEntry; 7] = [
+    entry("Inbox", &["/inbox", "/approvals"], &[], "M3 11l2-7h10l2 7v5H3zM3 11h4l1 2h4l1-2h4"),
+    entry("Dashboard", &["/dashboard"], &[], "M3 17h14M5 14V9M10 14V3M15 14V7"),
+    entry("Audit log", &["/audit"], &[], "M4 3h12v14H4zM7 7h6M7 10h6M7 13h3"),
+    entry("Data", &["/data"], OPERATORS, "M3 4h14v12H3zM3 8h14M8 4v12"),
+    entry("Access", &["/access"], OPERATORS, "M7 6.5a3 3 0 106 0 3 3 0 10-6 0M4 17c0-6 12-6 12 0"),
+    entry(
+        "Compliance",
+        &["/compliance"],
+        READERS,
+        "M10 2.5l6 2.5v5c0 4-3 6-6 7.5C7 16 4 14 4 10V5zM7.5 10l2 2 3-4",
+    ),
+    entry("System", &["/system"], OPERATORS, "M3 4h14v5H3zM3 11h14v5H3zM6 6.5h1M6 13.5h1"),
+];
+
+fn document(page: &Page, title: &str, now: Timestamp, navigation: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · Writ" }
+                link rel="icon" href=(assets::url("icon.svg"));
+                link rel="stylesheet" href=(assets::url("console.css"));
+                script src=(assets::url("console.js")) defer {}
+            }
+            body {
+                (navigation)
+                main #main tabindex="-1" data-now=(now.0 / 1_000) data-error[page.is_error] data-url=[&page.url]
+                    data-refresh=[page.refresh_seconds] data-approvals[page.follows_approvals] { (page.content) }
+                #status role="status" {}
+            }
+        }
+    }
+}
+
+fn brand() -> Markup {
+    html! { a.brand href="/" { img src=(assets::url("icon.svg")) alt="" width="26" height="26"; "Writ" } }
+}
+
+/// Renders a page for a visitor who is not known to be signed in.
+pub(crate) fn signed_out(page: &Page, now: Timestamp) -> Markup {
+    document(page, &page.title, now, &html! { header.plain { (brand()) } })
+}
+
+/// Renders a page with the navigation. `path` selects the current entry.
+pub(crate) async fn signed_in(page: &Page, user: &SignedInUser, path: &str) -> Markup {
+    // The count is a convenience. The inbox itself reports a failure.
+    let pending = user.client().list_approvals(v1::ListApprovalsRequest::default()).await;
+    let waiting = pending.map_or(0, |reply| {
+        reply.get_ref().approvals.iter().filter(|it| waits_for_user(it)).count()
+    });
+    let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
+    let navigation = html! {
+        header.sidebar {
+            a.skip href="#main" { "Skip to content" }
+            (brand())
+            nav aria-label="Main" {
+                @for entry in NAVIGATION.iter().filter(|it| it.groups.is_empty() || user.is_in(it.groups)) {
+                    @let is_current = entry.paths.iter().any(|prefix| path.starts_with(prefix));
+                    a href=(entry.paths[0]) aria-current=[is_current.then_some("page")] {
+                        svg aria-hidden="true" viewBox="0 0 20 20" { path d=(entry.icon) {} }
+                        (entry.label)
+                        @if entry.label == "Inbox" { (live("inbox-count", &count)) }
+                    }
+                }
+            }
+            form.account method="post" action="/logout" {
+                div {
+                    strong { (PrincipalName(&user.principal.id)) }
+                    span.muted { (Untrusted(&user.principal.groups.join(", "))) }
+                }
+                (user.csrf_field())
+                button.small { "Sign out" }
+            }
+        }
+    };
+    let title =
+        if waiting > 0 { format!("({waiting}) {}", page.title) } else { page.title.clone() };
+    document(page, &title, user.console.now(), &navigation)
+}

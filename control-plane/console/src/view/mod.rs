@@ -1,0 +1,237 @@
+//! The parts that pages are made of. `maud` escapes every value, and nothing here bypasses that.
+
+pub(crate) mod chart;
+pub(crate) mod layout;
+pub(crate) mod text;
+pub(crate) mod time;
+
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse, Response};
+use maud::{Markup, html};
+use sha2::{Digest, Sha256};
+use writ_model::text::grouped;
+
+use self::text::Untrusted;
+
+/// The number of rows on one page of a list.
+pub(crate) const PAGE_ROWS: usize = 50;
+
+/// The content of a page. Middleware puts it into a layout.
+#[derive(Clone)]
+pub(crate) struct Page {
+    pub(crate) title: String,
+    pub(crate) content: Markup,
+    pub(crate) status: StatusCode,
+    /// True if the content is an error in place of the requested page.
+    pub(crate) is_error: bool,
+    /// The interval at which the script updates the page's [`live`] regions.
+    pub(crate) refresh_seconds: Option<u32>,
+    /// The address that updates are loaded from, if the browser's address could give another page.
+    pub(crate) url: Option<String>,
+    /// True if the script also updates them whenever an approval changes.
+    pub(crate) follows_approvals: bool,
+}
+
+impl Page {
+    pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
+        let (title, status) = (title.into(), StatusCode::OK);
+        Self {
+            title,
+            content,
+            status,
+            is_error: false,
+            refresh_seconds: None,
+            url: None,
+            follows_approvals: false,
+        }
+    }
+
+    pub(crate) fn refresh(self, refresh_seconds: Option<u32>) -> Self {
+        Self { refresh_seconds, ..self }
+    }
+}
+
+impl IntoResponse for Page {
+    fn into_response(self) -> Response {
+        (self.status, axum::Extension(self), Html(())).into_response()
+    }
+}
+
+/// The meaning of a colour. A badge always says the same in words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Good,
+    Info,
+    Warning,
+    Bad,
+    Neutral,
+}
+
+impl Tone {
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Bad => "bad",
+            Self::Neutral => "neutral",
+        }
+    }
+}
+
+/// The decisions, each with its value in the lake, its label and its colour.
+pub(crate) const DECISIONS: [(&str, &str, Tone); 4] = [
+    ("allow", "Allowed", Tone::Good),
+    ("mask", "Masked", Tone::Info),
+    ("hold", "Held", Tone::Warning),
+    ("deny", "Denied", Tone::Bad),
+];
+
+pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (Untrusted(label)) } }
+}
+
+pub(crate) fn decision_badge(decision: &str) -> Markup {
+    let known = DECISIONS.iter().find(|(name, ..)| *name == decision);
+    known.map_or_else(|| badge(Tone::Neutral, decision), |(_, label, tone)| badge(*tone, label))
+}
+
+/// Renders an approval's status, given by its name in the lake.
+pub(crate) fn status_badge(status: &str) -> Markup {
+    match status {
+        "pending" => badge(Tone::Warning, "Waiting"),
+        "granted" | "used" => badge(Tone::Good, "Approved"),
+        "denied" => badge(Tone::Bad, "Denied"),
+        "revoked" => badge(Tone::Bad, "Revoked"),
+        "expired" => badge(Tone::Neutral, "Expired"),
+        "cancelled" => badge(Tone::Neutral, "Cancelled"),
+        other => badge(Tone::Neutral, other),
+    }
+}
+
+/// Returns a path with a query string. Empty parameters are omitted.
+pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+    let present = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(present).finish();
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
+/// Returns a short digest of markup. The script replaces an element only if its version has changed.
+pub(crate) fn version(content: &Markup) -> String {
+    hex::encode(&Sha256::digest(&content.0)[..8])
+}
+
+/// Renders a region that the script keeps up to date.
+pub(crate) fn live(id: &str, content: &Markup) -> Markup {
+    html! { div.live id=(id) data-version=(version(content)) { (content) } }
+}
+
+pub(crate) fn heading(title: &str, description: &str) -> Markup {
+    html! { header.heading { h1 { (title) } p.muted { (description) } } }
+}
+
+/// Renders links to sibling views. Each tab has a label, a URL and whether it is the current one.
+pub(crate) fn tabs(name: &str, tabs: &[(String, String, bool)]) -> Markup {
+    html! {
+        nav.tabs aria-label=(name) {
+            @for (label, url, is_current) in tabs {
+                a href=(url) aria-current=[is_current.then_some("page")] { (label) }
+            }
+        }
+    }
+}
+
+/// Renders a table that scrolls sideways on a narrow screen. A title that starts with `#` is that of
+/// a numeric column.
+pub(crate) fn table(name: &str, titles: &[&str], rows: &Markup) -> Markup {
+    html! {
+        .scroll role="group" aria-label=(name) tabindex="0" {
+            // A narrow screen shows each row of such a list as a block.
+            table.list[titles.contains(&"Statement") || titles.iter().any(|it| it.starts_with("Action"))] {
+                thead { tr {
+                    @for title in titles {
+                        th.number[title.starts_with('#')] scope="col" { (title.trim_start_matches('#')) }
+                    }
+                } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+pub(crate) fn empty(title: &str, advice: &str) -> Markup {
+    html! { .empty { p { strong { (title) } } p.muted { (text::Message(advice)) } } }
+}
+
+/// Renders a number that links to the records behind it.
+pub(crate) fn count_link(count: u64, url: &str) -> Markup {
+    html! { a.count.zero[count == 0] href=(url) { (grouped(count)) } }
+}
+
+/// Returns a count with its noun, such as "2 rows".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+/// Renders a labelled drop-down list. Each option has a value and a label.
+pub(crate) fn select<'o>(
+    label: &str,
+    name: &str,
+    current: &str,
+    options: impl IntoIterator<Item = (&'o str, &'o str)>,
+) -> Markup {
+    let mut options: Vec<(&str, &str)> = options.into_iter().collect();
+    // The list must show the value that is in effect, even if it came from an edited URL.
+    if options.iter().all(|(value, _)| *value != current) {
+        options.push((current, current));
+    }
+    html! {
+        .field {
+            label for={ "field-" (name) } { (label) }
+            select id={ "field-" (name) } name=(name) {
+                @for (value, label) in options {
+                    option value=(value) selected[value == current] { (label) }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn input(label: &str, kind: &str, name: &str, value: &str) -> Markup {
+    html! { .field { label for={ "field-" (name) } { (label) } input id={ "field-" (name) } type=(kind) name=(name) step=[(kind == "datetime-local").then_some(1)] value=(value); } }
+}
+
+/// Renders one entry of a `dl.facts`.
+pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
+    html! { div { dt { (label) } dd { (value) } } }
+}
+
+/// Renders an entry with untrusted text, or nothing if the text is empty.
+pub(crate) fn text_fact(label: &str, text: &str) -> Markup {
+    html! { @if !text.is_empty() { (fact(label, &html! { (Untrusted(text)) })) } }
+}
+
+/// Tells a user who is not an auditor which records the page covers.
+pub(crate) fn scope_notice(scope: Option<&str>) -> Markup {
+    html! {
+        @if let Some(scope) = scope {
+            p.notice.info { "This page is limited to records " (Untrusted(scope)) ". Auditors see all records." }
+        }
+    }
+}
+
+/// Returns the rows of page number `page`, from 0, and links to the neighbouring pages.
+pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String) -> (&[T], Markup) {
+    let page = page.min(rows.len().saturating_sub(1) / PAGE_ROWS);
+    let (first, end) = (page * PAGE_ROWS, rows.len().min((page + 1) * PAGE_ROWS));
+    let links = html! {
+        @if rows.len() > PAGE_ROWS {
+            .pages {
+                span.muted { (first + 1) " to " (end) " of " (rows.len()) }
+                @if page > 0 { a.button href=(url(&(page - 1).to_string())) { "Previous" } }
+                @if end < rows.len() { a.button href=(url(&(page + 1).to_string())) { "Next" } }
+            }
+        }
+    };
+    (&rows[first..end], links)
+}

@@ -1,0 +1,172 @@
+//! Renders text that anyone may have written, so that a reader sees what a parser sees.
+
+use maud::{Markup, Render, html};
+use writ_model::text::is_visible;
+
+/// The longest runs of line breaks and of blanks that are shown as they are. Longer runs could
+/// push the rest of a statement out of sight.
+const LINE_BREAKS_MAX: usize = 3;
+const BLANKS_MAX: usize = 120;
+/// The maximum number of marks in one text. Further invisible characters are written as escapes,
+/// which keeps the page small.
+const MARKS_MAX: usize = 200;
+
+/// A name or a sentence. It cannot change the direction of the text around it.
+pub(crate) struct Untrusted<'t>(pub(crate) &'t str);
+
+/// The start of a long text, on one line.
+pub(crate) struct Excerpt<'t>(pub(crate) &'t str, pub(crate) usize);
+
+/// A whole statement, with its line breaks.
+pub(crate) struct SqlText<'t>(pub(crate) &'t str);
+
+/// A message from a server, shown as a sentence. Text in backticks is code.
+pub(crate) struct Message<'t>(pub(crate) &'t str);
+
+/// A principal's id. A user is shown by name, and any other principal also with its kind.
+pub(crate) struct PrincipalName<'t>(pub(crate) &'t str);
+
+/// Returns true for a character that has no glyph or an empty one.
+fn is_hidden(character: char) -> bool {
+    // Variation selectors and Hangul fillers count as printable, but show nothing.
+    let is_blank = matches!(
+        character,
+        '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{2800}' | '\u{3164}'
+            | '\u{fe00}'..='\u{fe0f}' | '\u{ffa0}' | '\u{e0100}'..='\u{e01ef}'
+    );
+    is_blank || !(is_visible(character) || matches!(character, '\n' | '\t'))
+}
+
+/// Appends `text`, with a mark in place of each hidden character.
+fn push_marked(text: &str, marks: &mut usize, out: &mut String) {
+    for piece in text.split_inclusive(is_hidden) {
+        let hidden = piece.chars().next_back().filter(|last| is_hidden(*last));
+        piece[..piece.len() - hidden.map_or(0, char::len_utf8)].render_to(out);
+        let Some(hidden) = hidden else { continue };
+        let name = format!("U+{:04X}", u32::from(hidden));
+        *marks += 1;
+        match *marks <= MARKS_MAX {
+            true => html! { mark { (name) } }.render_to(out),
+            false => format!("[{name}]").render_to(out),
+        }
+    }
+}
+
+impl Render for Untrusted<'_> {
+    fn render_to(&self, out: &mut String) {
+        out.push_str("<bdi>");
+        push_marked(self.0, &mut 0, out);
+        out.push_str("</bdi>");
+    }
+}
+
+impl Render for Excerpt<'_> {
+    fn render(&self) -> Markup {
+        let line = self.0.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        let start: String = line.chars().take(self.1).collect();
+        html! { (Untrusted(&start)) @if start.len() < line.len() { "…" } }
+    }
+}
+
+impl Render for SqlText<'_> {
+    fn render_to(&self, out: &mut String) {
+        let is_space = |character| matches!(character, ' ' | '\t' | '\n');
+        // PostgreSQL ends a `--` comment at a carriage return too.
+        let text = self.0.replace("\r\n", "\n").replace('\r', "\r\n");
+        let (mut rest, mut marks) = (text.as_str(), 0);
+        while !rest.is_empty() {
+            let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
+            let (gap, after) = after.split_at(after.find(|c| !is_space(c)).unwrap_or(after.len()));
+            push_marked(word, &mut marks, out);
+            let breaks = gap.matches('\n').count();
+            match (breaks, gap.len() - breaks) {
+                (..=LINE_BREAKS_MAX, ..=BLANKS_MAX) => gap.render_to(out),
+                (0, blanks) => html! { " " mark { (blanks) " blanks" } " " }.render_to(out),
+                (breaks, _) => {
+                    html! { "\n" mark { "white space with " (breaks) " line breaks" } "\n" }
+                        .render_to(out)
+                }
+            }
+            rest = after;
+        }
+    }
+}
+
+impl Render for Message<'_> {
+    fn render(&self) -> Markup {
+        let mut text = self.0.trim_end().to_owned();
+        // A sentence that starts with a name, such as `user:dana`, keeps its case.
+        let is_word = text
+            .split(' ')
+            .next()
+            .is_some_and(|word| word.bytes().all(|b| b.is_ascii_alphabetic()));
+        if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
+            first.make_ascii_uppercase();
+        }
+        html! {
+            @for (index, part) in text.split('`').enumerate() {
+                @if index % 2 == 1 { code { (Untrusted(part)) } } @else { (Untrusted(part)) }
+            }
+            @if !text.ends_with('.') { "." }
+        }
+    }
+}
+
+impl Render for PrincipalName<'_> {
+    fn render(&self) -> Markup {
+        html! {
+            @match self.0.split_once(':') {
+                Some(("user", name)) => (Untrusted(name)),
+                Some((kind, name)) => { (Untrusted(name)) " " span.kind { (Untrusted(kind)) } }
+                None => (Untrusted(self.0)),
+            }
+        }
+    }
+}
+
+/// Renders a principal, and the comma-separated principals that it acts for.
+pub(crate) fn actor(id: &str, on_behalf_of: &str) -> Markup {
+    html! {
+        (PrincipalName(id))
+        @for principal in on_behalf_of.split(',').filter(|it| !it.is_empty()) { " for " (PrincipalName(principal)) }
+    }
+}
+
+/// Renders a statement in full, with a warning if it may not mean what it looks like.
+pub(crate) fn sql_block(sql: &str) -> Markup {
+    html! {
+        pre.sql { code { (SqlText(sql)) } }
+        // The audit log writes `…` in place of a hidden value.
+        @if sql.contains(|character: char| !character.is_ascii() && character != '…') {
+            p.hint { "This text contains characters outside ASCII. Some of them can look like other letters." }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sql(text: &str) -> String {
+        SqlText(text).render().into_string()
+    }
+
+    #[test]
+    fn markup_and_hidden_characters_are_shown_as_text() {
+        let shown = Untrusted("<b>a\u{202e}b\u{200b}é").render().into_string();
+        assert_eq!(shown, "<bdi>&lt;b&gt;a<mark>U+202E</mark>b<mark>U+200B</mark>é</bdi>");
+    }
+
+    #[test]
+    fn a_carriage_return_cannot_hide_sql_in_a_comment() {
+        assert_eq!(sql("-- a\rDROP TABLE t"), "-- a<mark>U+000D</mark>\nDROP TABLE t");
+        assert_eq!(sql("-- a\r\n  SELECT"), "-- a\n  SELECT");
+    }
+
+    #[test]
+    fn white_space_cannot_push_sql_out_of_sight() {
+        assert_eq!(sql(&format!("a;{}b", " ".repeat(500))), "a; <mark>500 blanks</mark> b");
+        let shown = sql(&format!("a;{}b", " \n".repeat(900)));
+        assert_eq!(shown, "a;\n<mark>white space with 900 line breaks</mark>\nb");
+    }
+}

@@ -1,0 +1,56 @@
+"""Helpers for tests that drive the console."""
+
+from testkit.dev import until
+
+WAIT_MS = 30_000
+
+
+def new_page(dev, chromium, **options):
+    """Opens a window with its own cookies. Relative URLs refer to the console."""
+    context = chromium.new_context(base_url=dev.env["WRIT_CONSOLE"], **options)
+    context.set_default_timeout(WAIT_MS)
+    return context.new_page()
+
+
+def link(dev, who):
+    """Returns a one-time sign-in link."""
+    return dev.writ("console", "--print", token=who).stdout.strip()
+
+
+def open_console(dev, chromium, who, **options):
+    page = new_page(dev, chromium, **options)
+    page.goto(link(dev, who))
+    return page
+
+
+def shows(page, text):
+    """Waits until the page shows `text`, without reloading it."""
+    page.get_by_text(text).locator("visible=true").first.wait_for()
+
+
+def press_tab_until(page, text):
+    """Moves the focus with the Tab key to the element that contains `text`."""
+    for _ in range(60):
+        page.keyboard.press("Tab")
+        if page.evaluate("text => document.activeElement.matches('a, button, summary') && document.activeElement.innerText.includes(text)", text):
+            return
+    raise AssertionError(f"the keyboard does not reach {text!r}")
+
+
+def post(page, url, headers=None, **fields):
+    """Sends a form with the window's cookies and, unless it is given, the session's CSRF token."""
+    fields.setdefault("csrf", page.locator("[name=csrf]").first.input_value())
+    return page.request.post(url, form=fields, headers=headers or {})
+
+
+def recorded(dev, marker):
+    """Runs a statement that contains `marker`, and waits until the lake has its outcome and so all earlier records."""
+    dev.psql("DEVELOPER", f"SELECT 1 AS {marker}")
+    query = f"SELECT 1 FROM statements WHERE statement_text LIKE '%{marker}%' AND ended_at IS NOT NULL"
+    until("the records in the lake", lambda: dev.lake(query), 60, interval=0.5)
+
+
+def hold_rule(name, annotations, kind):
+    """Returns a rule that holds every statement of one kind for the DBAs."""
+    return (f'@id("{name}") @approvers("dba") {annotations}\n'
+            f'forbid (principal, action == Action::"WithoutApproval", resource) when {{ context.kinds.contains("{kind}") }};\n')

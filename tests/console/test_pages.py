@@ -1,0 +1,208 @@
+"""The dashboard, the audit log and compliance; hostile text and accessibility on every page."""
+
+import hashlib
+import html
+import json
+import tarfile
+import urllib.parse
+
+import psycopg2
+import pytest
+
+from testkit import tools
+from testkit.dev import until
+
+from .browsing import new_page, recorded, shows
+
+pytestmark = pytest.mark.control
+
+RUN = "window.hacked=1"
+IMAGE = f"<img src=x onerror={RUN}>"
+HOSTILE = [
+    IMAGE, f"<script>{RUN}</script>", f"</script><script>{RUN}</script>", f'">{IMAGE}', f"'>{IMAGE}", f"</title>{IMAGE}",
+    f"</code></pre>{IMAGE}", f"<svg onload={RUN}>", f"</svg>{IMAGE}", f'" autofocus onfocus={RUN} "', f"' autofocus onfocus={RUN} '",
+    f"javascript:{RUN}", f"<iframe onload={RUN}>", f"-->{IMAGE}", f"`{IMAGE}`", f"&lt;img src=x onerror={RUN}&gt;",
+    f"</select>{IMAGE}", f"\\'{IMAGE}\\", "admin\u202e\u2066 drop \u2069\u200b", "a\u200d\ufeff\u2028b",
+]
+HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
+PAGES = ["/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/data", "/access",
+         "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
+         "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def traffic(dev):
+    for who in ["DEVELOPER", "DEVELOPER", "ADMIN", "AGENT"]:
+        dev.psql(who, "SELECT ssn, email FROM customers WHERE id = 1", "SELECT count(*) FROM orders")
+    dev.psql("AGENT", "DROP TABLE orders", check=False)
+    for vote in [("approve",), ("deny", "--reason", IMAGE)]:
+        held = dev.hold("UPDATE products SET stock = stock")
+        dev.writ("approvals", vote[0], held.id, *vote[1:], token="DBA1")
+        held.end()
+    # More records than one cached block of the proof holds.
+    dev.psql("DEVELOPER", *["SELECT 1"] * 1100)
+    recorded(dev, "traffic_ends")
+
+
+def figure(page, label):
+    return page.locator(".figure").filter(has=page.get_by_text(label, exact=True)).last
+
+
+def number(text):
+    return int(text.split()[0].replace(",", ""))
+
+
+def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
+    page, linked = sign_in("AUDITOR"), sign_in("AUDITOR")
+    reads = "count(DISTINCT statement_id) FROM access WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND"
+    queries = {
+        "Statements": "count(*) FROM statements",
+        "Allowed": "count(*) FROM statements WHERE decision = 'allow'",
+        "Masked": "count(*) FROM statements WHERE decision = 'mask'",
+        "Held": "count(*) FROM statements WHERE decision = 'hold'",
+        "Denied": "count(*) FROM statements WHERE decision = 'deny'",
+        "Read masked": f"{reads} masked",
+        "Read unmasked": f"{reads} NOT masked",
+        "Approved": "count(*) FROM approvals WHERE granted_at IS NOT NULL",
+        "Denied or revoked": "count(*) FROM approvals WHERE denied_by IS NOT NULL",
+    }
+    for label, query in queries.items():
+        expected = int(dev.psql_lake(f"SELECT {query}"))
+        assert number(figure(page, label).locator("strong").inner_text()) == expected > 0, label
+        linked.goto(figure(page, label).get_attribute("href"))
+        assert number(linked.locator("#total").inner_text()) == expected, label
+    counts = page.eval_on_selector_all("a.count:not(.zero)", "all => all.map(a => [a.textContent, a.href])")
+    assert len(counts) > 8
+    for text, url in counts[:4] + counts[-7:]:
+        linked.goto(url)
+        assert number(linked.locator("#total").inner_text()) == number(text), url
+    page.goto("/dashboard?environment=staging")
+    shows(page, "No statements in this period")
+
+
+def root_of(proof):
+    """Follows an inclusion proof as in RFC 9162, section 2.1.3.2."""
+    index, last, value = proof["index"], proof["tree_size"] - 1, bytes.fromhex(proof["leaf"])
+    for sibling in map(bytes.fromhex, proof["path"]):
+        is_right_child = index % 2 == 1 or index == last
+        value = hashlib.sha256(b"\1" + (sibling + value if is_right_child else value + sibling)).digest()
+        while is_right_child and index % 2 == 0 and index != 0:
+            index, last = index // 2, last // 2
+        index, last = index // 2, last // 2
+    return value.hex()
+
+
+def test_an_auditor_finds_who_read_ssn_unmasked_with_its_proof(dev, sign_in):
+    page = sign_in("AUDITOR")
+    page.get_by_role("row", name="customers.ssn").get_by_role("link").last.click()
+    assert page.locator("tbody tr").count() == 1 and "ada" in page.locator("tbody").inner_text()
+    found = page.url
+    for name in "ssn", "customers.ssn", "public.customers.ssn ":
+        page.goto(f"/audit?{urllib.parse.urlencode({'column': name, 'person': 'dana'})}")
+        assert page.locator("#total").inner_text() == "3 statements", "two of her own, and one of her agent"
+    page.goto(found)
+    page.locator("tbody").get_by_role("link").click()
+    shows(page, "This record is in a checkpoint that the lake signed.")
+    early, late = page.url, f"/audit/statements/{dev.psql_lake('SELECT max(lake_index) FROM statements')}"
+    # The second proof of the late record uses cached blocks.
+    for url in early, late, late:
+        proof = until("a checkpoint", lambda: (it := page.request.get(f"{url}/proof")).ok and it.json(), 60, interval=0.5)
+        signed = dev.psql_lake(f"SELECT root FROM checkpoints WHERE tree_size = {proof['tree_size']} LIMIT 1")
+        assert signed.endswith(root_of(proof))
+        assert not signed.endswith(root_of({**proof, "leaf": "00" * 32})), "control"
+    dana = sign_in("DEVELOPER")
+    assert dana.goto(early).status == 404 and dana.request.get(f"{late}/proof").status == 403
+    assert dana.goto(late).status == 200, "control: her own statement"
+
+
+def test_compliance_shows_the_results_of_the_pack_that_it_exports(dev, sign_in):
+    page = sign_in("AUDITOR")
+    for framework, control in ("fedramp", "KSI-"), ("soc2", "CC6.1"):
+        page.goto(f"/compliance?framework={framework}")
+        page.get_by_text(control).first.wait_for(timeout=120_000)
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Export evidence pack").click()
+    with tarfile.open(download.value.path()) as archive:
+        archive.extractall(dev.work / "exported")
+    [pack] = (dev.work / "exported").iterdir()
+    assert json.loads(dev.writ("evidence", "verify", pack, "--json").stdout)["intact"]
+    results = json.loads((pack / "results.json").read_text())
+    rows = page.eval_on_selector_all(".control tbody tr", "all => all.map(row => [...row.cells].map(cell => cell.textContent))")
+    shown = {test["id"]: (test, row) for test in results["tests"] for row in rows if row[0].startswith(test["title"])}
+    assert len(shown) > 15
+    for test, (_, population, result) in shown.values():
+        assert number(population) == test["cases"] and (result == "No exceptions noted") == (test["status"] == "no_exceptions")
+    assert shown["nothing-late"][0]["status"] == "no_exceptions", "a healthy edge is not reported as late"
+    # Nobody provided a termination list.
+    assert page.locator(".control", has_text="CC6.2").locator("summary .good").count() == 0
+
+
+@pytest.fixture(scope="module")
+def hostile(dev):
+    """Puts each string into a table, a column, a comment, a literal and an application name. Yields the pages that show them."""
+    connections = []
+    for text in HOSTILE:
+        name = '"' + text.replace('"', '""') + '"'
+        dev.direct(f"CREATE TABLE {name} ({name} text)", f"GRANT SELECT ON {name} TO PUBLIC")
+    for text in HOSTILE:
+        name = '"' + text.replace('"', '""') + '"'
+        dev.writ("databases", "classify", "shop", f"public.{name}.{name}", "--set", "pii.name", f"--reason={text}", "--ahead", token="ADMIN")
+        connections.append(psycopg2.connect(dev.url("ADMIN"), application_name=text))
+        connections[-1].autocommit = True
+        until("the table", lambda: connections[-1].cursor().execute(f"SELECT * FROM {name}") or True, ignore=psycopg2.Error)
+    dev.writ("identities", "add", "user:mallory", "--name", IMAGE, token="ADMIN")
+    held = dev.hold(f'/* {" ".join(HOSTILE)} */ UPDATE "{IMAGE}" SET "{IMAGE}" = $${" ".join(HOSTILE)}{"x" * 60_000}$$', who="ADMIN")
+    recorded(dev, "hostile_ends")
+    indexes = dev.psql_lake("SELECT lake_index FROM statements WHERE actor_user = 'user:ada' AND effect = 'forwarded' ORDER BY 1 DESC LIMIT 20")
+    yield [f"/approvals/{held.id}", *(f"/audit/statements/{index}" for index in indexes.split())]
+    dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")
+
+
+def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
+    # Without the content security policy, so that the escaping alone is tested.
+    page = sign_in("ADMIN", bypass_csp=True, viewport={"width": 360, "height": 740})
+    reflected = [f"{path}?{urllib.parse.urlencode(dict.fromkeys(names, text))}" for text in HOSTILE[3:5] + HOSTILE[9:11] + HOSTILE[16:18]
+                 for path, names in [("/audit", ["person", "table", "column", "environment", "database"]), ("/access", ["search"])]]
+    for path in [*PAGES, *hostile, *reflected, "/compliance"]:
+        response = page.goto(path)
+        assert response.status == (404 if path == "/nothing" else 200), path
+        assert "script-src 'self';" in response.headers["content-security-policy"]
+        if path == "/compliance":
+            page.get_by_text("CC6.1").wait_for(timeout=120_000)
+        assert not page.evaluate("window.hacked") and page.locator("main :is(img, script, iframe, [onload], [onfocus])").count() == 0, path
+        assert not set(HIDDEN) & set(page.locator("main").text_content()), path
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{path} is wider than the screen"
+    page.goto("/data")
+    assert all(text in page.locator("main").text_content() for text in HOSTILE[:-2])
+    page.goto(hostile[0])
+    assert "x" * 60_000 in page.locator("pre").inner_text() and "U+202E" in page.locator("pre").inner_text()
+    unescaped = html.unescape(page.request.get("/data").text())
+    page.route("**/control", lambda route: route.fulfill(body=unescaped, content_type="text/html"))
+    page.goto("/control")
+    assert page.evaluate("window.hacked"), "control: the same page without escaping runs the scripts"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("theme, width", [("light", 1280), ("dark", 360)])
+def test_axe_finds_no_violation(dev, chromium, sign_in, hostile, theme, width):
+    axe = (tools.npm("axe", "axe-core") / "node_modules/axe-core/axe.min.js").read_text()
+    options = {"color_scheme": theme, "viewport": {"width": width, "height": 800}}
+
+    def violations(page):
+        page.evaluate(axe)
+        found = page.evaluate("axe.run({rules: {'target-size': {enabled: true}}, resultTypes: ['violations']})")["violations"]
+        return [(rule["id"], node["target"], node["failureSummary"]) for rule in found for node in rule["nodes"][:2]]
+
+    held = dev.hold("UPDATE customers SET notes = 'none'")
+    admin, dba, visitor = sign_in("ADMIN", **options), sign_in("DBA1", **options), new_page(dev, chromium, **options)
+    found = {}
+    for page, path in [*((admin, path) for path in [*PAGES, hostile[1], "/compliance"]), (dba, f"/approvals/{held.id}"), (visitor, "/login")]:
+        page.goto(path)
+        if path == "/compliance":
+            page.get_by_text("CC6.1").wait_for(timeout=120_000)
+        page.eval_on_selector_all("details", "all => all.slice(0, 3).forEach(it => it.open = true)")
+        found[path] = violations(page)
+    dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")
+    assert {path: rules for path, rules in found.items() if rules} == {}
+    visitor.evaluate("document.querySelector('main').append(document.createElement('button'))")
+    assert violations(visitor), "control: a button without a name"
