@@ -99,9 +99,11 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Logout => commands::auth::logout(&settings).await,
         Command::Whoami => commands::auth::whoami(&settings).await,
         Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
+        Command::Console { print } => commands::auth::console(&settings, print).await,
         Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => commands::edges::join_token(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
+        Command::Channels { command } => commands::channels::run(&settings, command).await,
         Command::Policy { command } => commands::policy::run(&settings, command).await,
         Command::Identities { command } => commands::identities::run(&settings, command).await,
         Command::IdentityProviders { command } => {

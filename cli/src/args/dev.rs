@@ -17,7 +17,7 @@ pub(crate) struct DevArgs {
 pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
-    /// First of six consecutive ports, or eight with --oidc [default: same as the last run, or 7400]
+    /// First of nine consecutive ports [default: same as the last run, or 7400]
     #[arg(long, value_name = "N")]
     pub(crate) port_base: Option<u16>,
     /// Use this PostgreSQL database instead of the sample database
@@ -29,6 +29,9 @@ pub(crate) struct DevStartArgs {
     /// Also run a local identity provider with sample users (needs Node.js and npm)
     #[arg(long)]
     pub(crate) oidc: bool,
+    /// Also generate sample traffic and approval requests, so that the console has something to show
+    #[arg(long, conflicts_with = "database_url")]
+    pub(crate) demo: bool,
     /// Run in the background, and return when everything is ready
     #[arg(long)]
     pub(crate) detach: bool,
@@ -45,6 +48,9 @@ pub(crate) struct DataDir {
 pub(crate) enum DevCommand {
     /// Stop everything that `writ dev` started, and keep the data
     Stop(DataDir),
+    /// Generate the traffic of --demo (internal)
+    #[command(hide = true)]
+    DemoTraffic(DataDir),
     /// Restart a stopped component of `writ dev --separate`
     Start {
         /// Component to restart

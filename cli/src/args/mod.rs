@@ -5,6 +5,7 @@
 
 mod approvals;
 mod audit;
+mod channels;
 mod cluster;
 mod databases;
 mod dev;
@@ -25,6 +26,7 @@ use std::path::PathBuf;
 
 pub(crate) use approvals::ApprovalsCommand;
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
+pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, TlsMode};
@@ -102,6 +104,12 @@ pub(crate) enum Command {
     Whoami,
     /// Connect to a database with psql, or open a local port for other tools
     Connect(ConnectArgs),
+    /// Open the web console in a browser, signed in as you
+    Console {
+        /// Print the one-time link instead of opening it
+        #[arg(long)]
+        print: bool,
+    },
     /// Issue, list and revoke tokens
     #[command(subcommand)]
     Token(TokenCommand),
@@ -111,6 +119,11 @@ pub(crate) enum Command {
     Approvals {
         #[command(subcommand)]
         command: ApprovalsCommand,
+    },
+    /// Manage notifications by webhook, Slack and e-mail
+    Channels {
+        #[command(subcommand)]
+        command: ChannelsCommand,
     },
     /// Check, apply and inspect Cedar policies
     Policy {

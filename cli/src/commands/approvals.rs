@@ -63,7 +63,8 @@ async fn list(
     admin: &mut AdminClient,
     all: bool,
 ) -> Result<CommandOutcome> {
-    let reply = admin.list_approvals(v1::ListApprovalsRequest { all }).await?.into_inner();
+    let reply =
+        admin.list_approvals(v1::ListApprovalsRequest { all, recent: 0 }).await?.into_inner();
     let now = now_micros();
     let list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
     let columns = [
@@ -109,6 +110,7 @@ async fn show(
     }
     let fields = [
         ("Request", "id"),
+        ("Summary", "summary"),
         ("Status", "status"),
         ("Why it ended", "ended_reason"),
         ("Who", "who"),
@@ -323,6 +325,8 @@ fn row(approval: v1::Approval, now: i64) -> Value {
     };
     json!({
         "id": approval.id,
+        "summary": approval.summary,
+        "step_up": request.step_up,
         "status": status_word(status),
         "ended_reason": approval.ended_reason,
         "who": who,

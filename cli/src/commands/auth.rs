@@ -141,6 +141,28 @@ pub(crate) fn paste(what: &str) -> Result<String> {
     }
 }
 
+/// Creates a one-time link to the console, and opens or prints it.
+pub(crate) async fn console(settings: &ClientSettings, print: bool) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let v1::ConsoleLink { url, expires_at_micros } =
+        admin.create_console_link(v1::Empty {}).await?.into_inner();
+    let text = match print {
+        true => url.clone(),
+        false => {
+            crate::federated_login::open_browser(&url);
+            format!(
+                "Opening the console. If no browser opens, use this link within two minutes; it works once:\n\n    {url}"
+            )
+        }
+    };
+    sentence(
+        settings.format,
+        &text,
+        &json!({ "url": url, "expires_at": moment(expires_at_micros) }),
+    );
+    Ok(CommandOutcome::Done)
+}
+
 /// Prints the principal behind the token.
 pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> {
     let me = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();

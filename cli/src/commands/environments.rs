@@ -34,7 +34,7 @@ pub(crate) async fn run(
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let reply = admin.list_environments(v1::Empty {}).await?.into_inner();
-    let v1::ListEnvironmentsReply { environments, waiting } = reply;
+    let v1::ListEnvironmentsReply { environments, waiting, databases: _ } = reply;
     let mut list: Vec<Value> = environments.into_iter().map(row).collect();
     for row in &mut list {
         let theirs = waiting.iter().find(|waiting| row["name"] == waiting.environment.as_str());

@@ -4,6 +4,7 @@ mod access_reviews;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod auth;
+pub(crate) mod channels;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod connect;

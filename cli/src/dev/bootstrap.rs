@@ -45,7 +45,7 @@ pub(super) const SAMPLES: [SamplePrincipal; 7] = [
     sample("AGENT", "agent:copilot", "Copilot, for Dana", &["agents"], "user:dana"),
 ];
 
-const fn sample(
+pub(super) const fn sample(
     role: &'static str,
     id: &'static str,
     display_name: &'static str,
@@ -98,7 +98,7 @@ pub(super) async fn run(
 
 /// Submits a command that an interrupted run may have submitted already, and ignores the resulting
 /// conflict.
-async fn ensure(admin: &mut AdminClient, command: Command) -> Result<()> {
+pub(super) async fn ensure(admin: &mut AdminClient, command: Command) -> Result<()> {
     match admin.submit(v1::Command { command: Some(command) }).await {
         Ok(_) => Ok(()),
         Err(status)
@@ -113,7 +113,7 @@ async fn ensure(admin: &mut AdminClient, command: Command) -> Result<()> {
     }
 }
 
-fn add(sample: &SamplePrincipal) -> Command {
+pub(super) fn add(sample: &SamplePrincipal) -> Command {
     let principal = v1::Principal {
         id: sample.id.to_owned(),
         display_name: sample.display_name.to_owned(),

@@ -60,6 +60,16 @@ fn service((name, target): &(String, PgTarget)) -> String {
     )
 }
 
+/// Returns a variable of an existing file. Its value must not contain a quote.
+pub(super) fn read(dir: &Path, name: &str) -> Result<String> {
+    let path = dir.join("dev.env");
+    let text = std::fs::read_to_string(&path).map_err(|error| file(&path, error))?;
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''));
+    value.map(str::to_owned).ok_or_else(|| file(&path, format!("{name} is missing")))
+}
+
 /// Changes one variable of an existing file.
 pub(super) fn update(dir: &Path, name: &str, value: &str) -> Result<()> {
     let path = dir.join("dev.env");

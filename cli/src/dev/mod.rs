@@ -2,6 +2,7 @@
 //! development.
 
 mod bootstrap;
+mod demo;
 mod env;
 mod launch;
 mod oidc;
@@ -22,6 +23,7 @@ pub(crate) async fn run(dev: DevArgs) -> Result<CommandOutcome> {
     match dev.command {
         None => start::run(&dev.start).await,
         Some(DevCommand::Stop(dir)) => launch::stop(&absolute(&dir.data_dir)?),
+        Some(DevCommand::DemoTraffic(dir)) => demo::run(&absolute(&dir.data_dir)?).await,
         Some(DevCommand::Start { plane, dir }) => {
             launch::restart(&absolute(&dir.data_dir)?, plane).await
         }

@@ -77,6 +77,7 @@ pub(super) fn spawn(dir: &Path, choices: &DevSettings) -> Result<Child> {
     let mut node = Command::new("node");
     // `writ dev stop` recognizes its processes by this prefix and by a path in `dir`.
     node.arg0("writ-dev-oidc").arg(home(dir).join("provider.mjs")).arg(issuer(choices));
+    node.arg(format!("http://{}/login/callback", choices.console()));
     launch::detached(&mut node, &log_path(dir))?;
     node.spawn().map_err(|error| no_node(&error))
 }

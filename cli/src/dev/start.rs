@@ -12,7 +12,7 @@ use super::launch::{self, StartedPlanes, config_path};
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
 use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS, choose};
-use super::{oidc, process, progress, ready, sample_logins, state_files};
+use super::{demo, oidc, process, progress, ready, sample_logins, state_files};
 use crate::args::{DevComponent, DevStartArgs};
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
@@ -47,7 +47,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let choices = prepare(&dir, args)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     if args.detach && !args.separate {
-        return detach(&dir).await;
+        return detach(&dir, args.demo).await;
     }
     // `process::alive` recognizes this process by the open directory.
     let _held_open = std::fs::File::open(&dir).map_err(|error| file(&dir, error))?;
@@ -57,7 +57,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let provider_pid = provider.as_ref().map(Child::id);
     let stop_provider = || provider_pid.into_iter().for_each(|pid| process::end(pid, &dir));
     let up = tokio::select! {
-        up = bring_up(&mut planes, provider.as_mut(), &dir, &choices, args.detach) => up,
+        up = bring_up(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
         ended = planes::asked_to_end() => ended.and(Err(Failure::no("interrupted before everything was ready"))),
     };
     if let Err(failure) = up {
@@ -73,6 +73,10 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     println!("\nPress Ctrl-C to stop.");
     planes::asked_to_end().await?;
     eprintln!("\nStopping");
+    RunFile::load(&dir)?
+        .and_then(|run| run.demo)
+        .into_iter()
+        .for_each(|pid| process::end(pid, &dir));
     planes.stop(&dir).await;
     stop_provider();
     PrivatePostgres::new(&dir, &choices).stop()?;
@@ -85,6 +89,9 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     let mut choices = choose(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
+    if args.demo && choices.database_url.is_some() {
+        return Err(Failure::usage("--demo needs the sample database; use another --data-dir"));
+    }
     choices.check_ports()?;
     if choices.oidc {
         oidc::install(dir)?;
@@ -94,11 +101,11 @@ fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
 }
 
 /// Runs `writ dev` again as a background process, and waits until it is ready.
-async fn detach(dir: &Path) -> Result<CommandOutcome> {
+async fn detach(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     let log = dir.join("log/dev.log");
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
-    command.arg("dev").arg("--data-dir").arg(dir);
+    command.arg("dev").arg("--data-dir").arg(dir).args(demo.then_some("--demo"));
     if std::env::var_os("WRIT_LOG").is_none() {
         // The output goes to a log file, so use the servers' log level.
         command.env("WRIT_LOG", logging::OF_SERVERS);
@@ -126,7 +133,7 @@ async fn bring_up(
     mut provider: Option<&mut Child>,
     dir: &Path,
     choices: &DevSettings,
-    detach: bool,
+    args: &DevStartArgs,
 ) -> Result<()> {
     if choices.database_url.is_none() {
         PrivatePostgres::new(dir, choices).start().await?;
@@ -177,7 +184,9 @@ async fn bring_up(
     }
     let lake = || ready::answers(&auditor, PeerRole::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
-    let run = RunFile { identity_provider: provider.map(|it| it.id()), ..planes.run_file(detach) };
+    let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
+    let identity_provider = provider.map(|it| it.id());
+    let run = RunFile { identity_provider, demo, ..planes.run_file(args.detach) };
     run.save(dir)?;
     env::write_services(&services_file(dir), &targets.services()?)?;
     targets.env(run)?.write(dir)
@@ -215,6 +224,9 @@ async fn start_control_plane(
         http_cert_file: None,
         http_key_file: None,
         http_plaintext: false,
+        console_listen: Some(choices.console()),
+        console_url: None,
+        lake_sql: Some(format!("{HOST}:{}", choices.lake_sql().port())),
     };
     state_files::write(&config_path(dir, DevComponent::ControlPlane), &config)?;
     planes.start(dir, DevComponent::ControlPlane).await?;
@@ -360,7 +372,7 @@ impl SampleTargets<'_> {
         let Self { dir, choices, .. } = self;
         let mut env = EnvFile::default();
         env.set("WRIT_CONTROL_PLANE", control_plane_url(choices));
-        env.set("WRIT_CONSOLE", control_plane_url(choices));
+        env.set("WRIT_CONSOLE", format!("http://{}", choices.console()));
         env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge().port()));
         env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql().port()));
         env.set("WRIT_CA", ca_file(dir).display());
@@ -405,6 +417,7 @@ fn guide(dir: &Path, choices: &DevSettings) -> String {
         .iter()
         .map(|(name, address)| format!("    {name:<14} {HOST}:{}\n", address.port()))
         .collect();
+    let console = choices.console();
     let single_sign_on = match choices.oidc {
         true => {
             "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
@@ -414,11 +427,14 @@ fn guide(dir: &Path, choices: &DevSettings) -> String {
     format!(
         r#"
 Writ is ready.
+    console        http://{console}
 {ports}
 In another terminal:
 
     set -a; . {at}; set +a
 
+    # Open the console as a DBA. $WRIT_TOKEN_AUDITOR and $WRIT_TOKEN_ADMIN see more pages.
+    WRIT_TOKEN=$WRIT_TOKEN_DBA1 writ console
 {single_sign_on}    # A developer reads: personal data is masked.
     psql service=developer -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
     # An administrator reads the same, unmasked.
@@ -429,7 +445,7 @@ In another terminal:
     psql service=agent -c 'DROP TABLE orders' -c 'SELECT count(*) FROM orders'
     # A developer deletes everything: it waits for a DBA ...
     psql service=developer -c 'DELETE FROM order_items'
-    # ... who sees it and decides, in a third terminal.
+    # ... who sees it and decides, in the console or in a third terminal.
     WRIT_TOKEN=$WRIT_TOKEN_DBA1 writ approvals list
     # Who read customers.ssn?
     psql service=lake -c "SELECT time, actor_user, masked FROM access WHERE column_name = 'ssn' LIMIT 10"

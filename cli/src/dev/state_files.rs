@@ -17,7 +17,7 @@ pub(super) const SECRETS: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
-const PORTS: u16 = 8;
+const PORTS: u16 = 9;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +60,9 @@ impl DevSettings {
     }
     pub(super) fn http(&self) -> SocketAddr {
         self.port(7)
+    }
+    pub(super) fn console(&self) -> SocketAddr {
+        self.port(8)
     }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
@@ -147,6 +150,8 @@ pub(super) struct RunFile {
     pub(super) lake: Option<u32>,
     /// With `--oidc`, the identity provider's process.
     pub(super) identity_provider: Option<u32>,
+    /// With `--demo`, the process that generates traffic.
+    pub(super) demo: Option<u32>,
 }
 
 impl RunFile {
@@ -166,9 +171,16 @@ impl RunFile {
     /// Returns all process IDs in shutdown order, with the edge before the planes that it depends
     /// on.
     pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
-        [self.supervisor, self.edge, self.lake, self.control_plane, self.identity_provider]
-            .into_iter()
-            .flatten()
+        [
+            self.demo,
+            self.supervisor,
+            self.edge,
+            self.lake,
+            self.control_plane,
+            self.identity_provider,
+        ]
+        .into_iter()
+        .flatten()
     }
 }
 

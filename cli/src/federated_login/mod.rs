@@ -6,6 +6,7 @@ mod refresh;
 
 use std::time::Duration;
 
+pub(crate) use browser::open as open_browser;
 pub(crate) use refresh::{current_token, lock_saved_login};
 use writ_proto::v1;
 
@@ -29,6 +30,7 @@ pub(crate) async fn log_in(
         provider: args.provider.clone().unwrap_or_default(),
         callback_port: callback.as_ref().map_or(0, |callback| callback.port.into()),
         fresh: args.fresh,
+        console: String::new(),
     };
     let start = match client::anonymous(settings).await?.start_login(request).await {
         Err(status) if status.code() == tonic::Code::FailedPrecondition && !is_requested(args) => {

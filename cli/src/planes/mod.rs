@@ -14,6 +14,8 @@ use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::settings::ClientSettings;
 
 pub(crate) mod backups;
+#[cfg(feature = "control-plane")]
+mod http;
 #[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
@@ -65,6 +67,15 @@ pub(crate) struct ControlPlaneFile {
     /// Allows HTTP without TLS on an address other than loopback, behind a proxy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) http_plaintext: bool,
+    /// The console's listen address. It uses the three `http_` options above.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) console_listen: Option<SocketAddr>,
+    /// The URL at which browsers reach the console.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) console_url: Option<String>,
+    /// The `host:port` of the lake's SQL endpoint, which the console queries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lake_sql: Option<String>,
 }
 
 /// The contents of `edge.toml`.
@@ -295,6 +306,9 @@ impl ConfigFile for ControlPlaneFile {
         "http_cert_file",
         "http_key_file",
         "http_plaintext",
+        "console_listen",
+        "console_url",
+        "lake_sql",
     ];
 }
 

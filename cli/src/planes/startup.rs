@@ -77,7 +77,12 @@ pub(super) fn now() -> Timestamp {
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, HttpConfig, start,
+        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, start,
+    };
+    let (http, console) = super::http::listeners(&file)?;
+    let ports = ControlPlanePorts {
+        console: super::http::console_factory(&file)?,
+        ..ControlPlanePorts::standard()
     };
     let first_login = match (file.oidc_issuer, file.oidc_client_id, file.first_admin) {
         (Some(issuer), Some(client_id), Some(admin)) => {
@@ -90,18 +95,9 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     };
     let federated_token_valid =
         file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
-    let is_exposed = file.http_listen.is_some_and(|address| !address.ip().is_loopback());
-    let tls = match (file.http_cert_file, file.http_key_file) {
-        (Some(certificate), Some(key)) => Some((certificate, key)),
-        (None, None) if file.http_plaintext || !is_exposed => None,
-        _ => {
-            return Err(Failure::usage(
-                "http_listen needs http_cert_file and http_key_file; behind a proxy that terminates TLS, set http_plaintext = true instead",
-            ));
-        }
-    };
     let config = ControlPlaneConfig {
-        http: file.http_listen.map(|listen| HttpConfig { listen, tls }),
+        http,
+        console,
         node_id: file.node_id,
         data_dir: file.data_dir,
         listen: file.listen,
@@ -111,9 +107,8 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_VALID),
         first_login,
     };
-    let running = start(config, ControlPlanePorts::standard())
-        .await
-        .map_err(|e| Failure::no(format!("control plane: {e}")))?;
+    let running =
+        start(config, ports).await.map_err(|e| Failure::no(format!("control plane: {e}")))?;
     Ok(RunningPlane::ControlPlane(Box::new(running)))
 }
 

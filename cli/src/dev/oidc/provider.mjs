@@ -48,7 +48,7 @@ function createProvider() {
       client_id: "writ",
       application_type: "native",
       token_endpoint_auth_method: "none",
-      redirect_uris: ["http://127.0.0.1:8765/callback"],
+      redirect_uris: ["http://127.0.0.1:8765/callback", ...process.argv.slice(3)],
       grant_types: ["authorization_code", "refresh_token", "urn:ietf:params:oauth:grant-type:device_code"],
     }],
     claims: {

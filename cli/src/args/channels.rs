@@ -1,0 +1,68 @@
+//! Arguments of `writ channels`.
+
+use clap::{ArgGroup, Args, Subcommand};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ChannelsCommand {
+    /// List channels and the state of their deliveries
+    List,
+    /// Add a webhook, a Slack channel or an e-mail channel
+    ///
+    /// A channel receives the events from now on. Without a filter, it receives all of them.
+    Add(Box<AddChannel>),
+    /// Send a test message, and report whether the target accepted it
+    Test {
+        /// Name of the channel
+        name: String,
+    },
+    /// Remove a channel, and discard its undelivered messages
+    Remove {
+        /// Name of the channel
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("target").required(true).args(["webhook", "slack", "email"])))]
+pub(crate) struct AddChannel {
+    /// Name of the channel, such as dba-slack
+    pub(crate) name: String,
+    /// Send signed JSON requests to this URL; the signing secret is printed once
+    #[arg(long, value_name = "URL")]
+    pub(crate) webhook: Option<String>,
+    /// Post to this Slack incoming webhook; `-` reads the URL from standard input
+    #[arg(long, value_name = "URL")]
+    pub(crate) slack: Option<String>,
+    /// Send e-mail to this address; repeat for more recipients
+    #[arg(long, value_name = "ADDRESS", requires_all = ["smtp", "from"])]
+    pub(crate) email: Vec<String>,
+    /// SMTP server, as smtp://USER@HOST:PORT (STARTTLS) or smtps://USER@HOST:PORT
+    ///
+    /// The user and the port are optional. Put the user's password into WRIT_SMTP_PASSWORD.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "slack"])]
+    pub(crate) smtp: Option<String>,
+    /// Sender of the e-mail
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["webhook", "slack"])]
+    pub(crate) from: Option<String>,
+    /// Connect to the SMTP server without TLS
+    #[arg(long, conflicts_with_all = ["webhook", "slack"])]
+    pub(crate) no_tls: bool,
+    /// Only events of this environment; repeat for more
+    #[arg(long, value_name = "NAME")]
+    pub(crate) environment: Vec<String>,
+    /// Only approvals that this group may decide; repeat for more
+    #[arg(long, value_name = "NAME")]
+    pub(crate) group: Vec<String>,
+    /// Only this kind of event; repeat for more
+    ///
+    /// The kinds are approval.requested, approval.decided, approval.expired, approval.cancelled,
+    /// edge.silent, edge.recovered and audit.gap.
+    #[arg(long, value_name = "KIND")]
+    pub(crate) event: Vec<String>,
+    /// Allow a private or loopback address, and http://
+    #[arg(long)]
+    pub(crate) allow_private: bool,
+    /// Replace all settings of an existing channel, and keep its undelivered messages
+    #[arg(long)]
+    pub(crate) replace: bool,
+}

@@ -1,0 +1,209 @@
+//! `writ dev --demo`: a background process that plays the users, services and agent of the sample
+//! shop. Its statements go through the edge like any others, and none of them removes data.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use writ_node::peer::PeerRole;
+use writ_proto::v1;
+
+use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample};
+use super::{env, launch, ready, sample_logins};
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::pg_client::{self, PgTarget};
+
+/// A client that runs random statements. `{}` in a statement stands for an id from 1 to 100.
+struct DemoClient {
+    /// The suffix of the principal's variables in `dev.env`, or the id of a service.
+    role: &'static str,
+    application: &'static str,
+    /// The average pause between statements, in milliseconds.
+    pause_ms: u64,
+    statements: &'static [&'static str],
+}
+
+const SERVICES: [SamplePrincipal; 2] = [
+    sample("", "service:checkout", "Checkout", &["developers"], ""),
+    sample("", "service:billing", "Billing", &["developers"], ""),
+];
+
+const CLIENTS: [DemoClient; 6] = [
+    DemoClient {
+        role: "service:checkout",
+        application: "checkout",
+        pause_ms: 500,
+        statements: &[
+            "SELECT sku, title, price_cents, stock FROM products WHERE id = {}",
+            "SELECT order_number, status, total_cents FROM orders WHERE customer_id = {}",
+            "SELECT product_id, quantity FROM order_items WHERE order_id = {}",
+            "UPDATE products SET stock = stock + 1 WHERE id = {}",
+            "SELECT email, address FROM customers WHERE id = {}",
+        ],
+    },
+    DemoClient {
+        role: "service:billing",
+        application: "billing",
+        pause_ms: 2_000,
+        statements: &[
+            "SELECT method, card_number, amount_cents FROM payments WHERE order_id = {}",
+            "SELECT sum(total_cents) FROM orders WHERE customer_id = {}",
+        ],
+    },
+    DemoClient {
+        role: "DEVELOPER",
+        application: "psql",
+        pause_ms: 3_000,
+        statements: &[
+            "SELECT full_name, email, phone FROM customers WHERE id = {}",
+            "SELECT * FROM orders ORDER BY placed_at DESC LIMIT 20",
+            "SELECT id, ssn, loyalty_tier FROM customers WHERE id = {}",
+        ],
+    },
+    DemoClient {
+        role: "ANALYST",
+        application: "Metabase",
+        pause_ms: 4_000,
+        statements: &[
+            "SELECT status, count(*), sum(total_cents) FROM orders GROUP BY status",
+            "SELECT loyalty_tier, count(*) FROM customers GROUP BY loyalty_tier",
+        ],
+    },
+    DemoClient {
+        role: "AGENT",
+        application: "copilot",
+        pause_ms: 1_500,
+        statements: &[
+            "SELECT subject, body FROM support_tickets WHERE id = {}",
+            "SELECT full_name, email FROM customers WHERE id = {}",
+            "SELECT status, placed_at FROM orders WHERE customer_id = {}",
+            "SELECT title, stock FROM products WHERE stock < {}",
+            "UPDATE support_tickets SET state = state",
+        ],
+    },
+    DemoClient {
+        role: "ADMIN",
+        application: "DBeaver",
+        pause_ms: 12_000,
+        statements: &["SELECT full_name, ssn, email FROM customers WHERE id = {}"],
+    },
+];
+
+/// Statements that are held. A sample DBA approves (`true`) or denies those with a verdict after a
+/// few seconds. The others wait for the user until they expire.
+const HELD: [(&str, Option<bool>); 4] = [
+    (
+        "/* OPS-311 restock after the inventory count */\nUPDATE products SET stock = stock + 10",
+        Some(true),
+    ),
+    (
+        "/* INC-214 normalize the status values of the last import */\nUPDATE orders SET status = lower(status)",
+        None,
+    ),
+    ("/* price experiment */\nUPDATE products SET price_cents = price_cents + 100", Some(false)),
+    (
+        "/* OPS-320 better plans for the support dashboard */\nALTER TABLE support_tickets ALTER COLUMN state SET STATISTICS 500",
+        None,
+    ),
+];
+/// The DBA who decides. The other one is left to the user.
+const APPROVER: &str = "user:dboris";
+/// The average time until that DBA decides, and until a held statement is sent again.
+const DECISION_MS: u64 = 10_000;
+const HOLD_PAUSE_MS: u64 = 60_000;
+/// The average delay after an error.
+const RETRY_MS: u64 = 5_000;
+
+/// Starts the process in the background, and returns its id.
+pub(super) fn spawn(dir: &Path) -> Result<u32> {
+    let program = std::env::current_exe().map_err(|error| file(Path::new("writ"), error))?;
+    let mut command = Command::new(program);
+    command.args(["dev", "demo-traffic", "--data-dir"]).arg(dir);
+    launch::detached(&mut command, &dir.join("log/demo.log"))?;
+    Ok(command.spawn().map_err(|error| file(Path::new("writ"), error))?.id())
+}
+
+/// Generates traffic until `writ dev` stops.
+pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
+    let user = |role: &str| PgTarget::parse(&env::read(dir, &format!("WRIT_URL_{role}"))?);
+    let developer = ready::until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
+    let (mut admin, dir): (_, Arc<Path>) = (sample_logins::admin(dir).await?, dir.into());
+    for service in &SERVICES {
+        bootstrap::ensure(&mut admin, bootstrap::add(service)).await?;
+    }
+    for client in &CLIENTS {
+        let target = match client.role.contains(':') {
+            false => user(client.role)?,
+            true => {
+                let (principal, audience) = (client.role.to_owned(), format!("edge/{ENVIRONMENT}"));
+                let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
+                let password = admin.issue_token(request).await?.into_inner().token;
+                let user = client.role.trim_start_matches("service:").to_owned();
+                PgTarget { user, password, ..developer.clone() }
+            }
+        };
+        tokio::spawn(repeat(RETRY_MS, move || query(client, target.clone())));
+    }
+    for (sql, verdict) in HELD {
+        let (dir, target) = (Arc::clone(&dir), developer.clone());
+        tokio::spawn(repeat(HOLD_PAUSE_MS, move || {
+            hold(Arc::clone(&dir), target.clone(), sql, verdict)
+        }));
+    }
+    while dir.join("dev.env").exists() {
+        pause(RETRY_MS).await;
+    }
+    Ok(CommandOutcome::Done)
+}
+
+async fn pause(average_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(rand::random_range(
+        average_ms / 4..average_ms * 7 / 4,
+    )))
+    .await;
+}
+
+async fn repeat<F: Future<Output = Result<()>>>(pause_ms: u64, work: impl Fn() -> F) {
+    loop {
+        if let Err(failure) = work().await {
+            eprintln!("{failure}");
+        }
+        pause(pause_ms).await;
+    }
+}
+
+async fn query(client: &DemoClient, target: PgTarget) -> Result<()> {
+    let session = pg_client::connect_as(&target, PeerRole::Edge, client.application).await?;
+    while !session.is_closed() {
+        let statement = client.statements.choose(&mut rand::rng()).copied().unwrap_or_default();
+        let sql = statement.replace("{}", &rand::random_range(1..=100).to_string());
+        // Some statements are meant to be refused.
+        let _ = session.simple_query(&sql).await;
+        pause(client.pause_ms).await;
+    }
+    Err(Failure::no(format!("the session of {} ended", target.user)))
+}
+
+async fn hold(dir: Arc<Path>, target: PgTarget, sql: &str, verdict: Option<bool>) -> Result<()> {
+    let session = pg_client::connect_as(&target, PeerRole::Edge, "psql").await?;
+    let decide = async {
+        let Some(approve) = verdict else { return Ok(()) };
+        pause(DECISION_MS).await;
+        let (mut dba, _) = sample_logins::log_in(&dir, APPROVER).await?;
+        let pending =
+            dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner().approvals;
+        let is_ours =
+            |it: &v1::Approval| it.request.as_ref().is_some_and(|it| it.statement_text == sql);
+        let Some(v1::Approval { id, .. }) = pending.into_iter().find(is_ours) else {
+            return Ok(());
+        };
+        let reason =
+            if approve { "" } else { "Prices change through the catalog service" }.to_owned();
+        let vote = v1::VoteApproval { id, approve, reason, sessions: 0 };
+        client::submit(&mut dba, v1::command::Command::VoteApproval(vote)).await.map(drop)
+    };
+    tokio::join!(session.simple_query(sql), decide).1
+}
