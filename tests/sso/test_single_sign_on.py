@@ -5,6 +5,7 @@ import concurrent.futures
 import http.server
 import json
 import os
+import shutil
 import signal
 import subprocess
 import threading
