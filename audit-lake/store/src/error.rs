@@ -140,7 +140,7 @@ pub enum StoreError {
     },
     /// Another lake has written the next commit or checkpoint to the bucket.
     #[error(
-        "another lake has written to {0}, so this one has stopped writing; no acknowledged record is lost. Run only one lake per bucket: a lake resumes from the bucket when it starts"
+        "another lake has written to {0}, so this one has stopped writing; no acknowledged record is lost. Run only one lake per bucket. If this lake has just replaced one that crashed, the last write of that one arrived late: start this lake again, and it resumes from the bucket"
     )]
     Superseded(String),
     /// A checkpoint file is not usable.
