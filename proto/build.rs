@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=writ/v1");
-    let files = ["config", "edge", "federation", "console", "admin", "lake", "cluster"]
+    let files = ["config", "edge", "federation", "console", "agents", "admin", "lake", "cluster"]
         .map(|f| format!("writ/v1/{f}.proto"));
     let descriptors = protox::compile(files, ["."])?;
     // Keep secrets out of `Debug` output. `src/passwords.rs` has the redacting implementations.

@@ -11,6 +11,7 @@ pub mod directory;
 pub mod endpoints;
 pub mod files;
 pub mod handshake_limit;
+pub mod http_listener;
 pub mod idempotent_retry;
 pub mod identity;
 pub mod key_proof;

@@ -12,8 +12,10 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use writ_model::config::{ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor};
-use writ_model::{Actor, AuthenticationFacts, EnvironmentName, PrincipalId, Timestamp};
+use writ_model::config::{
+    ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor, resolve_delegated,
+};
+use writ_model::{Actor, AuthenticationFacts, Delegation, EnvironmentName, PrincipalId, Timestamp};
 
 /// The longest token accepted, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
@@ -98,6 +100,9 @@ pub struct TokenClaims {
     /// Present if the token comes from a federated login: single sign-on or workload identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<AuthenticationFacts>,
+    /// Present if the subject is an agent that runs under a delegation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delegation: Option<Delegation>,
 }
 
 impl TokenClaims {
@@ -121,6 +126,7 @@ impl TokenClaims {
             by: by.map(|by| by.principal.id.clone()),
             generation: generation(actor, by),
             authentication: None,
+            delegation: None,
         }
     }
 
@@ -138,7 +144,8 @@ impl TokenClaims {
 
     /// Returns the token's actor if the token is not revoked. Ignores expiry.
     fn acting(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
-        let actor = resolve_actor(principals, &self.sub)?;
+        let person = self.delegation.as_ref().map(|delegation| &delegation.person);
+        let actor = resolve_delegated(principals, &self.sub, person)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
         if self.generation != generation(&actor, by.as_ref()) || principals.is_revoked(&self.jti) {
@@ -234,6 +241,18 @@ impl VerifiedToken {
     #[must_use]
     pub fn authentication(&self) -> Option<&AuthenticationFacts> {
         self.claims.authentication.as_ref()
+    }
+
+    /// Returns the delegation that the token was issued for, if any.
+    #[must_use]
+    pub fn delegation(&self) -> Option<&Delegation> {
+        self.claims.delegation.as_ref()
+    }
+
+    /// Returns the audience that the token was issued for.
+    #[must_use]
+    pub fn audience(&self) -> &Audience {
+        &self.claims.aud
     }
 
     /// Returns the token's principal.

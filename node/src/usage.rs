@@ -92,6 +92,7 @@ pub fn wire_count(
         UsageCounter::Bits => (String::new(), 0),
         UsageCounter::Budget { rule, span: BudgetWindow::Hour } => (rule.to_string(), 1),
         UsageCounter::Budget { rule, span: BudgetWindow::Day } => (rule.to_string(), 24),
+        UsageCounter::Budget { rule, span: BudgetWindow::Delegation } => (rule.to_string(), 48),
     };
     v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes }
 }
@@ -107,6 +108,7 @@ fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
         ("", _) => (UsageCounter::Bits, Usage { bits: (*bits).min(BITS_MAX), ..Usage::default() }),
         (_, 1) => budget(BudgetWindow::Hour)?,
         (_, 24) => budget(BudgetWindow::Day)?,
+        (_, 48) => budget(BudgetWindow::Delegation)?,
         _ => return None,
     };
     let principal = principal.parse().ok()?;
@@ -211,6 +213,17 @@ impl UsageTable {
         });
         let counts: Vec<_> = counts.collect();
         (!counts.is_empty()).then_some((v1::UsageReport { counts }, last))
+    }
+
+    /// Returns the sequence number of the latest change.
+    #[must_use]
+    pub fn last_change(&self) -> u64 {
+        self.last_change
+    }
+
+    /// Returns every count with its principal and its counter.
+    pub fn counts(&self) -> impl Iterator<Item = (&PrincipalId, &UsageCounter, Usage)> {
+        self.counts.iter().map(|(key, (usage, _))| (&key.principal, &key.of, *usage))
     }
 
     /// Returns all counts, for persistence.

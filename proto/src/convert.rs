@@ -285,6 +285,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             confidence_percent,
             reason,
             source,
+            untrusted: _,
         } = wire;
         Ok(Self {
             column: ColumnRef { schema, relation, column },
@@ -318,6 +319,7 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             tag: tag.as_ref().map(ToString::to_string).unwrap_or_default(),
             confidence_percent: u32::from(*confidence_percent),
             reason: reason.clone(),
+            untrusted: false,
             source: match source {
                 ClassificationSource::Detected => v1::ClassificationSource::Detected,
                 ClassificationSource::Override => v1::ClassificationSource::Override,

@@ -4,6 +4,7 @@
 mod channels;
 pub mod chunking;
 pub mod convert;
+mod delegations;
 pub mod logins;
 pub mod passwords;
 pub mod redaction;

@@ -52,11 +52,13 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("core/evidence/", &[Lane::Evidence]),
     ("deploy/verify-evidence.py", &[Lane::Evidence]),
     ("tests/evidence/", &[Lane::Evidence]),
+    ("tests/agents/", &[Lane::Edge]),
     ("tests/console/", &[Lane::Control]),
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
     // Tests run the commands on these pages.
     ("README.md", &[Lane::Edge]),
+    ("docs/guides/agents.md", &[Lane::Edge]),
     ("docs/guides/install.md", &[Lane::Control]),
     ("docs/guides/evidence.md", &[Lane::Evidence]),
     ("docs/", &[]),

@@ -72,8 +72,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-proto",
             "writ-node",
             "writ-edge-core",
+            "writ-edge-mcp",
         ],
     ),
+    ("writ-edge-mcp", &["writ-model", "writ-node"]),
     ("writ-lake-client", &["writ-model", "writ-audit", "writ-evidence", "writ-node"]),
     (
         "writ-console",
@@ -136,6 +138,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-control-plane",
             "writ-console",
             "writ-lake-client",
+            "writ-edge-mcp",
             "writ-edge-proxy",
             "writ-audit-lake",
             "writ-lake-store",

@@ -6,8 +6,8 @@
 use std::str::FromStr;
 
 use writ_model::{
-    ApprovalId, DatabaseName, EdgeId, EnvironmentName, Epoch, PrincipalId, RuleId, SessionId,
-    StatementId, StatementKind, Tag, Timestamp,
+    ApprovalId, DatabaseName, DelegationId, EdgeId, EnvironmentName, Epoch, PrincipalId, RuleId,
+    SessionId, StatementId, StatementKind, Tag, Timestamp,
 };
 
 /// The maximum size of a record, in bytes. If a record would be larger, the source must record a
@@ -274,6 +274,7 @@ macro_rules! wire_text {
 wire_text!(
     ApprovalId,
     DatabaseName,
+    DelegationId,
     EdgeId,
     EnvironmentName,
     PrincipalId,

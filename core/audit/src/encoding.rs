@@ -18,16 +18,7 @@ wire_struct!(ColumnUse { name, tag, masked });
 wire_struct!(RelationUse { schema, relation, columns });
 wire_struct!(OpaquePart { reason, detail });
 wire_lists!(ColumnUse, RelationUse, OpaquePart, BindValue, LoginRole);
-wire_struct!(SessionProfile {
-    session,
-    principal,
-    on_behalf_of,
-    client_address,
-    application_name,
-    database,
-    environment,
-    database_role,
-});
+wire_struct!(RecordedDelegation { id, purpose, channel });
 wire_struct!(StatementProfile {
     text,
     kinds,
@@ -43,7 +34,6 @@ wire_struct!(StatementProfile {
     rewritten,
 });
 wire_struct!(Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag });
-wire_struct!(SessionOpened { session, authentication, tls, epoch });
 wire_struct!(SessionClosed { session, reason, statements, duration_us });
 wire_struct!(ConnectionRefused { client_address, user, database, sqlstate, reason });
 wire_struct!(SourceStarted { version, environment, clean });
@@ -63,6 +53,77 @@ wire_struct!(ServerSessions {
 });
 wire_struct!(LoginRole { name, superuser, valid_until });
 wire_struct!(ServerRoles { place, own, roles, left_out });
+
+impl SessionProfile {
+    /// Appends the fields that every version has.
+    fn put_common(&self, out: &mut Vec<u8>) {
+        let Self {
+            session,
+            principal,
+            on_behalf_of,
+            client_address,
+            application_name,
+            database,
+            environment,
+            database_role,
+            delegation: _,
+        } = self;
+        session.put(out);
+        principal.put(out);
+        on_behalf_of.put(out);
+        client_address.put(out);
+        application_name.put(out);
+        database.put(out);
+        environment.put(out);
+        database_role.put(out);
+    }
+
+    fn take_common(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            session: CanonicalCodec::take(reader)?,
+            principal: CanonicalCodec::take(reader)?,
+            on_behalf_of: CanonicalCodec::take(reader)?,
+            client_address: CanonicalCodec::take(reader)?,
+            application_name: CanonicalCodec::take(reader)?,
+            database: CanonicalCodec::take(reader)?,
+            environment: CanonicalCodec::take(reader)?,
+            database_role: CanonicalCodec::take(reader)?,
+            delegation: None,
+        })
+    }
+}
+
+/// The encoding inside an intent, where a length prefix ends the profile.
+impl CanonicalCodec for SessionProfile {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.put_common(out);
+        self.delegation.iter().for_each(|delegation| delegation.put(out));
+    }
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        let common = Self::take_common(reader)?;
+        let delegation = (!reader.rest().is_empty()).then(|| CanonicalCodec::take(reader));
+        Ok(Self { delegation: delegation.transpose()?, ..common })
+    }
+}
+
+impl CanonicalCodec for SessionOpened {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { session, authentication, tls, epoch } = self;
+        session.put_common(out);
+        authentication.put(out);
+        tls.put(out);
+        epoch.put(out);
+        session.delegation.iter().for_each(|delegation| delegation.put(out));
+    }
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            session: SessionProfile::take_common(reader)?,
+            authentication: CanonicalCodec::take(reader)?,
+            tls: CanonicalCodec::take(reader)?,
+            epoch: CanonicalCodec::take(reader)?,
+        })
+    }
+}
 
 /// The tag of [`TextValue::Clear`].
 pub(crate) const CLEAR: u8 = 1;
@@ -180,7 +241,6 @@ impl CanonicalCodec for Intent {
         effect.put(out);
         approval.put(out);
         binds.put(out);
-        // The record's version indicates whether inputs are present.
         inputs.iter().for_each(|inputs| inputs.put(out));
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
@@ -285,10 +345,15 @@ impl Record {
         let seq = reader.number()?;
         let at = Timestamp::take(&mut reader)?;
         let mut body = take_body(kind, &mut reader)?;
-        if let RecordBody::Intent(intent) = &mut body
-            && version >= 2
-        {
-            intent.inputs = Some(CanonicalCodec::take(&mut reader)?);
+        // The version says whether the optional last field is present.
+        match (&mut body, version) {
+            (RecordBody::Intent(intent), FACTS_VERSION | DELEGATED_INPUTS_VERSION) => {
+                intent.inputs = Some(CanonicalCodec::take(&mut reader)?);
+            }
+            (RecordBody::SessionOpened(opened), DELEGATION_VERSION) => {
+                opened.session.delegation = Some(CanonicalCodec::take(&mut reader)?);
+            }
+            _ => {}
         }
         if version != body.version() {
             // Each value has exactly one encoding.

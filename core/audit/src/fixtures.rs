@@ -18,6 +18,7 @@ pub(crate) fn session_profile() -> SessionProfile {
         database: "shop".parse().expect("id"),
         environment: "prod".parse().expect("id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 
@@ -166,13 +167,26 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     )
 }
 
+fn session() -> impl Strategy<Value = SessionProfile> {
+    any::<Option<[String; 2]>>().prop_map(|terms| {
+        let id = "dlg-1".parse().expect("id");
+        let delegation =
+            terms.map(|[purpose, channel]| RecordedDelegation { id, purpose, channel });
+        SessionProfile { delegation, ..session_profile() }
+    })
+}
+
 fn body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
         (text_value(), bind_values())
             .prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
-        (any::<[u8; 32]>(), proptest::option::of(any::<u64>())).prop_map(|(facts, expected)| {
-            let inputs = Some(inputs(FactsDigest(facts), expected));
-            RecordBody::Intent(Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) })
+        (any::<Option<([u8; 32], Option<u64>)>>(), session()).prop_map(|(given, session)| {
+            let inputs = given.map(|(facts, expected)| inputs(FactsDigest(facts), expected));
+            RecordBody::Intent(Intent {
+                inputs,
+                session,
+                ..intent(TextValue::Redacted, BindValues::None)
+            })
         }),
         proptest::collection::vec(".*", 0..3).prop_map(|defines| RecordBody::Facts(facts(defines))),
         (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
@@ -189,8 +203,7 @@ fn body() -> impl Strategy<Value = RecordBody> {
             last,
             reason
         })),
-        (".*", any::<bool>()).prop_map(|(authentication, tls)| {
-            let session = session_profile();
+        (".*", any::<bool>(), session()).prop_map(|(authentication, tls, session)| {
             RecordBody::SessionOpened(SessionOpened {
                 session,
                 authentication,

@@ -13,11 +13,16 @@ use crate::detachable;
 use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
 use crate::encoding::{CLEAR, put_header, tag};
 use crate::facts::EncodedInputs;
-use crate::record::{ProtocolKind, SessionProfile, StatementEffect, StatementProfile, TextValue};
+use crate::record::{
+    DELEGATION_VERSION, ProtocolKind, SessionProfile, StatementEffect, StatementProfile, TextValue,
+};
 
 /// An encoded, length-prefixed [`SessionProfile`]. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EncodedSession(Arc<[u8]>);
+pub struct EncodedSession(
+    /// The lowest record version that can hold the profile, followed by the profile.
+    Arc<[u8]>,
+);
 
 /// An encoded [`StatementProfile`], stored with the cached decision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +45,8 @@ fn framed(value: &impl CanonicalCodec) -> Arc<[u8]> {
 
 impl From<&SessionProfile> for EncodedSession {
     fn from(profile: &SessionProfile) -> Self {
-        Self(framed(profile))
+        let version = if profile.delegation.is_some() { DELEGATION_VERSION } else { 1 };
+        Self([&[version], &*framed(profile)].concat().into())
     }
 }
 
@@ -317,10 +323,12 @@ fn put_intent(
     (profile, binds): (&[u8], BindValuesRef<'_>),
     out: &mut Vec<u8>,
 ) {
-    let version = if intent.inputs.is_some() { 2 } else { 1 };
+    let (version, session) = intent.session.0.split_first().unwrap_or((&1, &[]));
+    // Inputs turn version 1 into 2, and 5 into 6.
+    let version = version + u8::from(intent.inputs.is_some());
     put_header(version, tag::INTENT, header.source, header.seq, header.at, out);
     put_blob(intent.statement.as_bytes(), out);
-    out.extend_from_slice(&intent.session.0);
+    out.extend_from_slice(session);
     out.extend_from_slice(profile);
     intent.protocol.put(out);
     intent.effect.put(out);

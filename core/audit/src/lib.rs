@@ -43,8 +43,8 @@ pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
 pub use record::{
     BindValue, BindValues, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Intent,
     LEFT_OUT_FIELD, LakeQuery, OpaquePart, Outcome, ProtocolKind, Record, RecordBody, RecordGap,
-    RelationUse, RetentionRule, SessionClosed, SessionOpened, SessionProfile, SourceStarted,
-    StatementEffect, StatementProfile, TextValue,
+    RecordedDelegation, RelationUse, RetentionRule, SessionClosed, SessionOpened, SessionProfile,
+    SourceStarted, StatementEffect, StatementProfile, TextValue,
 };
 pub use retirement::{Retirement, SignedRetirement};
 pub use signed::{SignableContent, SignatureError, Signed};

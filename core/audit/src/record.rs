@@ -3,8 +3,8 @@
 use std::fmt;
 
 use writ_model::{
-    ApprovalId, DatabaseName, EnvironmentName, Epoch, PrincipalId, RuleId, SessionId, StatementId,
-    StatementKind, Tag, Timestamp,
+    ApprovalId, DatabaseName, DelegationId, EnvironmentName, Epoch, PrincipalId, RuleId, SessionId,
+    StatementId, StatementKind, Tag, Timestamp,
 };
 
 use crate::bypass_detection::{ServerRoles, ServerSessions};
@@ -12,12 +12,17 @@ use crate::facts::{DecisionInputs, RecordedFacts};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = crate::detachable::APART_VERSION;
+pub const RECORD_VERSION: u8 = DELEGATED_INPUTS_VERSION;
 
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
 /// The version that introduced records about a server's sessions and roles.
 pub const SERVER_VERSION: u8 = 3;
+/// The version that introduced the delegation of a session. Such a record can be inside a record of
+/// version 4, like those of earlier versions.
+pub const DELEGATION_VERSION: u8 = 5;
+/// The version of an intent that has both a delegation and the inputs of its decision.
+pub const DELEGATED_INPUTS_VERSION: u8 = 6;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +77,17 @@ impl RecordBody {
     /// Returns the lowest format version that can represent this content.
     pub(crate) fn version(&self) -> u8 {
         match self {
+            Self::Intent(Intent { session, inputs: Some(_), .. })
+                if session.delegation.is_some() =>
+            {
+                DELEGATED_INPUTS_VERSION
+            }
+            Self::SessionOpened(SessionOpened { session, .. })
+            | Self::Intent(Intent { session, .. })
+                if session.delegation.is_some() =>
+            {
+                DELEGATION_VERSION
+            }
             Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_VERSION,
             Self::Facts(_)
             | Self::Question(_)
@@ -275,6 +291,19 @@ pub struct SessionProfile {
     pub environment: EnvironmentName,
     /// `current_user` at the server.
     pub database_role: String,
+    /// The delegation under which an agent acts.
+    pub delegation: Option<RecordedDelegation>,
+}
+
+/// The delegation of a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordedDelegation {
+    /// The delegation's id.
+    pub id: DelegationId,
+    /// The purpose that the person stated.
+    pub purpose: String,
+    /// The session's channel: `postgresql`, `query` or `propose_change`.
+    pub channel: String,
 }
 
 /// A statement and its decision. Constant for one cached decision.

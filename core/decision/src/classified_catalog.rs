@@ -1,6 +1,6 @@
 //! A database's catalog together with the classification of its columns.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
@@ -26,6 +26,7 @@ pub struct ClassifiedCatalog<'a> {
 pub struct SensitiveColumns {
     list: Vec<ColumnSensitivity>,
     tags: HashMap<ColumnRef, Vec<Tag>>,
+    untrusted: HashSet<ColumnRef>,
 }
 
 impl SensitiveColumns {
@@ -36,7 +37,25 @@ impl SensitiveColumns {
         for ColumnSensitivity { column, tag } in &list {
             tags.entry(column.clone()).or_default().push(tag.clone());
         }
-        Self { list, tags }
+        Self { list, tags, untrusted: HashSet::new() }
+    }
+
+    /// Adds the columns of `catalog` that outsiders write. They are not masked for that reason.
+    #[must_use]
+    pub fn with_untrusted(self, catalog: &Catalog, known: &KnownColumns) -> Self {
+        Self { untrusted: crate::untrusted::columns(catalog, known), ..self }
+    }
+
+    /// Returns true if outsiders write the column.
+    #[must_use]
+    pub fn is_untrusted(&self, column: &ColumnRef) -> bool {
+        self.untrusted.contains(column)
+    }
+
+    /// Returns true if outsiders write a column of this relation.
+    #[must_use]
+    pub fn has_untrusted(&self, relation: (&str, &str)) -> bool {
+        self.untrusted.iter().any(|it| relation == (&it.schema, &it.relation))
     }
 
     /// Returns all entries in their original order.

@@ -6,6 +6,7 @@
 //! audit record are available.
 
 mod classified_catalog;
+mod delegation;
 mod labels;
 mod limit_checks;
 pub mod override_bindings;
@@ -16,6 +17,7 @@ pub mod restricted;
 mod roles;
 pub mod sensitivity;
 mod undefined_objects;
+mod untrusted;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
 pub use labels::is_label_only;
@@ -24,3 +26,4 @@ pub use request::{
     DecisionOutcome, DecisionRequest, MaskingEffect, PolicyContext, refusal, unknown,
 };
 pub use roles::{SessionRules, connect, role_of};
+pub use untrusted::tags_read;

@@ -20,7 +20,7 @@ pub(crate) fn refusal(
     let uncounted = limits.rows_affected_max.is_some() && facts.uncounted_changes;
     uncounted.then(|| {
         let denial = Denial {
-            reason: "policy limits the number of rows that a statement may change, but the server reports no row count for this statement".into(),
+            reason: "the number of rows that a statement may change is limited, but the server reports no row count for this statement".into(),
             next_step: "send the INSERT, UPDATE, DELETE or MERGE as a separate statement, not inside WITH, COPY or EXPLAIN ANALYZE; use DELETE instead of TRUNCATE"
                 .into(),
         };

@@ -12,7 +12,7 @@ use writ_sql::{Analysis, MaskWriteBack, NameContext, QualifiedSql, Rewrite};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{labels, limit_checks, undefined_objects};
+use crate::{delegation, labels, limit_checks, undefined_objects};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
@@ -214,16 +214,23 @@ impl PolicyContext<'_> {
     /// Adds the session's limits, and denies a statement for which they could not be enforced.
     fn bound(&self, mut decision: Decision, facts: &StatementFacts, role: &str) -> Decision {
         decision.limits.tighten(self.session.limits);
-        if matches!(decision.verdict, Verdict::Deny(_)) {
-            return decision;
+        let delegated = self.context.delegated.as_deref();
+        if let Some(delegated) = delegated {
+            delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
-        let refusal = roles::refusal(self.session.role, role, facts);
-        let refusal = refusal
-            .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only));
+        let channel = delegated.map(|it| it.channel).unwrap_or_default();
+        let of_session = || {
+            roles::refusal(self.session.role, role, facts)
+                .or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only))
+        };
+        let is_denied = matches!(decision.verdict, Verdict::Deny(_));
+        let refusal = delegation::tool_refusal(channel, facts)
+            .or_else(|| if is_denied { None } else { of_session() });
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
         }
+        delegation::refuse_held_query(channel, &mut decision);
         decision
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::delegation::untrusted_text;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 use writ_policy::ColumnSensitivity;
@@ -32,6 +33,8 @@ pub struct KnownColumns {
     said: HashSet<ColumnRef>,
     /// Columns classified as harmless with low confidence, such as free text.
     doubtful: HashSet<ColumnRef>,
+    /// Columns that an override marks as untrusted or trusted text.
+    pub(crate) markers: HashMap<ColumnRef, Tag>,
 }
 
 impl KnownColumns {
@@ -44,6 +47,11 @@ impl KnownColumns {
         let mut known = Self::default();
         for entry in detected.chain(found).chain(overrides) {
             let ColumnRef { schema, relation, column } = &entry.column;
+            // A marker says nothing about sensitivity, so detection still applies to its column.
+            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_marker) {
+                known.markers.insert(entry.column.clone(), marker);
+                continue;
+            }
             if entry.source == ClassificationSource::Override && entry.tag.is_none() {
                 known.cleared.insert(entry.column.clone());
             }
@@ -228,7 +236,7 @@ pub(crate) fn of_work() -> Vec<ColumnSensitivity> {
 
 /// Adds columns that are derived from sensitive ones, with the tags of their sources, unless an
 /// override marks them as harmless.
-fn with_copies(
+pub(crate) fn with_copies(
     catalog: &Catalog,
     known: &KnownColumns,
     found: Vec<ColumnSensitivity>,
@@ -297,7 +305,7 @@ pub(super) fn name_of(catalog: &Catalog, at: SourceColumn) -> Option<ColumnRef> 
     })
 }
 
-fn place(of: &Relation, column: &str) -> ColumnRef {
+pub(crate) fn place(of: &Relation, column: &str) -> ColumnRef {
     ColumnRef { schema: of.schema.clone(), relation: of.name.clone(), column: column.to_owned() }
 }
 

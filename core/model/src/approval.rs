@@ -12,6 +12,12 @@ use crate::ids::{DatabaseName, PrincipalId, SessionId};
 /// approve (C4).
 pub const SHOWN_TEXT_BYTES_MAX: usize = 64 * 1024;
 
+/// The hint for a statement that exceeded a limit and was rolled back, if policy holds its next run.
+pub const RUN_AGAIN_HINT: &str =
+    "nothing was changed; narrow the WHERE clause, or run it again to request approval";
+/// The reason for cancelling a request that the edge may replace with a new one.
+pub const BASIS_CHANGED: &str = "the basis of the decision changed";
+
 /// Everything that an approval covers. A grant is checked against its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantBinding {

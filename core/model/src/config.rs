@@ -357,6 +357,26 @@ pub fn resolve_actor(
     Ok(Actor { principal, chain })
 }
 
+/// Resolves `id` as [`resolve_actor`] does. Under a delegation, `person` replaces the chain that the
+/// agent was registered with.
+pub fn resolve_delegated(
+    principals: &dyn PrincipalLookup,
+    id: &PrincipalId,
+    person: Option<&PrincipalId>,
+) -> Result<Actor, ActorError> {
+    let Some(person) = person else { return resolve_actor(principals, id) };
+    let agent = principals.principal(id).ok_or_else(|| ActorError::Unknown(id.clone()))?;
+    if agent.disabled {
+        return Err(ActorError::Disabled(id.clone()));
+    }
+    let Actor { principal, mut chain } = resolve_actor(principals, person)?;
+    chain.insert(0, principal);
+    Ok(Actor {
+        principal: Principal { on_behalf_of: Some(person.clone()), ..agent.clone() },
+        chain,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

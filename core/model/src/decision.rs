@@ -11,7 +11,8 @@ use crate::time::DurationMs;
 pub struct HoldTerms {
     /// Members of any of these groups may vote.
     pub approvers: Vec<GroupName>,
-    /// The number of distinct approvals required. At least 1.
+    /// The number of distinct approvals required. It is 0, with no approvers, if a confirmation
+    /// is enough.
     pub quorum: u32,
     /// How long the request waits before it expires.
     pub expires: DurationMs,
@@ -19,6 +20,31 @@ pub struct HoldTerms {
     pub reason: String,
     /// True if each approver must log in at the identity provider again to approve.
     pub step_up: bool,
+    /// True if the person behind the requester must confirm the statement before any vote.
+    #[serde(default)]
+    pub confirm: bool,
+}
+
+impl HoldTerms {
+    /// Adds the terms of another rule: the common approvers, the larger quorum and the shorter
+    /// expiry. Returns false, and keeps the approvers, if the two have none in common.
+    pub fn merge(&mut self, other: &Self) -> bool {
+        let is_common = |group: &GroupName| other.quorum == 0 || other.approvers.contains(group);
+        let is_possible = self.quorum == 0 || self.approvers.iter().any(is_common);
+        if self.quorum == 0 {
+            self.approvers.clone_from(&other.approvers);
+        } else if is_possible {
+            self.approvers.retain(is_common);
+        }
+        self.quorum = self.quorum.max(other.quorum);
+        self.step_up |= other.step_up;
+        self.confirm |= other.confirm;
+        self.expires = self.expires.min(other.expires);
+        if !self.reason.contains(&other.reason) {
+            self.reason = format!("{}; {}", self.reason, other.reason);
+        }
+        is_possible
+    }
 }
 
 /// The explanation of a denial.

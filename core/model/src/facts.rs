@@ -391,6 +391,46 @@ pub struct StatementFacts {
 }
 
 impl StatementFacts {
+    /// Returns the facts of a plain SELECT from one relation.
+    #[must_use]
+    pub fn select(relation: RelationUse) -> Self {
+        Self {
+            kinds: [StatementKind::Select].into(),
+            statements: 1,
+            reads: [relation].into(),
+            extent: WriteExtent::Bounded,
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if the query may change rows, definitions or the server.
+    #[must_use]
+    pub fn may_write(&self) -> bool {
+        self.kinds.iter().any(|kind| kind.changes()) || !self.writes.is_empty()
+    }
+
+    /// Returns true if the query can signal or block other sessions: it notifies, locks a table, or
+    /// takes an advisory lock.
+    #[must_use]
+    pub fn affects_other_sessions(&self) -> bool {
+        let does = |name: &str| name == "pg_notify" || name.contains("_advisory_");
+        [StatementKind::Notify, StatementKind::Lock].iter().any(|kind| self.kinds.contains(kind))
+            || self.built_in_functions().any(does)
+    }
+
+    /// Returns true if the query may have an effect besides its result and its own session's state.
+    #[must_use]
+    pub fn has_side_effects(&self) -> bool {
+        self.may_write()
+            || self.affects_other_sessions()
+            || self.session.contains(&SessionEffect::RowLocks)
+            || self.built_in_functions().any(|name| matches!(name, "nextval" | "setval"))
+    }
+
+    fn built_in_functions(&self) -> impl Iterator<Item = &str> {
+        self.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."))
+    }
+
     /// Returns the names of the objects that are defined, altered or dropped, and of the relations
     /// that are written without any column.
     pub fn changed_objects(&self) -> impl Iterator<Item = String> {

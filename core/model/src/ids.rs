@@ -124,6 +124,10 @@ text_id!(
     ApprovalId
 );
 text_id!(
+    /// One delegation, such as `dlg-01J…`.
+    DelegationId
+);
+text_id!(
     /// One client session at an edge, unique fleet-wide.
     SessionId
 );
@@ -136,6 +140,13 @@ text_id!(
     /// The category of data in a column, in dotted form: `pii.email`, `secret.key`, `unclassified`.
     Tag
 );
+
+impl DelegationId {
+    /// Returns this id with a suffix of identifier characters, as the name of a budget.
+    pub(crate) fn rule(&self, suffix: &[&str]) -> RuleId {
+        RuleId(self.0.clone() + &suffix.concat())
+    }
+}
 
 /// The tags that automatic classification can assign.
 pub const DETECTED_TAGS: [&str; 24] = [

@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod config;
 pub mod credential;
 pub mod decision;
+pub mod delegation;
 pub mod facts;
 pub mod ids;
 pub mod implicit_code;
@@ -30,11 +31,12 @@ pub mod time;
 pub use approval::{BasisDigest, BindingDigest, GrantBinding, JointDigest};
 pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
 pub use decision::{Decision, Denial, HoldTerms, Verdict};
+pub use delegation::{DelegatedContext, Delegation, DelegationAmounts, SessionChannel};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{
-    ApprovalId, ChannelName, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq,
-    GroupName, PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId, Tag,
-    WorkloadName,
+    ApprovalId, ChannelName, ColumnRef, DatabaseName, DelegationId, EdgeId, EnvironmentName, Epoch,
+    EventSeq, GroupName, PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId,
+    Tag, WorkloadName,
 };
 pub use implicit_code::ImplicitCode;
 pub use limits::{Budget, BudgetWindow, LeakLimit, Limits, Usage, UsageCounter};

@@ -11,6 +11,8 @@ pub enum BudgetWindow {
     Hour,
     /// The last 24 hours, in steps of an hour.
     Day,
+    /// The lifetime of a delegation: today and yesterday, in steps of a day.
+    Delegation,
 }
 
 /// A cap on the data that one principal may read under one rule within a window.
@@ -60,6 +62,7 @@ impl UsageCounter {
             Self::Bits => 1,
             Self::Budget { span: BudgetWindow::Hour, .. } => 5,
             Self::Budget { span: BudgetWindow::Day, .. } => 60,
+            Self::Budget { span: BudgetWindow::Delegation, .. } => 24 * 60,
         }
     }
 
@@ -70,6 +73,7 @@ impl UsageCounter {
             Self::Bits => 60,
             Self::Budget { span: BudgetWindow::Hour, .. } => 12,
             Self::Budget { span: BudgetWindow::Day, .. } => 24,
+            Self::Budget { span: BudgetWindow::Delegation, .. } => 1,
         }
     }
 }

@@ -1,5 +1,5 @@
-// Destructive statements in production need a DBA's approval for users and services, and are denied
-// for agents.
+// Destructive statements in production need a DBA's approval for users and services. An agent can
+// only propose them, with the MCP tool propose_change. Its person confirms, and then a DBA approves.
 
 @id("pack.hold-destructive")
 @approvers("dba")
@@ -22,18 +22,43 @@ when { ["prod", "production"].contains(context.environment) && !context.has_pred
 
 @id("pack.agents-no-destruction")
 @reason("agents may not DROP, TRUNCATE or ALTER in this environment")
-@next_step("propose the change to the person you act for; they can run it and a DBA can approve it")
+@next_step("propose the change to the person you act for, with the MCP tool propose_change")
 forbid (principal is Agent, action in [Action::"Define", Action::"Write"], resource)
 when {
   ["prod", "production"].contains(context.environment) &&
   context.kinds.containsAny(["drop", "truncate", "alter"])
-};
+}
+unless { context.channel == "propose_change" };
 
 @id("pack.agents-no-unbounded")
 @reason("agents may not UPDATE or DELETE without WHERE in this environment")
-@next_step("add a WHERE clause that selects the rows, or ask the person you act for to run it")
+@next_step("add a WHERE clause that selects the rows, or propose the change to the person you act for, with the MCP tool propose_change")
 forbid (principal is Agent, action == Action::"Write", resource)
-when { ["prod", "production"].contains(context.environment) && !context.has_predicate };
+when { ["prod", "production"].contains(context.environment) && !context.has_predicate }
+unless { context.channel == "propose_change" };
+
+@id("pack.confirm-proposed")
+@confirm
+@approvers("dba")
+@quorum("1")
+@expires("15m")
+@reason("an agent proposes a destructive or large change, which its person must confirm first")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when {
+  ["prod", "production"].contains(context.environment) && context.channel == "propose_change" &&
+  (context.kinds.containsAny(["drop", "truncate", "alter"]) || !context.has_predicate ||
+   (!context.bounded && (!context.countable || context has rows_undone)))
+};
+
+// Text that outsiders wrote can contain instructions, and an agent may follow them. Once an agent has
+// read such text, its person confirms everything that it writes, in every environment.
+
+@id("pack.confirm-after-untrusted")
+@confirm
+@expires("15m")
+@reason("the agent has read text that outsiders wrote, so its person must confirm what it writes")
+forbid (principal is Agent, action == Action::"WithoutApproval", resource)
+when { context.has_read.contains("untrusted.text") && (context.writes || !context.opaque.isEmpty()) };
 
 // Unless a write selects its rows by key, the number of affected rows is known only after it runs,
 // so Writ counts them. Users may change up to 1,000 rows without approval, and agents up to 100. A
@@ -78,7 +103,8 @@ when {
 forbid (principal is Agent, action == Action::"Write", resource)
 when {
   ["prod", "production"].contains(context.environment) && !context.bounded && !context.countable
-};
+}
+unless { context.channel == "propose_change" };
 
 // A write under a UNIQUE, EXCLUDE, CHECK or foreign key constraint on masked columns reveals,
 // through its error or row count, whether a value exists. Users may run such a write with a DBA's

@@ -25,7 +25,7 @@ const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 11] = [
+const ANNOTATIONS: [&str; 12] = [
     "id",
     "doc",
     "reason",
@@ -34,6 +34,7 @@ const ANNOTATIONS: [&str; 11] = [
     "quorum",
     "expires",
     "step_up",
+    "confirm",
     "mask",
     "audit",
     "record",
@@ -336,7 +337,7 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
     let holds = policy.effect() == Effect::Forbid
         && matches!(policy.action_constraint(), ActionConstraint::Eq(a) if a.id().unescaped() == "WithoutApproval");
     if !holds {
-        return match ["approvers", "quorum", "expires", "step_up"]
+        return match ["approvers", "quorum", "expires", "step_up", "confirm"]
             .iter()
             .find(|k| policy.annotation(k).is_some())
         {
@@ -355,14 +356,16 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
         .filter(|name| !name.is_empty())
         .map(|name| name.parse::<GroupName>().map_err(|e| format!("@approvers: {e}")))
         .collect::<Result<Vec<_>, _>>()?;
-    if approvers.is_empty() {
+    let (step_up, confirm) = (flag(policy, "step_up")?, flag(policy, "confirm")?);
+    let wants_votes = ["approvers", "quorum"].iter().any(|key| policy.annotation(key).is_some());
+    if approvers.is_empty() && (wants_votes || !confirm) {
         return Err(
             "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
                 .to_owned(),
         );
     }
     let quorum = match policy.annotation("quorum") {
-        None => 1,
+        None => u32::from(wants_votes),
         Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
             format!("@quorum(\"{n}\") is not a number of people; write 1 or more")
         })?,
@@ -375,12 +378,16 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
     };
     let reason =
         policy.annotation("reason").map_or_else(|| format!("rule {id} holds it"), str::to_owned);
-    let step_up = match policy.annotation("step_up") {
-        None => false,
-        Some("") => true,
-        Some(_) => return Err("@step_up takes no value; write just @step_up".to_owned()),
-    };
-    Ok(Some(HoldTerms { approvers, quorum, expires, reason, step_up }))
+    Ok(Some(HoldTerms { approvers, quorum, expires, reason, step_up, confirm }))
+}
+
+/// Returns true if the rule has an annotation that takes no value.
+fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
+    match policy.annotation(key) {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(_) => Err(format!("@{key} takes no value; write just @{key}")),
+    }
 }
 
 fn duration(text: &str) -> Option<DurationMs> {

@@ -314,22 +314,14 @@ pub(crate) fn note(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
     tally.strict |= rules.iter().any(|r| r.strict);
 }
 
-/// Merges `terms` into the hold, keeping the common approvers, the largest quorum and the shortest
-/// expiry. If the rules have no approver in common, no set of votes can satisfy them all, so the
-/// statement is denied.
+/// Merges `terms` into the hold. If the rules have no approver in common, no set of votes can satisfy
+/// them all, so the statement is denied.
 fn merge(tally: &mut DecisionBuilder, terms: &HoldTerms) -> CheckResult {
     let Some(hold) = &mut tally.hold else {
         tally.hold = Some(terms.clone());
         return Ok(());
     };
-    hold.approvers.retain(|group| terms.approvers.contains(group));
-    hold.quorum = hold.quorum.max(terms.quorum);
-    hold.step_up |= terms.step_up;
-    hold.expires = hold.expires.min(terms.expires);
-    if !hold.reason.contains(&terms.reason) {
-        hold.reason = format!("{}; {}", hold.reason, terms.reason);
-    }
-    if hold.approvers.is_empty() {
+    if !hold.merge(terms) {
         let denial = Denial {
             reason: "several rules hold this statement and no group may approve for all of them"
                 .to_owned(),

@@ -9,8 +9,8 @@ use cedar_policy::{
     Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, RestrictedExpression,
 };
 use writ_model::{
-    Actor, AuthenticationFacts, ColumnRef, Epoch, Principal, PrincipalKind, RelationUse,
-    StatementFacts, Tag, Timestamp, Usage,
+    Actor, AuthenticationFacts, ColumnRef, DelegatedContext, Epoch, Principal, PrincipalKind,
+    RelationUse, StatementFacts, Tag, Timestamp, Usage,
 };
 
 /// The actor and the target database of a request.
@@ -35,6 +35,8 @@ pub struct RequestContext {
     pub application_name: String,
     /// The facts of the login, if the client's token comes from single sign-on.
     pub authentication: Option<Arc<AuthenticationFacts>>,
+    /// The session's delegation, channel and earlier reads, if an agent runs under a delegation.
+    pub delegated: Option<Arc<DelegatedContext>>,
     /// The connected principal's usage in the last hour.
     pub usage: Usage,
     /// The planner's row estimate, if it was requested.
@@ -232,14 +234,7 @@ pub(crate) fn context(
     facts: &StatementFacts,
     sensitive: &[ColumnSensitivity],
 ) -> Result<Context, BuildError> {
-    let is_agent = s.actor.principal.id.kind() == PrincipalKind::Agent;
-    let depth = i64::try_from(s.actor.chain.len()).map_err(BuildError::of)?;
-    let delegation = RestrictedExpression::new_record([
-        ("isAgent".to_owned(), RestrictedExpression::new_bool(is_agent)),
-        ("chain".to_owned(), texts(s.actor.chain_ids().map(ToString::to_string))),
-        ("depth".to_owned(), RestrictedExpression::new_long(depth)),
-    ])
-    .map_err(BuildError::of)?;
+    let delegated = c.delegated.as_deref();
     let uses = || facts.reads.iter().chain(&facts.writes);
     let used = |c: &ColumnRef| {
         uses()
@@ -262,12 +257,15 @@ pub(crate) fn context(
         ("environment", text(s.database.environment.as_str())),
         ("database", text(s.database.name.as_str())),
         ("application", text(&c.application_name)),
-        ("delegation", delegation),
+        ("delegation", delegation(s.actor, delegated)?),
+        ("channel", text(delegated.map(|it| it.channel).unwrap_or_default().as_str())),
+        ("has_read", texts(delegated.iter().flat_map(|it| &it.has_read).map(Tag::as_str))),
         ("auth_time", RestrictedExpression::new_long(login.auth_time)),
         ("acr", text(&login.acr)),
         ("amr", texts(&login.amr)),
         ("kinds", texts(facts.kinds.iter().map(|k| k.as_str()))),
         ("statements", RestrictedExpression::new_long(i64::from(facts.statements))),
+        ("writes", RestrictedExpression::new_bool(facts.has_side_effects())),
         ("bounded", RestrictedExpression::new_bool(facts.is_bounded())),
         ("has_predicate", RestrictedExpression::new_bool(facts.has_predicate())),
         ("countable", RestrictedExpression::new_bool(facts.is_countable())),
@@ -290,6 +288,24 @@ pub(crate) fn context(
         pairs.push(("rows_undone", count(rows)));
     }
     Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v))).map_err(BuildError::of)
+}
+
+/// Builds `context.delegation`.
+fn delegation(
+    actor: &Actor,
+    delegated: Option<&DelegatedContext>,
+) -> Result<RestrictedExpression, BuildError> {
+    let is_agent = actor.principal.id.kind() == PrincipalKind::Agent;
+    let terms = delegated.map(|it| &it.delegation);
+    let fields = [
+        ("isAgent", RestrictedExpression::new_bool(is_agent)),
+        ("chain", texts(actor.chain_ids().map(ToString::to_string))),
+        ("depth", count(actor.chain.len() as u64)),
+        ("id", text(terms.map_or("", |it| it.id.as_str()))),
+        ("purpose", text(terms.map_or("", |it| &it.purpose))),
+    ];
+    RestrictedExpression::new_record(fields.map(|(name, value)| (name.to_owned(), value)))
+        .map_err(BuildError::of)
 }
 
 /// Converts a count to a Cedar `Long`, saturating at its maximum.

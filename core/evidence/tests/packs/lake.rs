@@ -61,6 +61,7 @@ pub(crate) fn session(id: &str, user: &str) -> SessionProfile {
         database: "shop".parse().expect("a name"),
         environment: "prod".parse().expect("a name"),
         database_role: "app".to_owned(),
+        delegation: None,
     }
 }
 

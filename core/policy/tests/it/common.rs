@@ -69,6 +69,7 @@ pub(crate) fn request() -> RequestContext {
         client_address: Some("10.1.2.3".parse().expect("an address")),
         application_name: "psql".to_owned(),
         authentication: None,
+        delegated: None,
         usage: writ_model::Usage::default(),
         rows_expected: None,
         rows_undone: None,

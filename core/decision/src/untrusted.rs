@@ -1,0 +1,54 @@
+//! Finds the columns that outsiders write, and the tags that a statement's reads expose.
+
+use std::collections::{BTreeSet, HashSet};
+
+use writ_model::delegation::untrusted_text::{UNTRUSTED_TEXT, is_untrusted};
+use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind, StatementFacts, Tag};
+use writ_policy::ColumnSensitivity;
+
+use crate::classified_catalog::SensitiveColumns;
+use crate::sensitivity::{KnownColumns, can_hold_text, holds_rows, place, with_copies};
+
+/// Returns the columns that hold untrusted text, including those that are computed from one.
+pub(crate) fn columns(catalog: &Catalog, known: &KnownColumns) -> HashSet<ColumnRef> {
+    let Ok(tag) = UNTRUSTED_TEXT.parse::<Tag>() else { return HashSet::new() };
+    let tables = catalog.relations().iter().filter(|it| holds_rows(it.kind) && !it.is_system());
+    let texts = tables.flat_map(|table| {
+        let texts = table.columns.iter().filter(|it| can_hold_text(it.type_category));
+        texts.map(move |column| place(table, &column.name))
+    });
+    let found = texts
+        .filter(|it| is_untrusted(&it.relation, &it.column, known.markers.get(it)))
+        .map(|column| ColumnSensitivity { column, tag: tag.clone() });
+    // A copy that is harmless to disclose can still hold an instruction, so no override applies.
+    let all = with_copies(catalog, &KnownColumns::default(), found.collect());
+    all.into_iter().map(|it| it.column).collect()
+}
+
+/// Returns the tags of the values that a statement reads. A column that is replaced by a constant
+/// does not count.
+#[must_use]
+pub fn tags_read(
+    facts: &StatementFacts,
+    sensitive: &SensitiveColumns,
+    masks: &ColumnMasks,
+) -> BTreeSet<Tag> {
+    // E2: opaque code may read anything.
+    let mut is_untrusted = !facts.opaque.is_empty();
+    let mut tags = BTreeSet::new();
+    for table in &facts.reads {
+        let masked = masks.relation(&table.schema, &table.name);
+        for name in &table.columns {
+            let mask = masked.and_then(|columns| columns.get(name));
+            if mask.is_some_and(|it| matches!(it.kind, MaskKind::Redact | MaskKind::Null)) {
+                continue;
+            }
+            let (schema, relation) = (table.schema.clone(), table.name.clone());
+            let column = ColumnRef { schema, relation, column: name.clone() };
+            tags.extend(sensitive.tags(&column).iter().cloned());
+            is_untrusted |= sensitive.is_untrusted(&column);
+        }
+    }
+    tags.extend(UNTRUSTED_TEXT.parse().ok().filter(|_| is_untrusted));
+    tags
+}
