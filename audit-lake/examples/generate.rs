@@ -198,6 +198,7 @@ fn session(n: u64) -> Result<SessionProfile, Error> {
         database: "shop".parse()?,
         environment: "prod".parse()?,
         database_role: "app".into(),
+        delegation: None,
     })
 }
 

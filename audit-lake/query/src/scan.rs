@@ -48,13 +48,15 @@ const OF_FEW_VALUES: [&str; 17] = [
     "tag",
 ];
 /// Other string columns that are never long.
-const SHORT: [&str; 9] = [
+const SHORT: [&str; 11] = [
     "application_name",
     "approval_id",
     "chain",
     "client_address",
+    "delegation_id",
     "on_behalf_of",
     "principal_kind",
+    "purpose",
     "session_id",
     "source",
     "statement_id",

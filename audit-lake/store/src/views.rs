@@ -22,7 +22,7 @@ pub const VIEWS: &[(&str, &str)] = &[
 pub const EVENTS: &str = r#"
 SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
   principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
-  reason, decision, client_address, application_name, bind_values, sqlstate, facts
+  reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose
 FROM records
 WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
@@ -34,7 +34,7 @@ SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user
   i.bind_values, i.protocol, i.decision, i.effect, i.rules, i.reason, i.epoch, i.approval_id,
   i.relations_read, i.relations_written, i.masked_columns, i.rewritten, i.functions, i.opaque,
   i.facts, i.rows_expected, o."rows", o.bytes, o.duration_us, o.sqlstate, o.cancelled, o.command_tag, o."at" AS ended_at,
-  i.source, i.seq, i.lake_index
+  i.source, i.seq, i.lake_index, i.delegation_id, i.purpose
 FROM (SELECT * FROM records WHERE kind = 'intent') i
 LEFT JOIN (
   SELECT source, statement_id, "at", "rows", bytes, duration_us, sqlstate, cancelled, command_tag
@@ -47,7 +47,7 @@ SELECT o."at" AS "time", o.session_id, o.principal AS actor_user, o.principal_ki
   o.on_behalf_of, o.client_address, o.application_name, o.environment,
   o.database_name AS "database", o.database_role, o.authentication, o.tls, o.epoch,
   c."at" AS ended_at, c.reason AS end_reason, c.statements, c.duration_us, o.source, o.seq,
-  o.lake_index
+  o.lake_index, o.delegation_id, o.purpose
 FROM (SELECT * FROM records WHERE kind = 'session_opened') o
 LEFT JOIN (
   SELECT source, session_id, "at", reason, statements, duration_us
@@ -107,7 +107,9 @@ SELECT approval_id,
     WHERE event_kind = 'approval_voted' AND decision = 'deny') AS denied_by,
   min("at") FILTER (WHERE event_kind = 'approval_granted') AS granted_at,
   min("at") FILTER (WHERE event_kind = 'approval_used') AS used_at,
-  max("at") AS last_event_at
+  max("at") AS last_event_at, max(delegation_id) AS delegation_id, max(purpose) AS purpose,
+  max(actor) FILTER (WHERE event_kind = 'approval_confirmed') AS confirmed_by,
+  min("at") FILTER (WHERE event_kind = 'approval_confirmed') AS confirmed_at
 FROM events WHERE kind = 'control_event' AND approval_id IS NOT NULL
 GROUP BY approval_id"#;
 

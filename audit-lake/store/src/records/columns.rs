@@ -20,7 +20,7 @@ enum ColumnAccessor {
 }
 
 /// The column version of newly written files.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// Each column's name and accessor. All columns are nullable, which demands the least of Delta
 /// readers.
@@ -88,6 +88,8 @@ const LATER: &[(u32, &str, ColumnAccessor)] = &[
     (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
     (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
     (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
+    (4, "delegation_id", ColumnAccessor::Text(|r| r.delegation_id.as_deref())),
+    (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
 ];
 
 fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {

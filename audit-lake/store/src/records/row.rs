@@ -59,6 +59,10 @@ pub struct RecordRow {
     pub principal_kind: Option<&'static str>,
     /// The principals that the principal acts for, nearest first and comma-separated.
     pub on_behalf_of: Option<String>,
+    /// The delegation under which an agent acts.
+    pub delegation_id: Option<String>,
+    /// The purpose of that delegation.
+    pub purpose: Option<String>,
     /// The client's network address.
     pub client_address: Option<String>,
     /// The application name that the client reported.
@@ -255,7 +259,10 @@ impl RecordRow {
             database,
             environment,
             database_role,
+            delegation,
         } = profile;
+        self.delegation_id = delegation.as_ref().map(|it| it.id.to_string());
+        self.purpose = delegation.as_ref().map(|it| it.purpose.clone());
         self.principal(principal);
         self.session_id = Some(session.to_string());
         self.on_behalf_of = list(on_behalf_of);
@@ -396,6 +403,8 @@ impl RecordRow {
             text("/reason").or_else(|| text("/vote/reason")).or_else(|| text("/request/reason"));
         self.principal = text("/request/principal").or_else(|| text("/vote/approver"));
         self.on_behalf_of = texts("/request/on_behalf_of");
+        self.delegation_id = text("/request/delegation/id");
+        self.purpose = text("/request/delegation/purpose");
         let either = |one: &str, other: &str| text(one).or_else(|| text(other));
         self.session_id = either("/request/session", "/session/session");
         self.statement_id = either("/request/idempotency_key", "/session/idempotency_key")

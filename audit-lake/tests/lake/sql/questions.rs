@@ -109,6 +109,7 @@ fn session(ran: &Ran) -> SessionProfile {
         database: "shop".parse().expect("id"),
         environment: "prod".parse().expect("id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 

@@ -63,6 +63,7 @@ pub fn session() -> SessionProfile {
         database: "shop".parse().expect("id"),
         environment: "prod".parse().expect("id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 
