@@ -39,7 +39,7 @@ use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{console, listener, message_size};
 pub use crate::http::HttpConfig;
 pub use crate::http::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
-use crate::http::{CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX, scim};
+use crate::http::{self, CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX, scim};
 use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
@@ -100,10 +100,9 @@ impl ControlPlaneConfig {
 
     /// Opens the SCIM listener and the console's listener, if they are configured.
     async fn bind_http(&self) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
-        let scim = self.http.as_ref().map(|it| HttpListener::bind(it, SCIM_CONNECTIONS_MAX));
+        let scim = self.http.as_ref().map(|it| http::bind(it, SCIM_CONNECTIONS_MAX));
         let scim = OptionFuture::from(scim).await.transpose()?;
-        let console =
-            self.console.as_ref().map(|it| HttpListener::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
+        let console = self.console.as_ref().map(|it| http::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
         Ok((scim, OptionFuture::from(console).await.transpose()?))
     }
 

@@ -10,6 +10,7 @@ mod error;
 mod evidence_export;
 mod lake;
 mod login;
+mod oauth;
 mod pages;
 mod session;
 mod user;
@@ -25,7 +26,9 @@ use writ_lake_client::SubtreeCache;
 use writ_model::Timestamp;
 
 use crate::error::PageError;
-use crate::pages::{access, audit, compliance, dashboard, data, inbox, request, statement, system};
+use crate::pages::{
+    access, agents, audit, compliance, dashboard, data, inbox, request, statement, system,
+};
 use crate::session::SessionStore;
 
 /// The settings of the console.
@@ -98,6 +101,9 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/audit/completeness", get(audit::completeness))
         .route("/audit/statements/{index}", get(statement::show))
         .route("/audit/statements/{index}/proof", get(statement::download_proof))
+        .route("/agents", get(agents::show))
+        .route("/agents/stop", post(agents::stop))
+        .route(oauth::consent::PATH, get(oauth::consent::show).post(oauth::consent::decide))
         .route("/data", get(data::columns))
         .route("/data/readers", get(data::readers))
         .route("/access", get(access::sessions))
@@ -118,5 +124,6 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/assets/{name}", get(assets::serve))
         .merge(signed_in)
         .layer(middleware::from_fn_with_state(Arc::clone(&console), access_control::protect))
+        .merge(oauth::routes())
         .with_state(console)
 }

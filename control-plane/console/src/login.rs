@@ -5,6 +5,8 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use maud::html;
 use serde::Deserialize;
 use writ_model::DurationMs;
@@ -22,7 +24,7 @@ const LOGIN_COOKIE: &str = "writ-login";
 const STEP_UP_COOKIE: &str = "writ-step-up";
 const LOGIN_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
 /// The maximum length of the path to return to, in bytes. It must fit into the login cookie.
-const NEXT_BYTES_MAX: usize = 600;
+const NEXT_BYTES_MAX: usize = 1_600;
 
 /// The query parameters of the sign-in routes.
 #[derive(Default, Deserialize)]
@@ -36,12 +38,13 @@ pub(crate) struct LoginQuery {
     error: String,
 }
 
-/// An approving vote that waits for its voter to log in again.
+/// An approving vote or a confirmation that waits for its user to log in again.
 pub(crate) struct PendingVote {
     login: v1::StartLoginReply,
     /// The value of the step-up cookie in the browser in which the button was pressed.
     browser: String,
-    vote: v1::VoteApproval,
+    /// The request's id, and the command to submit for it.
+    vote: (String, v1::command::Command),
 }
 
 /// Redirects to a path of the console. The origin is always the console's own.
@@ -75,6 +78,7 @@ pub(crate) async fn show(
                 @else { "Or get a one-time link from a terminal:" }
             }
             pre.sql { "writ console" }
+            @if local_path(&query.next) != "/" { p.muted { "Then reload this page to continue." } }
         }
     };
     Ok(Page::new("Sign in", content).into_response())
@@ -91,8 +95,11 @@ pub(crate) async fn redeem_link(
             "A sign-in link cannot be opened from another web page. If you made it with `writ console`, paste it into the address bar.",
         ));
     }
-    let request =
-        v1::RedeemConsoleLinkRequest { code: query.code, console: (console.ports.proof)() };
+    let request = v1::RedeemConsoleLinkRequest {
+        code: query.code,
+        console: (console.ports.proof)(),
+        oauth_binding: String::new(),
+    };
     let reply = console.client("").redeem_console_link(request).await?.into_inner();
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let login =
@@ -138,7 +145,8 @@ pub(crate) async fn start(
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
     let login = start_login(&console, &query.provider, false).await?;
-    let (next, provider) = (hex::encode(local_path(&query.next)), hex::encode(&query.provider));
+    let (next, provider) =
+        (URL_SAFE_NO_PAD.encode(local_path(&query.next)), URL_SAFE_NO_PAD.encode(&query.provider));
     let value = [login.state, login.attempt, next, provider].join(".");
     let cookie = console.set_cookie(LOGIN_COOKIE, &value, LOGIN_VALID);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
@@ -168,8 +176,9 @@ pub(crate) async fn callback(
     if state != query.state {
         return Err(unknown_login());
     }
-    let decode =
-        |text| String::from_utf8(hex::decode(text).unwrap_or_default()).unwrap_or_default();
+    let decode = |text| {
+        String::from_utf8(URL_SAFE_NO_PAD.decode(text).unwrap_or_default()).unwrap_or_default()
+    };
     let login = finish_login(&console, attempt, query).await?;
     console.end_session(&headers);
     let cookies = [
@@ -183,7 +192,7 @@ pub(crate) async fn callback(
 /// Sends the user to the identity provider, and casts `vote` when the user returns.
 pub(crate) async fn start_step_up(
     user: &SignedInUser,
-    vote: v1::VoteApproval,
+    vote: (String, v1::command::Command),
 ) -> PageResult<Response> {
     let login = start_login(&user.console, &user.session.provider, true).await?;
     let content = html! {
@@ -207,7 +216,7 @@ pub(crate) async fn start_step_up(
 async fn finish_step_up(
     console: &Console,
     session: &BrowserSession,
-    PendingVote { login, vote, .. }: PendingVote,
+    PendingVote { login, vote: (id, command), .. }: PendingVote,
     query: LoginQuery,
 ) -> PageResult<Response> {
     let fresh = finish_login(console, &login.attempt, query).await?;
@@ -218,8 +227,7 @@ async fn finish_step_up(
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
-    let page = format!("/approvals/{}", vote.id);
-    let command = Some(v1::command::Command::VoteApproval(vote));
+    let (page, command) = (format!("/approvals/{id}"), Some(command));
     console.client(&fresh.token).submit(v1::Command { command }).await?;
     Ok(redirect(console, &page))
 }

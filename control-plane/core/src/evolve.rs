@@ -1,10 +1,10 @@
 //! Applies events to the state.
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
-use crate::approvals::evolve as approvals;
+use crate::approvals::{confirmation, evolve as approvals};
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, notification_events};
+use crate::event::{Event, approval_events, notification_events};
 use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
@@ -68,6 +68,13 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::EdgeDrained { .. } => fleet::drained(state, envelope),
         Event::EdgeResumed { name } => fleet::resumed(state, name),
         notification_events!() => notifications::evolve(state, envelope),
+        approval_events!() => evolve_approval(state, envelope),
+    }
+}
+
+fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
+    let (at, by) = (envelope.at, &envelope.actor);
+    match &envelope.event {
         Event::ApprovalRequested { .. } => approvals::requested(state, envelope),
         Event::ApprovalJoined { id, session } => approvals::joined(state, at, id, session),
         Event::ApprovalLeft { .. } => approvals::left(state, envelope),
@@ -80,6 +87,10 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalUsed { .. } => approvals::used(state, envelope),
         Event::ApprovalFinished { id, key } => approvals::finished(state, by, id, key),
         Event::ApprovalRevoked { id, reason } => approvals::ended(state, id, Revoked, reason),
+        Event::ApprovalConfirmed { id, expires_at } => {
+            confirmation::confirmed(state, at, id, *expires_at);
+        }
+        _ => {}
     }
 }
 

@@ -29,6 +29,9 @@ pub enum Refusal {
     /// C4: this person may not vote on this request.
     #[error("{0} may not vote on this request: {1}")]
     NotAnApprover(String, &'static str),
+    /// Somebody other than this person tried to confirm a request.
+    #[error("only {0} may confirm this request, because the agent acts for them")]
+    NotTheConfirmer(String),
     /// The named object does not exist.
     #[error("there is no {what} `{name}`; run `{list}` to see which exist")]
     NotFound {
@@ -137,6 +140,7 @@ impl Refusal {
         match self {
             Self::Forbidden { .. }
             | Self::NotAnApprover(..)
+            | Self::NotTheConfirmer(_)
             | Self::JoinToken(_)
             | Self::Invitation(_)
             | Self::Login(_)

@@ -218,6 +218,7 @@ async fn fill_edge(
     let channel = enroll_or_load(&node).await?.channel(url, PeerRole::ControlPlane)?;
     let mut edge = EdgeServiceClient::new(channel).max_encoding_message_size(usize::MAX);
     let column = |number: u64| v1::ColumnClassification {
+        untrusted: false,
         schema: "public".into(),
         relation: format!("table_{}", number / 100),
         column: format!("column_{}", number % 100),

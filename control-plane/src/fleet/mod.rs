@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use writ_control_core::{ControlState, FleetNode};
+use writ_model::{DelegationId, PrincipalId, Usage, UsageCounter};
 use writ_model::{EdgeId, EnvironmentName, Epoch, Timestamp};
 use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
@@ -66,6 +67,7 @@ impl ProcessReport {
             grounds: _,
             port,
             last_gap_micros,
+            mcp_url,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
         Self {
@@ -84,6 +86,7 @@ impl ProcessReport {
                 behind_pooler,
                 grounds: Vec::new(),
                 port,
+                mcp_url,
                 last_gap_micros: this.last_gap_micros.max(last_gap_micros),
             },
             last_seen: self.last_seen.max(newer.last_seen),
@@ -137,15 +140,35 @@ impl FleetTracker {
     }
 
     /// Records an edge's own budget usage. Usage that it relays for other edges is ignored, because
-    /// they report it themselves.
+    /// they report it themselves. Returns the changes if the other edges need them at once, because
+    /// a delegation has read a new tag.
     pub(crate) fn hear_usage(
         &self,
         (environment, edge): (&EnvironmentName, &EdgeId),
         report: v1::UsageReport,
         now: Timestamp,
-    ) {
+    ) -> Option<v1::UsageReport> {
         let mut all = self.usage.lock();
-        all.entry(environment.clone()).or_default().add_own(edge.as_str(), report, now);
+        let table = all.entry(environment.clone()).or_default();
+        let before = table.last_change();
+        table.add_own(edge.as_str(), report, now);
+        let (mut changes, _) = table.changes(before, None)?;
+        changes.counts.retain(|count| DelegationId::is_read_counter(&count.rule));
+        (!changes.counts.is_empty()).then_some(changes)
+    }
+
+    /// Returns the counts of each principal, by environment. A counter may have several.
+    pub(crate) fn usage_counts(
+        &self,
+    ) -> HashMap<(String, PrincipalId), Vec<(UsageCounter, Usage)>> {
+        let mut counts: HashMap<_, Vec<_>> = HashMap::new();
+        for (environment, table) in self.usage.lock().iter() {
+            for (principal, counter, usage) in table.counts() {
+                let place = (environment.to_string(), principal.clone());
+                counts.entry(place).or_default().push((counter.clone(), usage));
+            }
+        }
+        counts
     }
 
     /// Returns the environment's budget usage since change number `after`, and the number of the
@@ -173,15 +196,31 @@ impl FleetTracker {
     /// Returns the `host:port` of each connected edge of `environment` that accepts new sessions.
     /// The host is the first name in the edge's certificate.
     pub(crate) fn edge_addresses(&self, state: &ControlState, environment: &str) -> Vec<String> {
-        let all = self.live.lock();
-        let address = |(name, node): (&EdgeId, &FleetNode)| {
+        let address = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == environment)?;
-            let live = all.get(name).filter(|live| !live.connections.is_empty())?;
-            let v1::EdgeHeartbeat { port, draining, .. } = live.said().heartbeat;
-            let is_open = port != 0 && !draining && node.drain.is_none();
-            node.host_names.first().filter(|_| is_open).map(|host| format!("{host}:{port}"))
+            let port = Some(heartbeat.port).filter(|port| *port != 0)?;
+            node.host_names.first().map(|host| format!("{host}:{port}"))
         };
-        state.nodes.iter().filter_map(address).collect()
+        self.open_edges(state).into_iter().filter_map(address).collect()
+    }
+
+    /// Returns the MCP address of each connected edge that has one and accepts new sessions.
+    pub(crate) fn mcp_endpoints(&self, state: &ControlState) -> Vec<v1::McpEndpoint> {
+        let endpoint = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
+            let (environment, url) = (node.environment.as_ref()?.to_string(), heartbeat.mcp_url);
+            (!url.is_empty()).then_some(v1::McpEndpoint { environment, url })
+        };
+        self.open_edges(state).into_iter().filter_map(endpoint).collect()
+    }
+
+    fn open_edges<'s>(&self, state: &'s ControlState) -> Vec<(&'s FleetNode, v1::EdgeHeartbeat)> {
+        let all = self.live.lock();
+        let open = |(name, node): (&EdgeId, &'s FleetNode)| {
+            let live = all.get(name).filter(|live| !live.connections.is_empty())?;
+            let heartbeat = live.said().heartbeat;
+            (!heartbeat.draining && node.drain.is_none()).then_some((node, heartbeat))
+        };
+        state.nodes.iter().filter_map(open).collect()
     }
 
     /// Waits until every connected node has applied `epoch`, but at most [`APPLIED_WITHIN`].
@@ -313,6 +352,7 @@ impl NodeReporter<'_> {
 
     pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = shortened(&heartbeat.diverged);
+        heartbeat.mcp_url = shortened(&heartbeat.mcp_url);
         heartbeat.grounds = session_credentials::bounded(heartbeat.grounds);
         for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
             names.truncate(UNREACHED_MAX);

@@ -273,12 +273,21 @@ impl Subscription {
                 self.lines.hear(name, answer.number, FromEdge::SessionEnded(answer));
             }
             FromEdge::Heartbeat(heartbeat) => connected.heartbeat(heartbeat, now),
-            FromEdge::Usage(report) => {
-                if let Some(environment) = &self.who.environment {
-                    self.fleet.hear_usage((environment, name), report, now);
-                }
-            }
+            FromEdge::Usage(report) => self.hear_usage(report, now),
         }
+    }
+
+    /// Records an edge's usage. Most of it reaches the other edges with their next heartbeat. A
+    /// delegation's reads go out at once, because they decide its next write.
+    fn hear_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
+        let Some(environment) = &self.who.environment else { return };
+        let Some(reads) = self.fleet.hear_usage((environment, &self.who.name), report, now) else {
+            return;
+        };
+        let (state, reads) = (self.leader.state(), ToEdge::Usage(reads));
+        let peers =
+            state.nodes.iter().filter(|(_, it)| it.environment.as_ref() == Some(environment));
+        peers.for_each(|(name, _)| self.lines.tell(name, &reads));
     }
 
     /// Returns true if this kind of node may send `message`. The match is exhaustive, so that each

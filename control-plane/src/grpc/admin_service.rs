@@ -24,7 +24,7 @@ use crate::event_shipper::ShippingStatus;
 use crate::federation::{FederationService, LoginProgress};
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::grpc::approvals::may_see;
+use crate::grpc::approvals::is_listed_for;
 use crate::grpc::console::ConsoleLinks;
 use crate::grpc::convert::{id, status, wire_logins};
 use crate::grpc::leader_forwarding::NoLeaderMarker;
@@ -79,6 +79,11 @@ fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<
 impl AdminHandler {
     fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
         Caller::of(metadata, &self.leader.state(), &self.leader)
+    }
+
+    /// Like `caller`, for the few read-only calls that also accept a delegation's token.
+    fn caller_or_agent(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+        Caller::including_delegated(metadata, &self.leader.state(), &self.leader)
     }
 
     fn member(&self, metadata: &MetadataMap, groups: &[&str]) -> Result<Caller, Status> {
@@ -163,7 +168,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = self.caller_or_agent(request.metadata())?;
         Ok(Response::new(v1::WhoAmIReply {
             principal: Some((&caller.actor().principal).into()),
             on_behalf_of: caller.actor().chain_ids().map(ToString::to_string).collect(),
@@ -186,6 +191,21 @@ impl AdminService for AdminHandler {
         let caller = self.caller(request.metadata())?;
         let tokens = self.given_tokens(caller.id());
         Ok(Response::new(v1::ListTokensReply { tokens }))
+    }
+
+    async fn start_delegation(
+        &self,
+        request: Request<v1::StartDelegationRequest>,
+    ) -> Result<Response<v1::StartDelegationReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.delegate(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_delegations(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListDelegationsReply>, Status> {
+        Ok(Response::new(self.delegations(&self.caller_or_agent(request.metadata())?)))
     }
 
     async fn invite(
@@ -333,7 +353,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::FindEdgesRequest>,
     ) -> Result<Response<v1::FindEdgesReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = self.caller_or_agent(request.metadata())?;
         let (state, name) = (self.leader.state(), &request.get_ref().database);
         let visible = self.visible.databases(&state, &caller, self.leader.now());
         let database = visible.iter().find(|database| database.name == *name);
@@ -391,7 +411,7 @@ impl AdminService for AdminHandler {
         let id = caller.id().clone();
         // Checked on every change, because permissions can be revoked while the stream is open.
         let visible = move |state: &ControlState, approval: &Approval| {
-            state.actor(&id).is_ok_and(|actor| may_see(state, &actor, approval))
+            state.actor(&id).is_ok_and(|actor| is_listed_for(state, &actor, approval))
         };
         let right = self.right(caller, &[]);
         let stop = self.stop.clone();
@@ -451,7 +471,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListDatabasesReply>, Status> {
-        let caller = self.caller(request.metadata())?;
+        let caller = self.caller_or_agent(request.metadata())?;
         let state = self.leader.state();
         let seen = self.visible.databases(&state, &caller, self.leader.now());
         Ok(Response::new(v1::ListDatabasesReply { databases: seen }))
@@ -524,8 +544,12 @@ impl AdminService for AdminHandler {
         if !state.databases.contains_key(&name) {
             return Err(unknown("database", &name, "writ databases list"));
         }
-        let known = state.classifications.get(&name).map(|c| c.effective()).unwrap_or_default();
-        let columns = known.iter().map(Into::into).collect();
+        let known = state.classifications.get(&name).map(|c| c.with_trust()).unwrap_or_default();
+        let columns = known.iter().map(|(column, untrusted)| v1::ColumnClassification {
+            untrusted: *untrusted,
+            ..column.into()
+        });
+        let columns = columns.collect();
         Ok(Response::new(v1::DatabaseClassification { database: name.to_string(), columns }))
     }
 

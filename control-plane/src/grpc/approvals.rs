@@ -3,11 +3,12 @@
 use tonic::Status;
 use writ_control_core::approvals::summary;
 use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState};
-use writ_model::{Actor, ApprovalId};
+use writ_model::{Actor, ApprovalId, EdgeId};
 use writ_proto::v1;
 
 use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
-use crate::grpc::convert::{id, wire_listed_approval, wire_whole_approval};
+use crate::grpc::convert::id;
+use crate::grpc::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
 use crate::grpc::tokens::Caller;
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
@@ -22,6 +23,43 @@ pub(crate) fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) 
         || state.is_member(id, &approvers())
 }
 
+/// Returns true if `approval` belongs in the lists of `actor`. Until its person has confirmed a
+/// request, nobody else is asked about it.
+pub(crate) fn is_listed_for(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
+    let (id, request) = (&actor.principal.id, &approval.request);
+    match approval.is_unconfirmed() {
+        true => request.principal == *id || approval.involved.contains(id),
+        false => may_see(state, actor, approval),
+    }
+}
+
+/// Returns the approvals of one session of a delegation, oldest first, for an edge of the same
+/// environment. They have no SQL.
+pub(crate) fn of_session(
+    state: &ControlState,
+    edge: &EdgeId,
+    wanted: &v1::FindApprovalsRequest,
+) -> Vec<v1::Approval> {
+    let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
+    let of_delegation = state.approvals.values().filter(|Approval { request, .. }| {
+        Some(&request.environment) == environment
+            && request.delegation.as_ref().is_some_and(|it| it.id.as_str() == wanted.delegation)
+    });
+    let seats = of_delegation.flat_map(|it| it.seats.iter().map(move |seat| (it, seat)));
+    let seats = seats.filter(|(_, seat)| seat.who.session.as_str() == wanted.session);
+    let mut found = Vec::new();
+    for (approval, seat) in seats {
+        let mut wire = wire_seat(approval, seat);
+        let request = wire.request.get_or_insert_default();
+        (request.statement_text, request.bind_summary, request.columns) = Default::default();
+        wire.sessions
+            .push(v1::WaitingSession { edge: seat.who.edge.to_string(), ..Default::default() });
+        found.push(wire);
+    }
+    found.sort_by_key(|approval| approval.requested_at_micros);
+    found
+}
+
 impl AdminHandler {
     /// Returns the approvals that `request` selects, oldest first.
     pub(crate) fn approvals(
@@ -33,7 +71,8 @@ impl AdminHandler {
         let state = self.leader.state();
         let is_pending = |approval: &Approval| approval.status == ApprovalStatus::Pending;
         let candidates = state.approvals.values().filter(|a| all || recent > 0 || is_pending(a));
-        let mut seen: Vec<_> = candidates.filter(|a| may_see(&state, caller.actor(), a)).collect();
+        let is_shown = if all { may_see } else { is_listed_for };
+        let mut seen: Vec<_> = candidates.filter(|a| is_shown(&state, caller.actor(), a)).collect();
         seen.sort_by_key(|approval| approval.requested_at);
         let mut is_recent = || recent.checked_sub(1).map(|left| recent = left).is_some();
         let selected = seen.into_iter().rev().filter(|a| all || is_pending(a) || is_recent());
@@ -66,7 +105,9 @@ impl AdminHandler {
         let rows_estimate = approval.seats.rows_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
         let check = || state.check_voter(&caller.name(), self.leader.log_time(), approval).err();
-        let refusal = (approval.status == ApprovalStatus::Pending).then(check).flatten();
+        let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.name());
+        let is_open = approval.status == ApprovalStatus::Pending && !confirms;
+        let refusal = is_open.then(check).flatten();
         v1::Approval {
             summary: summary::sentence(&request),
             consequence: summary::consequence(&request),

@@ -23,12 +23,14 @@ const LINK_VALID: DurationMs = DurationMs::from_seconds(2 * 60);
 /// The maximum number of unused links per user.
 const LINKS_PER_USER_MAX: usize = 16;
 
-/// An unused link. It stands for the token with which it was created.
+/// An unused sign-in link or OAuth authorization code. It stands for a token.
 struct PendingLink {
     user: PrincipalId,
     token: Secret<String>,
     token_expires_at: Timestamp,
     expires_at: Timestamp,
+    /// The digest of the OAuth request that the code is for. Empty for a sign-in link.
+    oauth_binding: String,
 }
 
 /// The unused links, by the hash of their code. Only the leader has them, so a failover voids them.
@@ -66,13 +68,26 @@ impl AdminHandler {
                 "the console is not enabled; set console_listen on every control plane node",
             )
         })?;
-        let user = caller.id().clone();
+        let user = caller.id();
         if user.kind() != PrincipalKind::User {
             return Err(Status::permission_denied(format!(
                 "{user} cannot use the console; only users can"
             )));
         }
-        let now = self.leader.now();
+        let token = (token, caller.token_expires_at());
+        let (code, expires_at) = self.one_time_code(caller, token, String::new())?;
+        let url = format!("{console}/login/link?code={code}");
+        Ok(v1::ConsoleLink { url, expires_at_micros: expires_at.0 })
+    }
+
+    /// Returns a code that the console can exchange once for `token`, and the code's expiry time.
+    pub(super) fn one_time_code(
+        &self,
+        caller: &Caller,
+        (token, token_expires_at): (&str, Timestamp),
+        oauth_binding: String,
+    ) -> Result<(String, Timestamp), Status> {
+        let (user, now) = (caller.id().clone(), self.leader.now());
         let mut pending = self.links.pending.lock();
         pending.retain(|_, link| link.expires_at > now);
         if pending.values().filter(|link| link.user == user).count() >= LINKS_PER_USER_MAX {
@@ -80,17 +95,11 @@ impl AdminHandler {
                 "you have too many unused links; try again in two minutes",
             ));
         }
-        let (code, token_expires_at) = (self.ids.secret("link"), caller.token_expires_at());
+        let (code, token) = (self.ids.secret("link"), Secret::new(token.to_owned()));
         let expires_at = now.plus(LINK_VALID).min(token_expires_at);
-        let link = PendingLink {
-            user,
-            token: Secret::new(token.to_owned()),
-            token_expires_at,
-            expires_at,
-        };
+        let link = PendingLink { user, token, token_expires_at, expires_at, oauth_binding };
         pending.insert(EventHash::of(code.as_bytes()), link);
-        let url = format!("{console}/login/link?code={code}");
-        Ok(v1::ConsoleLink { url, expires_at_micros: expires_at.0 })
+        Ok((code, expires_at))
     }
 
     pub(crate) fn redeem_link(
@@ -99,6 +108,7 @@ impl AdminHandler {
     ) -> Result<v1::LogInReply, Status> {
         self.console_of(&request.console)?;
         let link = self.links.pending.lock().remove(&EventHash::of(request.code.as_bytes()));
+        let link = link.filter(|link| link.oauth_binding == request.oauth_binding);
         let link = link.filter(|link| link.expires_at > self.leader.now()).ok_or_else(|| {
             Status::permission_denied(
                 "this link was already used or has expired; run `writ console` for a new one",

@@ -12,16 +12,13 @@ use tonic::Status;
 use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
 use writ_control_core::{
-    Approval, ApprovalRequest, ApprovalStatus, ChainError, Command, EventEnvelope, NodeKind,
-    PendingLoginChange, RefusalKind, TouchedColumn, Vote, Waiter, policy,
+    ChainError, Command, EventEnvelope, NodeKind, PendingLoginChange, RefusalKind, policy,
 };
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
 use writ_model::password::PasswordKeys;
-use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{
-    ApprovalId, BindingDigest, ColumnRef, DurationMs, EnvironmentName, Epoch, GroupName,
-    JointDigest, PrincipalId,
+    ApprovalId, BindingDigest, ColumnRef, DurationMs, EnvironmentName, GroupName, PrincipalId,
 };
 use writ_proto::convert::ConvertError;
 use writ_proto::{passwords, v1};
@@ -31,12 +28,6 @@ use crate::pki::client_ca;
 
 /// Default time that the sessions of a draining edge may continue.
 const DRAIN_DEADLINE: DurationMs = DurationMs::from_seconds(5 * 60);
-/// The largest integer that a float holds exactly; estimates beyond it are clamped.
-const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
-/// Maximum length of the statement, and of its bind values, in an approval listing, in bytes.
-const LISTED_TEXT_BYTES_MAX: usize = 1_024;
-/// Maximum number of touched columns per approval in a listing.
-const LISTED_COLUMNS_MAX: usize = 20;
 
 pub(crate) fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
@@ -141,6 +132,7 @@ pub(crate) fn command(
         Wire::ResetClassification(wire) => reset_classification(wire)?,
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::VoteApproval(wire) => vote(wire, vote_context)?,
+        Wire::ConfirmApproval(wire) => confirm(&wire, &vote_context)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
             Command::Approvals(ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
         }
@@ -206,6 +198,11 @@ fn vote(
     Ok(Command::Approvals(vote))
 }
 
+fn confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Command, Status> {
+    let (id, authenticated_at) = (id("id", &wire.id)?, context.1);
+    Ok(Command::Approvals(ApprovalCommand::Confirm { id, authenticated_at }))
+}
+
 fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
     let environment: Environment = model(some("environment", wire.environment)?)?;
     if let Some(certificates) = &environment.logins.certificates {
@@ -259,20 +256,6 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
     }))
 }
 
-/// Parses the digests of a pre-approval. Returns `None` for an ordinary request, whose statement is
-/// held until it is approved.
-fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<PreApproval>>, Status> {
-    let digests = |name: &str, bytes: &[u8]| {
-        DigestList::from_bytes(bytes)
-            .ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
-    };
-    if statements.is_empty() {
-        return Ok(None);
-    }
-    let (statements, footing) = (digests("statements", statements)?, digests("footing", footing)?);
-    Ok(Some(Box::new(PreApproval { statements, footing })))
-}
-
 pub(crate) fn report_classification(
     wire: v1::ReportClassificationRequest,
 ) -> Result<Command, Status> {
@@ -285,250 +268,8 @@ pub(crate) fn report_classification(
     }))
 }
 
-// The value is between 0 and 2^53, so no bit is lost.
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-fn rows(estimate: f64) -> u64 {
-    if estimate.is_nan() { 0 } else { estimate.round().clamp(0.0, EXACT_FLOAT_MAX) as u64 }
-}
-
-fn touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
-    let v1::TouchedColumn { schema, relation, column, tag, written } = wire;
-    TouchedColumn { schema, relation, column, tag, written }
-}
-
-pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
-    let v1::ApprovalRequest {
-        idempotency_key,
-        principal,
-        on_behalf_of,
-        session,
-        environment,
-        database,
-        database_owner,
-        client_address,
-        application_name,
-        statement_text,
-        bind_summary,
-        kinds,
-        columns,
-        rows_estimate,
-        approvers,
-        quorum,
-        expires_ms,
-        reason,
-        rules,
-        epoch,
-        binding_digest,
-        joint_digest,
-        statements,
-        footing,
-        change: _,
-        place: _,
-        places_after: _,
-        step_up,
-        table_rows,
-        objects,
-    } = wire;
-    Ok(ApprovalRequest {
-        idempotency_key,
-        principal: id("principal", &principal)?,
-        on_behalf_of: ids("on_behalf_of", &on_behalf_of)?,
-        session: id("session", &session)?,
-        environment: id("environment", &environment)?,
-        database: id("database", &database)?,
-        database_owner,
-        client_address,
-        application_name,
-        statement_text,
-        bind_summary,
-        kinds,
-        columns: columns.into_iter().map(touched_column).collect(),
-        rows_estimate: rows_estimate.map(rows),
-        approvers: ids("approvers", &approvers)?,
-        quorum,
-        expires: DurationMs(expires_ms),
-        reason,
-        rules: ids("rules", &rules)?,
-        epoch: Epoch(epoch),
-        binding_digest: digest(&binding_digest)?,
-        joint_digest: match joint_digest.as_slice() {
-            [] => None,
-            bytes => Some(JointDigest(
-                bytes.try_into().map_err(|_| invalid("joint_digest must be 32 bytes"))?,
-            )),
-        },
-        ahead: ahead(&statements, &footing)?,
-        step_up,
-        table_rows,
-        objects,
-    })
-}
-
 pub(crate) fn texts<'a, T: ToString + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec<String> {
     values.into_iter().map(ToString::to_string).collect()
-}
-
-// Estimates are clamped to what a float holds exactly where they come in.
-#[allow(clippy::cast_precision_loss)]
-fn float(rows: u64) -> f64 {
-    rows as f64
-}
-
-fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
-    let columns = request.columns.iter().map(|c| v1::TouchedColumn {
-        schema: c.schema.clone(),
-        relation: c.relation.clone(),
-        column: c.column.clone(),
-        tag: c.tag.clone(),
-        written: c.written,
-    });
-    v1::ApprovalRequest {
-        idempotency_key: request.idempotency_key.clone(),
-        principal: request.principal.to_string(),
-        on_behalf_of: texts(&request.on_behalf_of),
-        session: request.session.to_string(),
-        environment: request.environment.to_string(),
-        database: request.database.to_string(),
-        database_owner: request.database_owner.clone(),
-        client_address: request.client_address.clone(),
-        application_name: request.application_name.clone(),
-        statement_text: request.statement_text.clone(),
-        bind_summary: request.bind_summary.clone(),
-        kinds: request.kinds.clone(),
-        columns: columns.collect(),
-        rows_estimate: request.rows_estimate.map(float),
-        approvers: texts(&request.approvers),
-        quorum: request.quorum,
-        expires_ms: request.expires.0,
-        reason: request.reason.clone(),
-        rules: texts(&request.rules),
-        epoch: request.epoch.0,
-        binding_digest: request.binding_digest.0.to_vec(),
-        joint_digest: request.joint_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
-        // Approvers read the SQL. Edges receive the digests separately.
-        statements: Vec::new(),
-        footing: Vec::new(),
-        change: String::new(),
-        place: 0,
-        places_after: 0,
-        step_up: request.step_up,
-        table_rows: request.table_rows,
-        objects: request.objects.clone(),
-    }
-}
-
-/// Converts a pre-approved change to the form that edges receive.
-pub(crate) fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
-    v1::ApprovedChange {
-        id: approval.id.to_string(),
-        principal: approval.request.principal.to_string(),
-        database: approval.request.database.to_string(),
-        statements: ahead.statements.to_bytes(),
-        footing: ahead.footing.to_bytes(),
-        used: approval.places_used().into_iter().collect(),
-        usable_until_micros: approval.expires_at.0,
-    }
-}
-
-fn wire_status(status: ApprovalStatus) -> v1::ApprovalStatus {
-    match status {
-        ApprovalStatus::Pending => v1::ApprovalStatus::Pending,
-        ApprovalStatus::Granted => v1::ApprovalStatus::Granted,
-        ApprovalStatus::Denied => v1::ApprovalStatus::Denied,
-        ApprovalStatus::Expired => v1::ApprovalStatus::Expired,
-        ApprovalStatus::Cancelled => v1::ApprovalStatus::Cancelled,
-        ApprovalStatus::Used => v1::ApprovalStatus::Used,
-        ApprovalStatus::Revoked => v1::ApprovalStatus::Revoked,
-    }
-}
-
-fn count(sessions: usize) -> u32 {
-    u32::try_from(sessions).unwrap_or(u32::MAX)
-}
-
-/// Converts an approval for display to users, without the list of its sessions.
-pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
-    let votes = approval.votes.iter().map(|vote| {
-        let Vote { approver, approve, reason, at, sessions, generation: _ } = vote;
-        v1::Vote {
-            approver: approver.to_string(),
-            approve: *approve,
-            reason: reason.clone(),
-            at_micros: at.0,
-            sessions: sessions.unwrap_or_default(),
-        }
-    });
-    let mut request = wire_request(&approval.request);
-    request.rows_estimate = approval.seats.rows_estimate().map(float);
-    v1::Approval {
-        id: approval.id.to_string(),
-        request: Some(request),
-        status: wire_status(approval.status).into(),
-        votes: votes.collect(),
-        requested_at_micros: approval.requested_at.0,
-        expires_at_micros: approval.expires_at.0,
-        ended_reason: approval.ended_reason.clone(),
-        waiting: count(approval.seats.count(ApprovalStatus::Pending)),
-        joined: count(approval.seats.joined()),
-        used: count(approval.seats.count(ApprovalStatus::Used)),
-        follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
-        ..v1::Approval::default()
-    }
-}
-
-/// Converts an approval for a listing. Long statements are truncated, because listings may be
-/// requested often.
-pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
-    let mut listed = wire_approval(approval);
-    if let Some(request) = &mut listed.request {
-        for text in [&mut request.statement_text, &mut request.bind_summary] {
-            if text.len() > LISTED_TEXT_BYTES_MAX {
-                text.truncate(text.floor_char_boundary(LISTED_TEXT_BYTES_MAX));
-                text.push('…');
-                text.shrink_to_fit();
-            }
-        }
-        request.columns.truncate(LISTED_COLUMNS_MAX);
-        request.objects.clear();
-    }
-    listed
-}
-
-/// Converts an approval, including each of its sessions.
-pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
-    let sessions = approval.seats.iter().map(|seat| v1::WaitingSession {
-        session: seat.who.session.to_string(),
-        edge: seat.who.edge.to_string(),
-        client_address: seat.who.client_address.clone(),
-        application_name: seat.who.application_name.clone(),
-        status: wire_status(seat.status).into(),
-        requested_at_micros: seat.asked_at.0,
-    });
-    v1::Approval { sessions: sessions.collect(), ..wire_approval(approval) }
-}
-
-/// Converts an approval from the viewpoint of one of its sessions.
-pub(crate) fn wire_seat(approval: &Approval, seat: &Waiter) -> v1::Approval {
-    v1::Approval {
-        request: Some(wire_request(&seat.who.request(&approval.request))),
-        status: wire_status(seat.status).into(),
-        requested_at_micros: seat.asked_at.0,
-        ended_reason: in_other_words(seat.status, &seat.ended_reason).to_owned(),
-        ..wire_approval(approval)
-    }
-}
-
-/// Strips from `reason` the prefix that the edge adds itself: "denied by …", or "it was revoked".
-fn in_other_words(status: ApprovalStatus, reason: &str) -> &str {
-    let rest = match status {
-        ApprovalStatus::Denied => reason
-            .strip_prefix("denied by ")
-            .and_then(|rest| rest.split_once(": "))
-            .map(|said| said.1),
-        ApprovalStatus::Revoked => reason.strip_prefix("revoked "),
-        _ => None,
-    };
-    rest.unwrap_or(reason)
 }
 
 /// Converts a change of login methods that awaits confirmation by another administrator.
@@ -555,26 +296,5 @@ pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
         payload_json: envelope.payload_json().to_owned(),
         previous_hash: envelope.previous_hash().0.to_vec(),
         hash: envelope.hash().0.to_vec(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_session_is_told_once_how_its_approval_ended() {
-        let said = [
-            (ApprovalStatus::Denied, "denied by user:ben: no: not today", "no: not today"),
-            (
-                ApprovalStatus::Revoked,
-                "revoked by user:ben: wrong table",
-                "by user:ben: wrong table",
-            ),
-            (ApprovalStatus::Cancelled, "denied by nobody: x", "denied by nobody: x"),
-        ];
-        for (status, reason, words) in said {
-            assert_eq!(in_other_words(status, reason), words);
-        }
     }
 }

@@ -24,6 +24,7 @@ use crate::fleet::subscription::{Subscriber, Subscription};
 use crate::grpc::convert::{id, invalid, status};
 use crate::grpc::leader_forwarding::OriginalClient;
 use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
+use crate::grpc::{self, convert_approvals};
 use crate::grpc::{convert, watch_streams};
 use crate::leader::LeaderHandle;
 use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
@@ -302,7 +303,7 @@ impl EdgeService for EdgeHandler {
         let name = self.edge(&request)?;
         let wire = request.into_inner();
         let (change, place, places_after) = (wire.change.clone(), wire.place, wire.places_after);
-        let request = Box::new(convert::approval_request(wire)?);
+        let request = Box::new(convert_approvals::approval_request(wire)?);
         let command = if change.is_empty() {
             let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
             Command::Approvals(approvals::ApprovalCommand::RequestApproval {
@@ -397,5 +398,14 @@ impl EdgeService for EdgeHandler {
         });
         self.submit(name, command).await?;
         Ok(Response::new(v1::FinishApprovalReply {}))
+    }
+
+    async fn find_approvals(
+        &self,
+        request: Request<v1::FindApprovalsRequest>,
+    ) -> Result<Response<v1::FindApprovalsReply>, Status> {
+        let (edge, state) = (self.edge(&request)?, self.leader.state());
+        let approvals = grpc::approvals::of_session(&state, &edge, request.get_ref());
+        Ok(Response::new(v1::FindApprovalsReply { approvals }))
     }
 }

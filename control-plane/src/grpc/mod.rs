@@ -8,6 +8,8 @@ pub(crate) mod cluster_service;
 mod cluster_status;
 pub(crate) mod console;
 pub(crate) mod convert;
+pub(crate) mod convert_approvals;
+mod delegations;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;
 pub(crate) mod federation;

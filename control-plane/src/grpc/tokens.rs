@@ -1,6 +1,8 @@
 //! Token verification and issuance (C6): who may request a token, for which principal and audience,
 //! and for how long.
 
+use std::sync::Arc;
+
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use writ_control_core::identity::tokens::OutstandingToken;
@@ -8,7 +10,9 @@ use writ_control_core::{
     ActorName, Command, ControlState, Event, EventHash, IssuedToken, identity,
 };
 use writ_model::ids::PrincipalKind;
-use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, Timestamp};
+use writ_model::{
+    Actor, AuthenticationFacts, Delegation, DurationMs, EnvironmentName, PrincipalId, Timestamp,
+};
 use writ_node::token;
 use writ_node::token::{Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
 use writ_proto::v1;
@@ -46,17 +50,42 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Verifies the bearer token of a request.
+    /// Verifies the bearer token of a request. It must be a token for the control plane.
     pub(crate) fn of(
+        metadata: &MetadataMap,
+        state: &ControlState,
+        leader: &LeaderHandle,
+    ) -> Result<Self, Status> {
+        let caller = Self::including_delegated(metadata, state, leader)?;
+        if caller.delegation().is_none() {
+            return Ok(caller);
+        }
+        Err(Status::permission_denied(format!(
+            "{} may not do this with a delegation's token; agents cannot approve, confirm or manage Writ, only users can",
+            caller.id()
+        )))
+    }
+
+    /// Like [`Self::of`], but also accepts a delegation's token, which is for edges. C6: an edge
+    /// could replay it, so the call must reveal nothing that the edge does not know.
+    pub(crate) fn including_delegated(
         metadata: &MetadataMap,
         state: &ControlState,
         leader: &LeaderHandle,
     ) -> Result<Self, Status> {
         let text = bearer(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
-        let token = verifier
-            .verify_known(text, &Audience::ControlPlane, leader.now(), leader.signatures())
-            .map_err(|e| Status::unauthenticated(e.to_string()))?;
+        let verify = |asked| verifier.verify_known(text, asked, leader.now(), leader.signatures());
+        let own = verify(&Audience::ControlPlane);
+        let token = match &own {
+            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
+            {
+                Ok(token) if token.delegation().is_none() => own.clone(),
+                other => other,
+            },
+            _ => own.clone(),
+        };
+        let token = token.map_err(|e| Status::unauthenticated(e.to_string()))?;
         let key_id = token::key_id(text).map_err(|e| Status::unauthenticated(e.to_string()))?;
         Ok(Self { token, key_id })
     }
@@ -71,6 +100,20 @@ impl Caller {
 
     pub(crate) fn name(&self) -> ActorName {
         ActorName::Principal(self.id().clone())
+    }
+
+    pub(crate) fn delegation(&self) -> Option<&Delegation> {
+        self.token.delegation()
+    }
+
+    /// Returns true if the caller's token may be used to learn about `environment`.
+    pub(crate) fn reaches(&self, environment: &EnvironmentName) -> bool {
+        !matches!(self.token.audience(), Audience::Edge(own) if own != environment)
+    }
+
+    /// Returns the id of the caller's login, if it is a federated one.
+    pub(crate) fn login(&self) -> Option<&str> {
+        self.authentication().map(|_| self.token.id())
     }
 
     /// Returns the facts of the caller's login, if it is a federated one.
@@ -121,7 +164,7 @@ impl AdminHandler {
         };
         let wire = |given: &OutstandingToken| {
             let OutstandingToken { token, by, at } = given;
-            let IssuedToken { id, principal, audience, expires_at } = token;
+            let IssuedToken { id, principal, audience, expires_at, delegation: _ } = token;
             v1::GivenToken {
                 id: id.clone(),
                 principal: principal.to_string(),
@@ -135,7 +178,7 @@ impl AdminHandler {
     }
 
     /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
-    /// caller's own token.
+    /// caller's own token. Delegations have their own call.
     pub(crate) async fn issue(
         &self,
         caller: &Caller,
@@ -164,31 +207,16 @@ impl AdminHandler {
                 "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
-        let mut issued = IssuedToken {
+        let issued = IssuedToken {
             id: self.ids.fresh("tok", now),
             principal: target,
             audience: audience.to_string(),
             expires_at,
+            delegation: None,
         };
-        if !own {
-            let command =
-                Command::Identity(identity::IdentityCommand::IssueToken { token: issued.clone() });
-            let outcome = self.leader.submit(caller.name(), command).await;
-            // Sign the token as it was recorded in the log, which also holds for a retried request.
-            let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
-                Event::TokenIssued { token } => Some(token),
-                _ => None,
-            });
-            issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
-        }
-        // Use the current state, so that a retry cannot revive a token that has since been revoked.
-        let state = self.leader.state();
-        if !own && !state.credentials.tokens.given.contains_key(&issued.id) {
-            return Err(Status::failed_precondition(
-                "the token issued for this request is no longer valid; request a new one",
-            ));
-        }
-        let IssuedToken { id: token_id, principal: target, audience, expires_at } = issued;
+        let (issued, state) =
+            if own { (issued, state) } else { self.record(caller, issued).await? };
+        let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid)?;
         let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
@@ -202,12 +230,40 @@ impl AdminHandler {
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
     }
 
+    /// Records a token in the log. Returns the token to sign, and a state in which it is outstanding.
+    pub(super) async fn record(
+        &self,
+        caller: &Caller,
+        token: IssuedToken,
+    ) -> Result<(IssuedToken, Arc<ControlState>), Status> {
+        let command = Command::Identity(identity::IdentityCommand::IssueToken { token });
+        let outcome = self.leader.submit(caller.name(), command).await;
+        // Sign the token as it was recorded in the log, which also holds for a retried request.
+        let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
+            Event::TokenIssued { token } => Some(token),
+            _ => None,
+        });
+        let issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
+        // Use the current state, so that a retry cannot revive a token that has since been revoked.
+        let state = self.leader.state();
+        if !state.credentials.tokens.given.contains_key(&issued.id) {
+            return Err(Status::failed_precondition(
+                "the token issued for this request is no longer valid; request a new one",
+            ));
+        }
+        Ok((issued, state))
+    }
+
     /// Signs a token that `caller` requested.
     ///
     /// C6: a token that ends with the caller's session gets the caller's key. Otherwise the holder
     /// of a stolen key could exchange a forged token for one that outlives the key's retirement.
     /// Only a service's token gets the current key, and the log lists those.
-    fn sign_for(&self, caller: &Caller, claims: &TokenClaims) -> Result<String, TokenError> {
+    pub(super) fn sign_for(
+        &self,
+        caller: &Caller,
+        claims: &TokenClaims,
+    ) -> Result<String, TokenError> {
         let keys = self.keys.get();
         match claims.by.is_some() && claims.sub.kind() == PrincipalKind::Service {
             true => signed(&keys.current.token, claims),

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use writ_control_core::persistent_map::CopyOnWrite;
 use writ_control_core::{ControlState, Event, EventEnvelope, GROUP_ADMINS};
 use writ_model::config::{Database, PolicyFile};
-use writ_model::{Timestamp, Usage, Verdict};
+use writ_model::{DelegatedContext, SessionChannel, Timestamp, Usage, Verdict};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 use writ_proto::{redaction, v1};
 
@@ -31,8 +31,8 @@ impl DatabaseVisibility {
         now: Timestamp,
     ) -> Vec<v1::Database> {
         let actor = caller.actor();
-        let all = state.databases.values();
-        if state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
+        let all = state.databases.values().filter(|it| caller.reaches(&it.environment));
+        if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
         }
         // C5: fail closed if the policies do not compile.
@@ -42,6 +42,10 @@ impl DatabaseVisibility {
             client_address: None,
             application_name: String::new(),
             authentication: caller.authentication().cloned().map(Arc::new),
+            delegated: caller
+                .delegation()
+                .cloned()
+                .map(|it| Arc::new(DelegatedContext::new(it, SessionChannel::Postgres))),
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,

@@ -13,7 +13,8 @@ use writ_control_core::{Approval, ApprovalStatus, ControlState, GROUP_ADMINS};
 use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
-use crate::grpc::convert::{wire_approval, wire_event, wire_seat};
+use crate::grpc::convert::wire_event;
+use crate::grpc::convert_approvals::{wire_approval, wire_seat};
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
 use crate::raft::RaftStore;
@@ -94,7 +95,7 @@ pub(crate) fn seat(
             let Some((approval, seat)) = now.seat(&place.edge, &place.key, Some(&place.id)) else {
                 return;
             };
-            let mark = (approval.id.clone(), seat.status, approval.votes.len());
+            let mark = (approval.id.clone(), seat.status, answers(approval));
             if sent.as_ref() != Some(&mark) {
                 if sender.send(Ok(wire_seat(approval, seat))).await.is_err()
                     || seat.status.is_final()
@@ -135,7 +136,7 @@ pub(crate) fn approvals(
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
                 let many = waiting.checked_ilog2().unwrap_or_default();
-                let mark = (approval.status, approval.votes.len(), many);
+                let mark = (approval.status, answers(approval), many);
                 let known = seen.insert(approval.id.clone(), mark) == Some(mark);
                 if !known && (!first || approval.status == ApprovalStatus::Pending) {
                     news.push(wire_approval(approval));
@@ -241,4 +242,9 @@ pub(crate) fn stored(
         }
     });
     ReceiverStream::new(stream)
+}
+
+/// Returns the number of votes and confirmations that a request has received.
+fn answers(approval: &Approval) -> usize {
+    approval.votes.len() + usize::from(approval.confirmed_at.is_some())
 }

@@ -12,7 +12,7 @@ use writ_model::{ApprovalId, EdgeId, EnvironmentName};
 use writ_node::config_store::{StoreError, VerifiedEpoch, proven};
 use writ_proto::v1;
 
-use crate::grpc::convert;
+use crate::grpc::convert_approvals;
 use crate::pki::keys::ControlPlaneKeys;
 
 mod config_set;
@@ -80,7 +80,8 @@ impl ConfigFeed {
         }
         if !self.approvals.is_same(&state.approvals) {
             if let Some(environment) = environment {
-                let changes = state.approved_changes(environment).map(convert::wire_change);
+                let changes =
+                    state.approved_changes(environment).map(convert_approvals::wire_change);
                 let changes = v1::ApprovedChanges { changes: changes.collect() };
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);

@@ -34,6 +34,7 @@ async fn an_edge_follows_each_change_as_one_epoch() {
     let classification = v1::DatabaseClassification {
         database: "shop".into(),
         columns: vec![v1::ColumnClassification {
+            untrusted: false,
             schema: "public".into(),
             relation: "customers".into(),
             column: "ssn".into(),
@@ -68,6 +69,7 @@ async fn a_configuration_of_any_size_arrives() {
     let mut edge = world.edge("edge-1").await;
     edge.until(|c| c.databases.len() == 1).await;
     let column = |n: usize| v1::ColumnClassification {
+        untrusted: false,
         schema: "s".repeat(63),
         relation: format!("t{:062}", n / 1_590),
         column: format!("c{:062}", n % 1_590),

@@ -29,7 +29,7 @@ const VIEWS: [(&str, &str); 3] = [
     ("/audit/completeness", "Completeness"),
 ];
 
-fn with_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
+pub(super) fn with_period(user: &SignedInUser, mut filter: AuditFilter) -> AuditFilter {
     if filter.from.is_empty() && filter.to.is_empty() {
         filter.from = time::iso((user.now() - DEFAULT_PERIOD) / time::DAY * time::DAY);
     }
@@ -56,7 +56,7 @@ fn page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> 
     Page::new("Audit log", content)
 }
 
-fn time_input(label: &str, name: &str, value: &str) -> Markup {
+pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
     let value = super::audit_filter::parse_time(value).map(time::iso).unwrap_or_default();
     input(label, "datetime-local", name, &value)
 }
@@ -85,12 +85,15 @@ fn position(filter: &AuditFilter) -> PageResult<Option<u32>> {
     parsed.map_err(|_| PageError::invalid("the parameter `after` must be a number"))
 }
 
-pub(crate) async fn statements(
-    Extension(user): CurrentUser,
-    Query(filter): Query<AuditFilter>,
-) -> PageResult {
-    let filter = with_period(&user, filter);
-    let (source, mut lake) = (filter.statements()?, user.lake().await?);
+/// Returns the number of matching statements, one page of them with the further `columns`, and the
+/// URL of the next page below `path`.
+pub(super) async fn find_statements(
+    lake: &mut LakeSession,
+    filter: &AuditFilter,
+    columns: &str,
+    path: &str,
+) -> PageResult<(u64, Vec<LakeRow>, Option<String>)> {
+    let source = filter.statements()?;
     let total = lake.count(&source).await?;
     let before = filter
         .after
@@ -98,15 +101,27 @@ pub(crate) async fn statements(
         .map(|index| format!(" AND lake_index < {index}"))
         .unwrap_or_default();
     let query = format!(
-        "SELECT lake_index, time, actor_user, on_behalf_of, environment, database, decision, effect, rows, sqlstate, \
+        "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, {columns}, \
          left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
         PAGE_ROWS + 1
     );
     let mut rows = lake.rows(query).await?;
     let older = rows.get(PAGE_ROWS).map(|_| {
-        filter.statements_url(|it| rows[PAGE_ROWS - 1].text("lake_index").clone_into(&mut it.after))
+        AuditFilter { after: rows[PAGE_ROWS - 1].text("lake_index").to_owned(), ..filter.clone() }
+            .url(path)
     });
     rows.truncate(PAGE_ROWS);
+    Ok((total, rows, older))
+}
+
+pub(crate) async fn statements(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult {
+    let filter = with_period(&user, filter);
+    let mut lake = user.lake().await?;
+    let (total, rows, older) =
+        find_statements(&mut lake, &filter, "environment, database, rows", "/audit").await?;
     let list = match rows.is_empty() {
         true => view::empty(
             "No statement matches",
@@ -127,7 +142,7 @@ pub(crate) async fn statements(
         (select("Sensitive data", "sensitive", &filter.sensitive, [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")]))
         (select("Decision", "decision", &filter.decision, decisions))
         (environment_field(&user, &filter.environment).await?)
-        @for (label, name, value) in [("Database", "database", &filter.database), ("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind)] {
+        @for (label, name, value) in [("Database", "database", &filter.database), ("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind), ("Delegation", "delegation", &filter.delegation)] {
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
     };
@@ -146,10 +161,7 @@ fn statement_row(row: &LakeRow) -> Markup {
             td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
             td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
             td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
-            td {
-                (view::decision_badge(row.text("decision")))
-                @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else { "not run" } } }
-            }
+            td { (decision_cell(row)) }
             td.number {
                 @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { (badge(Tone::Neutral, "Error")) }
                 @else if !row.text("rows").is_empty() && row.text("effect") == "forwarded" { (grouped(row.number("rows"))) }
@@ -158,7 +170,14 @@ fn statement_row(row: &LakeRow) -> Markup {
     }
 }
 
-fn sql_excerpt(sql: &str) -> Markup {
+pub(super) fn decision_cell(row: &LakeRow) -> Markup {
+    html! {
+        (view::decision_badge(row.text("decision")))
+        @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else { "not run" } } }
+    }
+}
+
+pub(super) fn sql_excerpt(sql: &str) -> Markup {
     html! { @if sql.trim().is_empty() { "SQL not shown" } @else { code { (Excerpt(sql, 110)) } } }
 }
 
@@ -171,7 +190,7 @@ pub(crate) async fn approvals(
         (filter.approvals()?, position(&filter)?.unwrap_or(0), user.lake().await?);
     let total = lake.count(&source).await?;
     let query = format!(
-        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, approved_by, denied_by, \
+        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, confirmed_by, approved_by, denied_by, \
          left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
     );
     let rows = lake.rows(query).await?;
@@ -216,7 +235,7 @@ pub(crate) async fn approvals(
 /// Renders the voters in a row of the `approvals` table.
 pub(super) fn voters(row: &LakeRow) -> Markup {
     html! {
-        @for (column, vote) in [("approved_by", " approved"), ("denied_by", " denied")] {
+        @for (column, vote) in [("confirmed_by", " confirmed"), ("approved_by", " approved"), ("denied_by", " denied")] {
             @for voter in row.text(column).split(',').filter(|it| !it.is_empty()) { div { (PrincipalName(voter)) (vote) } }
         }
     }

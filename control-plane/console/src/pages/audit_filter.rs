@@ -22,6 +22,7 @@ pub(crate) struct AuditFilter {
     pub(super) actor: String,
     /// `user`, `service` or `agent`.
     pub(super) kind: String,
+    pub(super) delegation: String,
     pub(super) environment: String,
     pub(super) database: String,
     pub(super) schema: String,
@@ -72,6 +73,7 @@ impl AuditFilter {
             person,
             actor,
             kind,
+            delegation,
             environment,
             database,
             schema,
@@ -90,6 +92,7 @@ impl AuditFilter {
                 ("person", person),
                 ("actor", actor),
                 ("kind", kind),
+                ("delegation", delegation),
                 ("environment", environment),
                 ("database", database),
                 ("schema", schema),
@@ -166,7 +169,11 @@ impl AuditFilter {
     /// Returns the table and the WHERE clause for the matching statements.
     pub(super) fn statements(&self) -> PageResult<String> {
         let (common, access) = (self.common()?, self.access()?);
-        let exact = [("actor_kind", &self.kind), ("decision", &self.decision)];
+        let exact = [
+            ("actor_kind", &self.kind),
+            ("decision", &self.decision),
+            ("delegation_id", &self.delegation),
+        ];
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equalities(&exact)).collect();
         if !self.sensitive.is_empty() {

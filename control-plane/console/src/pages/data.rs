@@ -64,6 +64,11 @@ pub(crate) async fn columns(
             .to_lowercase()
             .contains(&search)
     };
+    let untrusted: Vec<String> = columns
+        .iter()
+        .filter(|it| it.untrusted && is_found(it))
+        .map(|it| format!("{}.{}", it.relation, it.column))
+        .collect();
     columns.retain(|it| !it.tag.is_empty() && is_found(it));
     let url = |page: &str| {
         link("/data", &[("database", &database), ("search", &query.search), ("page", page)])
@@ -101,6 +106,13 @@ pub(crate) async fn columns(
             @if examined == 0 { (view::empty("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
             @else if shown.is_empty() { (view::empty("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
             @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
+        }
+        @if !untrusted.is_empty() {
+            section.card {
+                h2 { (counted(untrusted.len() as u64, "column")) " with untrusted text" }
+                p.muted { "Outsiders write these columns. By default, an agent that has read one needs its person's confirmation to change data." }
+                p { @for name in untrusted.iter().take(4 * view::PAGE_ROWS) { code.chip { (Untrusted(name)) } " " } }
+            }
         }
     };
     Ok(Page::new("Data", content))

@@ -59,7 +59,7 @@ impl InboxView {
 
     /// Returns the list that a request is most naturally found in.
     pub(super) fn of(approval: &v1::Approval, user: &SignedInUser) -> Self {
-        let order = [Self::Mine, Self::Waiting, Self::Others];
+        let order = [Self::Waiting, Self::Mine, Self::Others];
         order.into_iter().find(|view| view.contains(approval, user)).unwrap_or(Self::Decided)
     }
 
@@ -112,7 +112,9 @@ pub(crate) async fn show(
     let approvals = approvals(&user).await?;
     // A requester who approves nothing would otherwise always start at an empty list.
     let has = |view: InboxView| approvals.iter().any(|it| view.contains(it, &user));
-    let only_asks = has(InboxView::Mine) && approvals.iter().all(|it| is_own(it, &user));
+    let only_asks = has(InboxView::Mine)
+        && !has(InboxView::Waiting)
+        && approvals.iter().all(|it| is_own(it, &user));
     match query.view {
         None if only_asks => Ok(page(&user, &approvals, InboxView::Mine, None)),
         view => Ok(page(&user, &approvals, view.unwrap_or(InboxView::Waiting), None)),

@@ -1,6 +1,7 @@
 //! The pages. Each handler gets its data as the signed-in user, and returns markup.
 
 pub(crate) mod access;
+pub(crate) mod agents;
 pub(crate) mod audit;
 mod audit_filter;
 pub(crate) mod compliance;

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
 use maud::{Markup, html};
 use serde::Deserialize;
+use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::inbox::{self, InboxQuery, InboxView, is_own, waits_for_user};
@@ -28,6 +29,7 @@ const COLUMNS_MAX: usize = 50;
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum VoteChoice {
+    Confirm,
     Approve,
     Deny,
 }
@@ -67,20 +69,27 @@ pub(crate) async fn vote(
     Form(form): Form<VoteForm>,
 ) -> PageResult<Response> {
     let approval = load(&user, &id).await?;
-    let (approve, reason) =
-        (matches!(form.vote, VoteChoice::Approve), form.reason.trim().to_owned());
-    let vote =
-        v1::VoteApproval { id: approval.id.clone(), approve, reason, sessions: form.sessions };
+    let (approve, reason) = (!matches!(form.vote, VoteChoice::Deny), form.reason.trim().to_owned());
+    let (id, lacks_reason) = (approval.id.clone(), reason.is_empty());
+    let command = match form.vote {
+        VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
+        VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
+            id: id.clone(),
+            approve,
+            reason,
+            sessions: form.sessions,
+        }),
+    };
     let needs_login =
         waits_for_user(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
     let cast = if approve && needs_login {
-        login::start_step_up(&user, vote).await
-    } else if !approve && vote.reason.is_empty() {
+        login::start_step_up(&user, (id.clone(), command)).await
+    } else if !approve && lacks_reason {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
     } else {
         let view = query.view.unwrap_or(InboxView::Waiting).names().0;
         let next = link(&format!("/approvals/{}", approval.id), &[("view", view)]);
-        let reply = user.submit(v1::command::Command::VoteApproval(vote)).await;
+        let reply = user.submit(command).await;
         reply.map(|_| login::redirect(&user.console, &next))
     };
     match cast {
@@ -103,8 +112,9 @@ async fn page(
     let view = view.unwrap_or_else(|| InboxView::of(&approval, user));
     let runs = if approval.used > 0 { runs(user, &approval).await } else { Some(Ok(Vec::new())) };
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.used.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
-    let is_recent =
-        approval.votes.last().is_some_and(|vote| user.now() - vote.at_micros < OUTCOME_EXPECTED);
+    let decided_at =
+        approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
+    let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
     let refresh = (runs.is_none() || (!is_known && is_recent)).then_some(2);
     let form = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
     let details = html! {
@@ -152,6 +162,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
     html! {
         dl.facts {
             (text_fact("Why it is held", &request.reason))
+            (text_fact("Agent's purpose", &request.purpose))
             @if let Some(comment) = leading_comment(&request.statement_text) {
                 (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
@@ -169,9 +180,17 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             @if approval.waiting > 1 {
                 (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.waiting)))
             }
+            @if !approval.confirmer.is_empty() {
+                (fact("Confirmation", &html! {
+                    @if approval.confirmed_at_micros == 0 { "Needed from " (PrincipalName(&approval.confirmer)) }
+                    @else { (badge(Tone::Good, "Confirmed")) " " (PrincipalName(&approval.confirmer)) " " (time::moment(approval.confirmed_at_micros)) }
+                }))
+            }
             (fact("Approvers", &html! {
-                (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
-                @if request.step_up { ", after a fresh login" }
+                @if request.quorum == 0 { "None needed" } @else {
+                    (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
+                    @if request.step_up { ", after a fresh login" }
+                }
                 @for vote in &approval.votes {
                     .vote {
                         (if vote.approve { badge(Tone::Good, "Approved") } else { badge(Tone::Bad, "Denied") })
@@ -205,14 +224,17 @@ fn vote_form(
     request: &v1::ApprovalRequest,
     url: &str,
 ) -> Markup {
+    let is_confirmation = approval.awaits_confirmation();
+    let (vote, label) =
+        if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
     html! {
         .decision {
             form method="post" action=(url) {
                 (user.csrf_field())
-                input type="hidden" name="vote" value="approve";
+                input type="hidden" name="vote" value=(vote);
                 input type="hidden" name="sessions" value=(approval.waiting.max(1));
                 button.primary {
-                    "Approve: " (Untrusted(&approval.consequence))
+                    (label) (Untrusted(&approval.consequence))
                     @if approval.waiting > 1 { ", in each of " (approval.waiting) " sessions" }
                 }
             }
@@ -227,7 +249,11 @@ fn vote_form(
             }
         }
         p.hint {
-            @if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
+            @if is_confirmation {
+                "Data that your agent has read may have misled it, so read the statement itself. "
+                @if request.quorum == 0 { "It runs as soon as you confirm it." } @else { "The approvers are asked after you confirm it." }
+            }
+            @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
             @else { "The statement runs as soon as you approve it." }
             @if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
@@ -257,6 +283,14 @@ fn outcome(
 ) -> Markup {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
     let (tone, title, detail) = match approval.status() {
+        ApprovalStatus::Pending if approval.awaits_confirmation() => {
+            (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote.as_str())
+        }
+        ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own(approval, user) => (
+            Tone::Warning,
+            "Your confirmation is recorded.",
+            "The statement runs once it is approved.",
+        ),
         ApprovalStatus::Pending if is_own(approval, user) => (
             Tone::Warning,
             "Waiting for approval.",

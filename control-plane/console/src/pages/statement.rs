@@ -57,7 +57,7 @@ pub(crate) async fn show(Extension(user): CurrentUser, Path(index): Path<u64>) -
         "" => None,
         id => {
             lake.row(format!(
-                "SELECT status, approved_by, denied_by FROM approvals WHERE approval_id = {}",
+                "SELECT status, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id = {}",
                 literal(id)
             ))
             .await?
@@ -98,6 +98,9 @@ fn facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
             }))
             (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (result(row)) } @else { "Not sent to the database." } }))
             @if !matches!(row.text("bind_values"), "" | "[]") { (fact("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
+            @if !row.text("delegation_id").is_empty() {
+                (fact("Purpose", &html! { a href=(view::link("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
+            }
             (fact("Time", &time::optional(row.time("time"))))
             (text_fact("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
             (text_fact("Database role", row.text("database_role")))
@@ -155,6 +158,8 @@ fn compare(proof: &RecordProof, row: &LakeRow, columns: &[LakeRow]) -> Result<()
         ("statement_id", intent.statement.to_string()),
         ("actor_user", session.principal.to_string()),
         ("on_behalf_of", behalf.join(",")),
+        ("delegation_id", session.delegation.iter().map(|it| it.id.to_string()).collect()),
+        ("purpose", session.delegation.iter().map(|it| it.purpose.clone()).collect()),
         ("database", session.database.to_string()),
         ("environment", session.environment.to_string()),
         ("decision", profile.decision.as_str().to_owned()),

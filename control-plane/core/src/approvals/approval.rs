@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use writ_model::pre_approval::PreApproval;
 use writ_model::{
-    ApprovalId, BindingDigest, DatabaseName, DurationMs, EnvironmentName, Epoch, GroupName,
-    JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
+    ApprovalId, BindingDigest, DatabaseName, DelegationId, DurationMs, EnvironmentName, Epoch,
+    GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
 };
 
 use super::waiters::{Waiter, WaiterList};
@@ -87,6 +87,21 @@ pub struct ApprovalRequest {
     /// foreign key actions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub objects: Vec<String>,
+    /// True if the person behind the requester must confirm the statement before any vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm: bool,
+    /// The delegation under which the requester acts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delegation: Option<RequestDelegation>,
+}
+
+/// The delegation of a request, as approvers see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestDelegation {
+    /// The delegation's id.
+    pub id: DelegationId,
+    /// Its purpose.
+    pub purpose: String,
 }
 
 /// One person's vote.
@@ -189,6 +204,9 @@ pub struct Approval {
     pub expires_at: Timestamp,
     /// The reason why the approval ended, for display. Empty while it is active.
     pub ended_reason: String,
+    /// The time at which the person behind the requester confirmed the statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_at: Option<Timestamp>,
 }
 
 impl Approval {

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::ids::PrincipalKind;
 use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
+use super::eligibility::{generation, may_vote};
 use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
-use super::{ApprovalCommand, join, pre_approval, step_up};
+use super::{ApprovalCommand, confirmation, join, pre_approval, step_up};
 use crate::databases::known_database;
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event};
@@ -80,8 +80,12 @@ pub(crate) fn decide(
                 &ApprovingVote { id, reason, sessions, follow_up, authenticated_at },
             )
         }
-        ApprovalCommand::Vote { id, approve: false, reason, .. } => {
-            deny(state, actor, at, id, reason)
+        ApprovalCommand::Vote { id, approve: false, reason, .. } => match find(state, id)? {
+            own if own.is_confirmer(actor) => confirmation::decline(own, (actor, at), reason),
+            _ => deny(state, actor, at, id, reason),
+        },
+        ApprovalCommand::Confirm { id, authenticated_at } => {
+            confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
         ApprovalCommand::UseGrant { id, key, binding_digest, end_is_told } => {
             let used = GrantUsage { id, key, binding_digest, end_is_told: *end_is_told };
@@ -141,7 +145,8 @@ fn request_approval(
             database.name, database.environment
         )));
     }
-    let requester = state.actor(&request.principal)?;
+    let requester = state.requester(request, at)?;
+    confirmation::check_confirmer(request, &requester)?;
     if let Some(open) = join::open_for(state, at, &who, request) {
         return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
     }
@@ -241,11 +246,15 @@ fn approve(
     let mut yes = state.standing_approvers(approval, at);
     yes.insert(approver);
     if u32::try_from(yes.len()).unwrap_or(u32::MAX) >= approval.request.quorum {
-        let ahead = approval.request.ahead.is_some();
-        let usable_until = at.plus(if ahead { AHEAD_USABLE } else { GRANT_USABLE });
-        events.push(Event::ApprovalGranted { id: approval.id.clone(), usable_until });
+        events.push(grant(approval, at));
     }
     Ok(events)
+}
+
+pub(super) fn grant(approval: &Approval, at: Timestamp) -> Event {
+    let ahead = approval.request.ahead.is_some();
+    let usable_until = at.plus(if ahead { AHEAD_USABLE } else { GRANT_USABLE });
+    Event::ApprovalGranted { id: approval.id.clone(), usable_until }
 }
 
 fn deny(
@@ -284,6 +293,11 @@ fn open_vote<'s, 'a>(
     short("the reason", reason)?;
     let approval = find(state, id)?;
     let approver = may_vote(state, actor, at, approval)?;
+    check_pending(approval, at)?;
+    Ok((approval, approver))
+}
+
+pub(super) fn check_pending(approval: &Approval, at: Timestamp) -> Result<(), Refusal> {
     // C4: an overdue request takes no votes, even before its expiry is logged.
     if approval.status == ApprovalStatus::Pending && approval.expires_at <= at {
         return Err(in_state(approval, ApprovalStatus::Expired));
@@ -291,115 +305,7 @@ fn open_vote<'s, 'a>(
     if approval.status != ApprovalStatus::Pending {
         return Err(in_state(approval, approval.status));
     }
-    Ok((approval, approver))
-}
-
-impl ControlState {
-    /// Returns the distinct users who voted to approve and are still eligible to (C4).
-    ///
-    /// A logged vote stops counting if the voter has left the approver groups, or was disabled
-    /// after voting, even if re-enabled since.
-    #[must_use]
-    pub fn standing_approvers<'s>(
-        &self,
-        approval: &'s Approval,
-        at: Timestamp,
-    ) -> BTreeSet<&'s PrincipalId> {
-        let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_current(vote));
-        let approvers = yes.map(|vote| &vote.approver);
-        approvers.filter(|id| is_approver(self, id, at, approval).is_ok()).collect()
-    }
-
-    /// Returns an error if `actor` is not an eligible approver of `approval`, or has already voted.
-    pub fn check_voter(
-        &self,
-        actor: &ActorName,
-        at: Timestamp,
-        approval: &Approval,
-    ) -> Result<(), Refusal> {
-        may_vote(self, actor, at, approval).map(drop)
-    }
-
-    fn is_current(&self, vote: &Vote) -> bool {
-        vote.generation == generation(self, &vote.approver)
-    }
-}
-
-fn generation(state: &ControlState, id: &PrincipalId) -> u32 {
-    state.principals.get(id).map_or(0, |principal| principal.token_generation)
-}
-
-/// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
-fn may_vote<'a>(
-    state: &ControlState,
-    actor: &'a ActorName,
-    at: Timestamp,
-    approval: &Approval,
-) -> Result<&'a PrincipalId, Refusal> {
-    let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
-    let ActorName::Principal(id) = actor else { return no("only users may vote") };
-    is_approver(state, id, at, approval)?;
-    if approval
-        .votes
-        .iter()
-        .any(|v| state.may_be_same_person(&v.approver, id) && state.is_current(v))
-    {
-        return no("they have already voted; another approver is required");
-    }
-    Ok(id)
-}
-
-/// Checks that `id` is an eligible approver (C4).
-///
-/// An approver must be a user in one of the request's groups whose invitation is confirmed. The
-/// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
-fn is_approver(
-    state: &ControlState,
-    id: &PrincipalId,
-    at: Timestamp,
-    approval: &Approval,
-) -> Result<(), Refusal> {
-    let request = &approval.request;
-    let groups: Vec<&str> = request.approvers.iter().map(|g| g.as_str()).collect();
-    let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
-    let approver = state.actor(id)?;
-    match id.kind() {
-        PrincipalKind::User => {}
-        PrincipalKind::Agent => return no("agents cannot approve"),
-        // The person who had the service's token issued could use it to vote twice.
-        PrincipalKind::Service => return no("services cannot approve"),
-    }
-    if approver.involves(&request.principal) {
-        return no("they cannot approve their own statement");
-    }
-    let requester_chain = state.actor(&request.principal).map(|a| a.chain).unwrap_or_default();
-    let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
-    if behind.any(|involved| approver.involves(involved)) {
-        return no("the statement runs on their behalf");
-    }
-    let requesters = || [&request.principal].into_iter().chain(&approval.involved);
-    let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
-    if people.any(|other| state.may_be_same_person(id, other)) {
-        return no(
-            "the requester has the same name and may be the same person; ask another approver",
-        );
-    }
-    if requesters().any(|user| state.alone_vouches_for(id, user)) {
-        return no(
-            "they alone assigned the requester's groups and could be using that account; ask another approver, or have someone else confirm the requester (`writ identities confirm`)",
-        );
-    }
-    // Anyone who issued the requester's token or password may have opened this session.
-    if requesters().any(|program| state.may_be_behind(id, program, at)) {
-        return no(
-            "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
-        );
-    }
-    if !state.is_member(id, &groups) {
-        return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
-    }
-    state.vouched(id, &groups)?;
-    state.confirmed(id, at)
+    Ok(())
 }
 
 /// The arguments of a command that uses a grant.
@@ -437,7 +343,7 @@ fn use_grant(
         let why = "the change is already running in another session";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
-    state.actor(&approval.request.principal)?;
+    state.requester(&approval.request, at)?;
     let standing = state.standing_approvers(approval, at).len();
     if u32::try_from(standing).unwrap_or(u32::MAX) < approval.request.quorum {
         let why = "one of its approvers is no longer eligible to approve it";
@@ -529,7 +435,7 @@ fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
     due.map(|a| Event::ApprovalExpired { id: a.id.clone() }).collect()
 }
 
-fn find<'s>(state: &'s ControlState, id: &ApprovalId) -> Result<&'s Approval, Refusal> {
+pub(super) fn find<'s>(state: &'s ControlState, id: &ApprovalId) -> Result<&'s Approval, Refusal> {
     state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
         what: "approval",
         name: id.to_string(),

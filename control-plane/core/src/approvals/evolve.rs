@@ -32,6 +32,7 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         requested_at: envelope.at,
         expires_at: *expires_at,
         ended_reason: String::new(),
+        confirmed_at: None,
     };
     approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
     state.approvals.insert(id.clone(), approval);

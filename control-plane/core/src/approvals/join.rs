@@ -26,7 +26,8 @@ pub(crate) fn open_for<'s>(
     who: &WaitingSession,
     request: &ApprovalRequest,
 ) -> Option<&'s Approval> {
-    request.joint_digest?;
+    // A confirmation is for one run of a statement.
+    request.joint_digest.filter(|_| !request.confirm)?;
     let expires = request.expires.0.min(APPROVAL_EXPIRES_MAX.0);
     let time_left_min = expires.saturating_mul(JOIN_TIME_LEFT_PERCENT_MIN) / 100;
     state

@@ -3,7 +3,9 @@
 use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
 pub mod approval;
+pub mod confirmation;
 pub mod decide;
+mod eligibility;
 pub mod evolve;
 pub mod join;
 pub mod pre_approval;
@@ -42,6 +44,12 @@ pub enum ApprovalCommand {
         reason: String,
         follow_up: ApprovalId,
         /// The time of the voter's login at an identity provider, if the voter used one.
+        authenticated_at: Option<Timestamp>,
+    },
+    /// Confirms a statement as the person behind its requester.
+    Confirm {
+        id: ApprovalId,
+        /// The time of the person's login at an identity provider, if the person used one.
         authenticated_at: Option<Timestamp>,
     },
     /// Uses a session's grant. Here and below, `key` is the idempotency key of the session's

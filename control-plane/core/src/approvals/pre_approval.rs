@@ -48,6 +48,8 @@ impl ControlState {
                 && approval.request.database == request.database
                 && approval.request.ahead.as_ref() == Some(ahead)
                 && approval.request.step_up == request.step_up
+                && approval.request.confirm == request.confirm
+                && approval.request.delegation == request.delegation
                 && unused(approval)
         })
     }
@@ -106,8 +108,8 @@ pub(crate) fn take_place(
         return no("the change is not granted or has expired");
     }
     let known = &approval.request;
-    let same = (&known.principal, &known.database, &known.environment)
-        == (&request.principal, &request.database, &request.environment);
+    let same = (&known.principal, &known.delegation, &known.database, &known.environment)
+        == (&request.principal, &request.delegation, &request.database, &request.environment);
     if !same {
         return no("the approval is for another principal or another database");
     }
@@ -125,6 +127,9 @@ pub(crate) fn take_place(
     }
     if request.step_up && !known.step_up {
         return no("the rule that holds this statement requires a fresh login by its approvers");
+    }
+    if request.confirm && !known.confirm {
+        return no("the rule that holds this statement requires a confirmation");
     }
     let (place, places_after) = (Some(place.number), place.after);
     let who = WaitingSession { place, places_after, ..WaitingSession::of(edge, request) };

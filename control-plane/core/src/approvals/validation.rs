@@ -38,7 +38,10 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         step_up: _,
         table_rows: _,
         objects,
+        confirm: _,
+        delegation,
     } = request;
+    delegation.as_ref().map_or(Ok(()), |it| short("the purpose", &it.purpose))?;
     change.as_deref().map_or(Ok(()), pre_approval::check)?;
     short("the reason", reason)?;
     short("the idempotency key", idempotency_key)?;
@@ -70,11 +73,12 @@ pub(super) fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), 
 
 pub(super) fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
     check_texts(request)?;
+    let needs_votes = !request.confirm || request.quorum > 0 || !request.approvers.is_empty();
     let wrong = if request.idempotency_key.is_empty() {
         Some("an idempotency key")
-    } else if request.approvers.is_empty() {
+    } else if request.approvers.is_empty() && needs_votes {
         Some("at least one group of approvers")
-    } else if request.quorum == 0 || request.quorum > QUORUM_MAX {
+    } else if (request.quorum == 0 && needs_votes) || request.quorum > QUORUM_MAX {
         Some("a quorum of 1 to 16")
     } else if request.expires.0 == 0 {
         Some("a timeout greater than zero")

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::delegation::untrusted_text::{
+    TRUSTED_TEXT, UNTRUSTED_TEXT, is_marker, is_untrusted,
+};
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
 
@@ -54,6 +57,23 @@ impl ClassifiedColumns {
         let by_column: BTreeMap<&ColumnRef, &ColumnClassification> =
             both.map(|c| (&c.column, c)).collect();
         by_column.into_values().cloned().collect()
+    }
+
+    /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override
+    /// that only marks a column leaves its detected sensitivity in effect.
+    #[must_use]
+    pub fn with_trust(&self) -> Vec<(ColumnClassification, bool)> {
+        let split = |entry: ColumnClassification| {
+            let ColumnRef { relation, column, .. } = &entry.column;
+            let untrusted = is_untrusted(relation, column, entry.tag.as_ref());
+            if !entry.tag.as_ref().is_some_and(is_marker) {
+                return (entry, untrusted);
+            }
+            let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
+            let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
+            (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
+        };
+        self.effective().into_iter().map(split).collect()
     }
 }
 
@@ -207,7 +227,25 @@ pub(crate) fn say(
         is_there(state, database, column)?;
         tag.map_or(Ok(()), |tag| is_no_slip(state, tag))?;
     }
+    if tag.is_some_and(is_marker) {
+        keeps_mask(state, database, column)?;
+    }
     set(state, database, column, tag, reason)
+}
+
+/// Fails if a marker would replace an override that masks the column. A column has one override.
+fn keeps_mask(
+    state: &ControlState,
+    database: &DatabaseName,
+    column: &ColumnRef,
+) -> Result<(), Refusal> {
+    let overrides = state.classifications.get(database).into_iter().flat_map(|it| &*it.overrides);
+    let mut tags = overrides.filter(|it| it.column == *column).filter_map(|it| it.tag.as_ref());
+    tags.find(|tag| !is_marker(tag)).map_or(Ok(()), |tag| {
+        Err(Refusal::Conflict(format!(
+            "{column} is masked because of its manual tag {tag}, which this tag would replace; reset the column first if that is intended"
+        )))
+    })
 }
 
 fn set(
@@ -297,7 +335,8 @@ fn is_no_slip(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
     let said = state.classifications.values().flat_map(|known| known.overrides.iter());
     let said = said.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);
-    let known: BTreeSet<&str> = DETECTED_TAGS.into_iter().chain(said).collect();
+    let known: BTreeSet<&str> =
+        DETECTED_TAGS.into_iter().chain([UNTRUSTED_TEXT, TRUSTED_TEXT]).chain(said).collect();
     let quoted = format!("\"{wanted}\"");
     if known.contains(wanted) || state.policies.iter().any(|file| file.text.contains(&quoted)) {
         return Ok(());

@@ -5,7 +5,7 @@
 
 mod properties;
 
-pub(crate) use properties::notification_events;
+pub(crate) use properties::{approval_events, notification_events};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
+/// The level that added delegations and `@confirm`.
+const AGENT_LEVEL: u32 = 8;
 /// The level that added notifications, `@step_up` and the details for summaries of requests.
 pub(crate) const CONSOLE_LEVEL: u32 = 7;
 
@@ -290,6 +292,12 @@ pub enum Event {
     ApprovalVoted {
         id: ApprovalId,
         vote: Vote,
+    },
+    /// The actor, who is the person behind the requester, confirmed the statement.
+    ApprovalConfirmed {
+        id: ApprovalId,
+        /// The new deadline for the votes.
+        expires_at: Timestamp,
     },
     ApprovalGranted {
         id: ApprovalId,

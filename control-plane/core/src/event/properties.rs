@@ -2,7 +2,8 @@
 
 use writ_model::ApprovalId;
 
-use super::{CONSOLE_LEVEL, Event};
+use super::{AGENT_LEVEL, CONSOLE_LEVEL, Event};
+use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
 macro_rules! federation_events {
@@ -31,6 +32,26 @@ macro_rules! notification_events {
     };
 }
 pub(crate) use notification_events;
+
+/// A pattern that matches the events of approvals.
+macro_rules! approval_events {
+    () => {
+        Event::ApprovalRequested { .. }
+            | Event::ApprovalJoined { .. }
+            | Event::ApprovalLeft { .. }
+            | Event::ApprovalMoved { .. }
+            | Event::ApprovalVoted { .. }
+            | Event::ApprovalConfirmed { .. }
+            | Event::ApprovalGranted { .. }
+            | Event::ApprovalDenied { .. }
+            | Event::ApprovalExpired { .. }
+            | Event::ApprovalCancelled { .. }
+            | Event::ApprovalUsed { .. }
+            | Event::ApprovalFinished { .. }
+            | Event::ApprovalRevoked { .. }
+    };
+}
+pub(crate) use approval_events;
 
 impl Event {
     /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
@@ -64,18 +85,7 @@ impl Event {
             | Self::NodeRenewed { .. }
             | Self::NodeRemoved { .. }
             | Self::RecordsDiverged { .. }
-            | Self::ApprovalRequested { .. }
-            | Self::ApprovalJoined { .. }
-            | Self::ApprovalLeft { .. }
-            | Self::ApprovalMoved { .. }
-            | Self::ApprovalVoted { .. }
-            | Self::ApprovalGranted { .. }
-            | Self::ApprovalDenied { .. }
-            | Self::ApprovalExpired { .. }
-            | Self::ApprovalCancelled { .. }
-            | Self::ApprovalUsed { .. }
-            | Self::ApprovalFinished { .. }
-            | Self::ApprovalRevoked { .. }
+            | approval_events!()
             | Self::EdgeDrained { .. }
             | Self::EdgeResumed { .. }
             | Self::SessionKilled { .. }
@@ -108,7 +118,23 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
-            // C8: an earlier version that became the leader would ignore the requirement.
+            Self::TokenIssued { token } if token.delegation.is_some() => AGENT_LEVEL,
+            Self::ApprovalRequested { request, .. }
+                if request.confirm || request.delegation.is_some() =>
+            {
+                AGENT_LEVEL
+            }
+            Self::ChannelSet { channel, .. }
+                if channel.filter.events.contains(&NotificationKind::ConfirmationRequested) =>
+            {
+                AGENT_LEVEL
+            }
+            // C8: an earlier version that became the leader would ignore these requirements.
+            Self::PoliciesApplied { files }
+                if files.iter().any(|it| it.text.contains("@confirm")) =>
+            {
+                AGENT_LEVEL
+            }
             Self::PoliciesApplied { files }
                 if files.iter().any(|it| it.text.contains("step_up")) =>
             {
@@ -196,6 +222,7 @@ impl Event {
             federation_events!() => 6,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
             notification_events!() => CONSOLE_LEVEL,
+            Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
         }
     }
 
@@ -208,6 +235,7 @@ impl Event {
             | Self::ApprovalLeft { id, .. }
             | Self::ApprovalMoved { id, .. }
             | Self::ApprovalVoted { id, .. }
+            | Self::ApprovalConfirmed { id, .. }
             | Self::ApprovalGranted { id, .. }
             | Self::ApprovalDenied { id, .. }
             | Self::ApprovalExpired { id }

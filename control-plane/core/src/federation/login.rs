@@ -174,5 +174,6 @@ pub(super) fn end(
         return Vec::new();
     }
     let expires_at = at.plus(ENDED_LOGIN_LISTED).max(usable_until.unwrap_or_default());
-    vec![Event::TokenRevoked { id, expires_at }]
+    let delegations = crate::identity::delegations::end_with_login(state, at, login);
+    [vec![Event::TokenRevoked { id, expires_at }], delegations].concat()
 }

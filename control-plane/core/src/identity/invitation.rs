@@ -283,6 +283,9 @@ pub struct IssuedToken {
     pub audience: String,
     /// The expiry time.
     pub expires_at: Timestamp,
+    /// The delegation, if the token is for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delegation: Option<Box<super::delegations::IssuedDelegation>>,
 }
 
 /// Applies an `InvitationIssued` event.

@@ -15,6 +15,7 @@ use crate::state::ControlState;
 
 pub mod administrators;
 pub mod credential_issuers;
+pub mod delegations;
 pub mod invitation;
 pub mod password;
 pub mod principals;
@@ -69,7 +70,8 @@ pub enum IdentityCommand {
         hash: EventHash,
         key: TokenKey,
     },
-    /// Issues a token for an agent or a service that the caller is responsible for.
+    /// Issues a token for an agent or a service that the caller is responsible for, or starts a
+    /// delegation.
     IssueToken {
         token: IssuedToken,
     },
@@ -143,7 +145,10 @@ pub(crate) fn decide(
             invitation::confirm(state, by, invitation)
         }
         IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
-        IdentityCommand::IssueToken { token } => invitation::issue_token(state, by, token),
+        IdentityCommand::IssueToken { token } => match &token.delegation {
+            Some(delegation) => delegations::start(state, by, token, &delegation.terms),
+            None => invitation::issue_token(state, by, token),
+        },
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
         IdentityCommand::Review { accounts } => review::review(state, by, accounts),
         IdentityCommand::NoteRefused { command, reason, unnamed } => {

@@ -49,7 +49,12 @@ impl ControlState {
     /// or a principal that the latter acts for.
     #[must_use]
     pub fn answers_for_token(&self, id: &PrincipalId, given: &OutstandingToken) -> bool {
-        given.by == ActorName::Principal(id.clone()) || self.acts_for(&given.token.principal, id)
+        let acts_for = match given.token.delegation {
+            // The agent's sponsor has no part in another person's delegation.
+            Some(_) => given.token.principal == *id,
+            None => self.acts_for(&given.token.principal, id),
+        };
+        given.by == ActorName::Principal(id.clone()) || acts_for
     }
 
     /// Returns true if `id` is `behind` or acts for it, even if either is disabled.
@@ -133,7 +138,10 @@ pub(super) fn check_room(
 /// Applies a `TokenIssued` event.
 pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: &IssuedToken) {
     let (at, by) = (envelope.at, envelope.actor.clone());
-    credential_issuers::gave(state, at, (&token.principal, &by), token.expires_at);
+    // A delegation's requests name its person, so its token is no way to act in another's name.
+    if token.delegation.is_none() {
+        credential_issuers::gave(state, at, (&token.principal, &by), token.expires_at);
+    }
     let given = &mut state.credentials.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= TOKENS_LISTED_MAX {

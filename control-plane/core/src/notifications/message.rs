@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
 
 use super::ChannelFilter;
+use crate::approvals::approval::Approval;
 use crate::approvals::summary;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
@@ -27,9 +28,11 @@ pub enum NotificationKind {
     EdgeRecovered,
     AuditGap,
     ChannelTest,
+    ConfirmationRequested,
 }
 
-const KINDS: [(NotificationKind, &str); 7] = [
+const KINDS: [(NotificationKind, &str); 8] = [
+    (NotificationKind::ConfirmationRequested, "confirmation.requested"),
     (NotificationKind::ApprovalRequested, "approval.requested"),
     (NotificationKind::ApprovalDecided, "approval.decided"),
     (NotificationKind::ApprovalExpired, "approval.expired"),
@@ -43,7 +46,8 @@ impl NotificationKind {
     pub(super) fn is_about_approval(self) -> bool {
         matches!(
             self,
-            Self::ApprovalRequested
+            Self::ConfirmationRequested
+                | Self::ApprovalRequested
                 | Self::ApprovalDecided
                 | Self::ApprovalExpired
                 | Self::ApprovalCancelled
@@ -79,6 +83,8 @@ pub struct NotificationFacts {
     pub approval_id: Option<ApprovalId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requester: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirmer: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<GroupName>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -131,6 +137,13 @@ impl Notification {
         let (kind, title, decision) = match &envelope.event {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
                 (request, expiry) = (Some(&**logged), Some(*expires_at));
+                match logged.confirm {
+                    true => (Kind::ConfirmationRequested, "Confirmation needed", None),
+                    false => (Kind::ApprovalRequested, "Approval needed", None),
+                }
+            }
+            Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
+                expiry = Some(*expires_at);
                 (Kind::ApprovalRequested, "Approval needed", None)
             }
             Event::ApprovalGranted { .. } => (Kind::ApprovalDecided, "Approved", Some("approved")),
@@ -145,12 +158,17 @@ impl Notification {
             _ => None,
         };
         let by = voter.map(|voter| format!(" by {}", summary::name(voter))).unwrap_or_default();
+        // Approvers hear of a request only after its person has confirmed it.
+        let is_unconfirmed = kind == Kind::ConfirmationRequested
+            || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
+        let asked = request.filter(|_| !is_unconfirmed);
         let facts = NotificationFacts {
+            confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
             environment: request.map(|it| it.environment.clone()),
             database: request.map(|it| it.database.to_string()),
             approval_id: Some(id.clone()),
             requester: request.map(|it| it.principal.to_string()),
-            approvers: request.map(|it| it.approvers.clone()).unwrap_or_default(),
+            approvers: asked.map(|it| it.approvers.clone()).unwrap_or_default(),
             decision,
             decided_by: voter.map(ToString::to_string),
             edge: None,

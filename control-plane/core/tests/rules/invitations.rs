@@ -27,7 +27,7 @@ pub(crate) fn set_groups(who: &str, groups: &[&str]) -> Command {
 pub(crate) fn issue_token(who: &str, expires_at: Timestamp) -> Command {
     let (id, principal, audience) = ("tok-1".to_owned(), id(who), "lake".to_owned());
     Command::Identity(identity::IdentityCommand::IssueToken {
-        token: IssuedToken { id, principal, audience, expires_at },
+        token: IssuedToken { id, principal, audience, expires_at, delegation: None },
     })
 }
 

@@ -6,6 +6,7 @@ mod alone;
 mod any_order;
 mod approvals;
 mod console;
+mod delegations;
 mod enrolment;
 mod federation;
 mod fleet;

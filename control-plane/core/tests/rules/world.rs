@@ -258,6 +258,8 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         binding_digest: BindingDigest([3; 32]),
         joint_digest: None,
         ahead: None,
+        confirm: false,
+        delegation: None,
     }
 }
 

@@ -1,0 +1,114 @@
+//! OAuth clients. Anybody may register one (RFC 7591), so a registration proves nothing and is not
+//! stored: the client ID is the registration itself, encoded.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use url::{Host, Url};
+
+/// The maximum length of a client ID, in bytes. It must survive a login in a cookie.
+const ID_BYTES_MAX: usize = 600;
+const NAME_CHARS_MAX: usize = 60;
+/// The URL schemes of editors that do not use a reversed domain name, as RFC 8252 asks.
+const EDITOR_SCHEMES: [&str; 3] = ["cursor", "vscode", "vscode-insiders"];
+
+/// What a client says about itself.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct OAuthClient {
+    #[serde(default)]
+    pub(super) client_name: String,
+    pub(super) redirect_uris: Vec<String>,
+}
+
+pub(super) fn is_loopback(url: &Url) -> bool {
+    let is_local = match url.host() {
+        Some(Host::Ipv4(ip)) => ip.is_loopback(),
+        Some(Host::Ipv6(ip)) => ip.is_loopback(),
+        host => host == Some(Host::Domain("localhost")),
+    };
+    is_local && url.scheme() == "http"
+}
+
+/// Parses an address to which a browser may carry an authorization code.
+fn redirect_url(text: &str) -> Option<Url> {
+    let url = Url::parse(text).ok()?;
+    let is_application = url.scheme().contains('.') || EDITOR_SCHEMES.contains(&url.scheme());
+    let is_plain =
+        url.fragment().is_none() && url.username().is_empty() && url.password().is_none();
+    (is_plain && (url.scheme() == "https" || is_loopback(&url) || is_application)).then_some(url)
+}
+
+impl OAuthClient {
+    /// Returns the client's ID, or the reason why it cannot be registered.
+    pub(super) fn id(&self) -> Result<String, &'static str> {
+        if self.redirect_uris.is_empty()
+            || self.redirect_uris.iter().any(|it| redirect_url(it).is_none())
+        {
+            return Err(
+                "each redirect URI must use https, a loopback address or an application's own scheme",
+            );
+        }
+        let name: String = self.client_name.chars().take(NAME_CHARS_MAX).collect();
+        let id = URL_SAFE_NO_PAD.encode(serde_json::json!([name, self.redirect_uris]).to_string());
+        if id.len() > ID_BYTES_MAX { Err("the redirect URIs are too long") } else { Ok(id) }
+    }
+
+    /// Decodes an ID that [`Self::id`] would have returned.
+    pub(super) fn from_id(id: &str) -> Option<Self> {
+        let (client_name, redirect_uris) =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(id).ok()?).ok()?;
+        Some(Self { client_name, redirect_uris }).filter(|client| client.id().as_deref() == Ok(id))
+    }
+
+    /// Returns `wanted` if it is registered. The port of a loopback address may differ (RFC 8252).
+    pub(super) fn redirect(&self, wanted: &str) -> Option<Url> {
+        let comparable = |text: &str| {
+            let mut url = redirect_url(text)?;
+            if is_loopback(&url) {
+                url.set_port(None).ok()?;
+            }
+            Some(url)
+        };
+        let key = comparable(wanted)?;
+        self.redirect_uris.iter().find(|it| comparable(it).as_ref() == Some(&key))?;
+        redirect_url(wanted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(uri: &str) -> OAuthClient {
+        OAuthClient { client_name: "Editor".to_owned(), redirect_uris: vec![uri.to_owned()] }
+    }
+
+    #[test]
+    fn a_redirect_uri_cannot_run_a_script_or_leave_the_machine_unencrypted() {
+        for uri in [
+            "https://a.example/cb",
+            "http://127.0.0.1:9/cb",
+            "cursor://mcp/cb",
+            "com.example.app:/cb",
+        ] {
+            assert_eq!(OAuthClient::from_id(&client(uri).id().unwrap()), Some(client(uri)));
+        }
+        for uri in [
+            "javascript:alert(1)",
+            "data:text/html,x",
+            "http://a.example/cb",
+            "https://good@a.example/",
+        ] {
+            assert!(client(uri).id().is_err(), "{uri}");
+            let forged = URL_SAFE_NO_PAD.encode(serde_json::json!(["Editor", [uri]]).to_string());
+            assert_eq!(OAuthClient::from_id(&forged), None);
+        }
+    }
+
+    #[test]
+    fn only_the_port_of_a_loopback_address_may_differ() {
+        assert!(client("http://127.0.0.1/cb").redirect("http://127.0.0.1:5000/cb").is_some());
+        assert!(client("http://127.0.0.1/cb").redirect("http://127.0.0.1:5000/other").is_none());
+        assert!(client("https://a.example/cb").redirect("https://a.example:5000/cb").is_none());
+    }
+}

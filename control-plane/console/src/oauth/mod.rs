@@ -1,0 +1,135 @@
+//! The OAuth authorization server for MCP clients: the authorization code grant with PKCE. An access
+//! token is the token of a delegation, which the user starts on the consent page.
+
+mod client;
+pub(crate) mod consent;
+
+use std::sync::Arc;
+
+use axum::extract::rejection::{FormRejection, JsonRejection};
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Form, Json, Router};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use writ_proto::v1;
+
+use self::client::OAuthClient;
+use crate::Console;
+use crate::view::time;
+
+const BODY_BYTES_MAX: usize = 16 * 1024;
+
+/// Returns the endpoints that programs call. They use no cookie, and so need no CSRF token.
+pub(crate) fn routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route("/.well-known/oauth-authorization-server", get(metadata))
+        .route("/oauth/register", post(register))
+        .route("/oauth/token", post(token))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+/// Returns the digest that ties an authorization code to its PKCE challenge and its client.
+fn binding(challenge: &str, client_id: &str, redirect_uri: &str) -> String {
+    hex::encode(Sha256::digest(json!([challenge, client_id, redirect_uri]).to_string()))
+}
+
+fn reply(status: StatusCode, body: Value) -> Response {
+    (status, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response()
+}
+
+fn refuse(error: &str, description: &str) -> Response {
+    reply(StatusCode::BAD_REQUEST, json!({ "error": error, "error_description": description }))
+}
+
+/// Serves the server's metadata (RFC 8414).
+async fn metadata(State(console): State<Arc<Console>>) -> Json<Value> {
+    let url = &console.settings.url;
+    Json(json!({
+        "issuer": url,
+        "authorization_endpoint": format!("{url}{}", consent::PATH),
+        "token_endpoint": format!("{url}/oauth/token"),
+        "registration_endpoint": format!("{url}/oauth/register"),
+        "response_types_supported": ["code"],
+        "grant_types_supported": ["authorization_code"],
+        "code_challenge_methods_supported": ["S256"],
+        "token_endpoint_auth_methods_supported": ["none"],
+        "authorization_response_iss_parameter_supported": true,
+    }))
+}
+
+async fn register(client: Result<Json<OAuthClient>, JsonRejection>) -> Response {
+    let client = match client {
+        Ok(Json(client)) => client,
+        Err(rejection) => return refuse("invalid_client_metadata", &rejection.body_text()),
+    };
+    let registered = |id| {
+        json!({
+            "client_id": id,
+            "client_name": client.client_name,
+            "redirect_uris": client.redirect_uris,
+            "grant_types": ["authorization_code"],
+            "response_types": ["code"],
+            "token_endpoint_auth_method": "none",
+        })
+    };
+    match client.id() {
+        Ok(id) => reply(StatusCode::CREATED, registered(id)),
+        Err(reason) => refuse("invalid_redirect_uri", reason),
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenRequest {
+    grant_type: String,
+    code: String,
+    code_verifier: String,
+    client_id: String,
+    redirect_uri: String,
+}
+
+async fn token(
+    State(console): State<Arc<Console>>,
+    request: Result<Form<TokenRequest>, FormRejection>,
+) -> Response {
+    let request = match request {
+        Ok(Form(request)) if request.grant_type == "authorization_code" => request,
+        Ok(_) => {
+            return refuse(
+                "unsupported_grant_type",
+                "a delegation is not renewed; authorize again",
+            );
+        }
+        Err(rejection) => return refuse("invalid_request", &rejection.body_text()),
+    };
+    let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
+    let redemption = v1::RedeemConsoleLinkRequest {
+        code: request.code,
+        console: (console.ports.proof)(),
+        oauth_binding: binding(&challenge, &request.client_id, &request.redirect_uri),
+    };
+    match console.client("").redeem_console_link(redemption).await.map(tonic::Response::into_inner)
+    {
+        Ok(v1::LogInReply { token, expires_at_micros, .. }) => {
+            let seconds = (expires_at_micros - console.now().0).max(0) / time::SECOND;
+            reply(
+                StatusCode::OK,
+                json!({ "access_token": token, "token_type": "Bearer", "expires_in": seconds }),
+            )
+        }
+        Err(status) if status.code() == tonic::Code::PermissionDenied => refuse(
+            "invalid_grant",
+            "the code was already used, has expired, or is for another request",
+        ),
+        Err(status) => reply(
+            StatusCode::SERVICE_UNAVAILABLE,
+            json!({ "error": "temporarily_unavailable", "error_description": status.message() }),
+        ),
+    }
+}

@@ -1,0 +1,142 @@
+//! The agents that act for people now, and what agents have done.
+
+use axum::extract::Query;
+use axum::response::Response;
+use axum::{Extension, Form};
+use maud::{Markup, html};
+use serde::Deserialize;
+use writ_proto::v1;
+
+use super::audit::{decision_cell, find_statements, sql_excerpt, time_input, voters, with_period};
+use super::audit_filter::AuditFilter;
+use crate::error::PageResult;
+use crate::lake::{LakeRow, literal};
+use crate::login::redirect;
+use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::view::text::{self, Untrusted};
+use crate::view::{
+    self, DECISIONS, PAGE_ROWS, Page, Tone, badge, counted, input, link, select, time,
+};
+
+pub(crate) async fn show(
+    Extension(user): CurrentUser,
+    Query(filter): Query<AuditFilter>,
+) -> PageResult {
+    let filter = with_period(&user, filter);
+    let mut delegations =
+        user.client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
+    let person = filter.person.trim();
+    delegations.retain(|it| {
+        person.is_empty() || it.person == person || it.person.strip_prefix("user:") == Some(person)
+    });
+    let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (delegation_row(&user, it)) } };
+    let decisions =
+        [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
+    let content = html! {
+        (view::heading("Agents", "The AI agents that act for people, and what they have done."))
+        form.filters action="/agents" role="search" {
+            (input("Person", "text", "person", &filter.person))
+            (select("Decision", "decision", &filter.decision, decisions))
+            @if !filter.delegation.is_empty() { (input("Delegation", "text", "delegation", &filter.delegation)) }
+            (time_input("From (UTC)", "from", &filter.from))
+            (time_input("To (UTC)", "to", &filter.to))
+            button.primary { "Search" }
+            a.button href="/agents" { "Reset" }
+        }
+        section.card {
+            h2 { (counted(delegations.len() as u64, "active delegation")) }
+            @if delegations.is_empty() { (view::empty("No agent is at work", "Start one with `writ agent run`, or connect an editor with `writ mcp config`.")) }
+            @else { (view::table("Delegations", &["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"], &rows)) }
+            @if delegations.len() > PAGE_ROWS { p.hint { "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others." } }
+        }
+        // An agent must be stoppable while the lake is down.
+        (activity(&user, &filter).await.unwrap_or_else(|error| error.notice()))
+    };
+    Ok(Page::new("Agents", content))
+}
+
+fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
+    html! {
+        tr {
+            td.name { (text::actor(&delegation.agent, &delegation.person)) }
+            td.wide {
+                a href=(link("/agents", &[("delegation", &delegation.id)])) { (Untrusted(&delegation.purpose)) }
+                @if !delegation.has_read.is_empty() { small { "Has read " @for tag in &delegation.has_read { (badge(Tone::Info, tag)) " " } } }
+            }
+            td { (Untrusted(&delegation.environment)) }
+            td { (delegation.most_used()) }
+            td { (time::moment(delegation.expires_at_micros)) }
+            td {
+                @if delegation.person == user.principal.id || user.is_in(ADMINS) {
+                    form method="post" action="/agents/stop" {
+                        (user.csrf_field())
+                        button.small.danger name="id" value=(delegation.id) { "Stop" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the agents' statements, each with its purpose and the people who answered for it.
+async fn activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
+    let (of_agents, mut lake) =
+        (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake().await?);
+    let columns = "purpose, command_tag, approval_id";
+    let (total, rows, older) = find_statements(&mut lake, &of_agents, columns, "/agents").await?;
+    let held: Vec<String> = rows
+        .iter()
+        .map(|row| row.text("approval_id"))
+        .filter(|id| !id.is_empty())
+        .map(literal)
+        .collect();
+    let query = format!(
+        "SELECT approval_id, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id IN ({})",
+        held.join(", ")
+    );
+    let approvals = if held.is_empty() { Vec::new() } else { lake.rows(query).await? };
+    let approval_of = |row: &LakeRow| {
+        approvals.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
+    };
+    let body = html! {
+        @for row in &rows {
+            tr {
+                td { (time::optional(row.time("time"))) }
+                td.name { (text::actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+                td.wide {
+                    a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) }
+                    @if !row.text("purpose").is_empty() { small { "Purpose: " (Untrusted(row.text("purpose"))) } }
+                }
+                td { (decision_cell(row)) }
+                td {
+                    @if row.text("effect") != "forwarded" { span.muted { "Not run" } }
+                    @else if row.text("sqlstate").is_empty() { (Untrusted(row.text("command_tag"))) }
+                    @else { (badge(Tone::Neutral, "Failed")) small { "SQLSTATE " (Untrusted(row.text("sqlstate"))) } }
+                }
+                td { @if let Some(approval) = approval_of(row) { (voters(approval)) } }
+            }
+        }
+    };
+    Ok(html! {
+        (view::scope_notice(lake.scope()))
+        section.card {
+            h2 { (counted(total, "statement")) " by agents" }
+            @if rows.is_empty() { (view::empty("No statement matches", "Write a name as `dana`, and check the period.")) }
+            @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "Outcome", "People"], &body)) }
+            @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
+        }
+    })
+}
+
+#[derive(Deserialize)]
+pub(crate) struct StopForm {
+    id: String,
+}
+
+pub(crate) async fn stop(
+    Extension(user): CurrentUser,
+    Form(StopForm { id }): Form<StopForm>,
+) -> PageResult<Response> {
+    user.submit(v1::command::Command::RevokeToken(v1::RevokeToken { id })).await?;
+    Ok(redirect(&user.console, "/agents"))
+}

@@ -1,0 +1,129 @@
+//! Decides who may vote on a request (C4).
+
+use std::collections::BTreeSet;
+
+use writ_model::{PrincipalId, PrincipalKind, Timestamp};
+
+use super::approval::{Approval, Vote};
+use crate::event::ActorName;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+impl ControlState {
+    /// Returns the distinct users who voted to approve and are still eligible to (C4).
+    ///
+    /// A logged vote stops counting if the voter has left the approver groups, or was disabled
+    /// after voting, even if re-enabled since.
+    #[must_use]
+    pub fn standing_approvers<'s>(
+        &self,
+        approval: &'s Approval,
+        at: Timestamp,
+    ) -> BTreeSet<&'s PrincipalId> {
+        let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_current(vote));
+        let approvers = yes.map(|vote| &vote.approver);
+        approvers.filter(|id| is_approver(self, id, at, approval).is_ok()).collect()
+    }
+
+    /// Returns an error if `actor` is not an eligible approver of `approval`, or has already voted.
+    pub fn check_voter(
+        &self,
+        actor: &ActorName,
+        at: Timestamp,
+        approval: &Approval,
+    ) -> Result<(), Refusal> {
+        may_vote(self, actor, at, approval).map(drop)
+    }
+
+    fn is_current(&self, vote: &Vote) -> bool {
+        vote.generation == generation(self, &vote.approver)
+    }
+}
+
+pub(super) fn generation(state: &ControlState, id: &PrincipalId) -> u32 {
+    state.principals.get(id).map_or(0, |principal| principal.token_generation)
+}
+
+/// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
+pub(super) fn may_vote<'a>(
+    state: &ControlState,
+    actor: &'a ActorName,
+    at: Timestamp,
+    approval: &Approval,
+) -> Result<&'a PrincipalId, Refusal> {
+    let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
+    let ActorName::Principal(id) = actor else { return no("only users may vote") };
+    is_approver(state, id, at, approval)?;
+    if approval.is_unconfirmed() {
+        return no("the person that the requester acts for has not confirmed it yet");
+    }
+    if approval
+        .votes
+        .iter()
+        .any(|v| state.may_be_same_person(&v.approver, id) && state.is_current(v))
+    {
+        return no("they have already voted; another approver is required");
+    }
+    Ok(id)
+}
+
+/// Checks that `id` is an eligible approver (C4).
+///
+/// An approver must be a user in one of the request's groups whose invitation is confirmed. The
+/// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
+fn is_approver(
+    state: &ControlState,
+    id: &PrincipalId,
+    at: Timestamp,
+    approval: &Approval,
+) -> Result<(), Refusal> {
+    let request = &approval.request;
+    let groups: Vec<&str> = request.approvers.iter().map(|g| g.as_str()).collect();
+    let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
+    let approver = state.actor(id)?;
+    match id.kind() {
+        PrincipalKind::User => {}
+        PrincipalKind::Agent => return no("agents cannot approve"),
+        // The person who had the service's token issued could use it to vote twice.
+        PrincipalKind::Service => return no("services cannot approve"),
+    }
+    if approver.involves(&request.principal) {
+        return no("they cannot approve their own statement");
+    }
+    let requester_chain = state.requester(request, at).map(|a| a.chain).unwrap_or_default();
+    let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
+    if behind.any(|involved| approver.involves(involved)) {
+        return no(match approval.is_unconfirmed() {
+            true => {
+                "the statement runs on their behalf; to confirm it, run `writ approvals confirm`"
+            }
+            false => "the statement runs on their behalf",
+        });
+    }
+    let requesters = || [&request.principal].into_iter().chain(&approval.involved);
+    let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
+    if people.any(|other| state.may_be_same_person(id, other)) {
+        return no(
+            "the requester has the same name and may be the same person; ask another approver",
+        );
+    }
+    if requesters().any(|user| state.alone_vouches_for(id, user)) {
+        return no(
+            "they alone assigned the requester's groups and could be using that account; ask another approver, or have someone else confirm the requester (`writ identities confirm`)",
+        );
+    }
+    // Anyone who issued the requester's token or password may have opened this session.
+    if requesters().any(|program| state.may_be_behind(id, program, at)) {
+        return no(
+            "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
+        );
+    }
+    if groups.is_empty() {
+        return no("it needs a confirmation and no approval");
+    }
+    if !state.is_member(id, &groups) {
+        return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
+    }
+    state.vouched(id, &groups)?;
+    state.confirmed(id, at)
+}

@@ -1,0 +1,170 @@
+//! Starts and lists delegations.
+
+use std::collections::BTreeSet;
+
+use tonic::Status;
+use writ_control_core::identity::delegations::IssuedDelegation;
+use writ_control_core::{ControlState, IssuedToken};
+use writ_model::config::resolve_delegated;
+use writ_model::delegation::DelegationUsage;
+use writ_model::{Delegation, DelegationAmounts, DurationMs, PrincipalId, Timestamp};
+use writ_node::token::{Audience, TokenClaims};
+use writ_proto::v1;
+
+use crate::grpc::admin_service::{AdminHandler, READERS};
+use crate::grpc::convert::{id, invalid, texts};
+use crate::grpc::tokens::Caller;
+
+impl AdminHandler {
+    /// Starts a delegation from the caller to an agent.
+    ///
+    /// C6: it may outlast the caller's token, which lasts only minutes with single sign-on. It is
+    /// listed in the log, and it ends when the person logs out or is disabled.
+    pub(crate) async fn delegate(
+        &self,
+        caller: &Caller,
+        request: v1::StartDelegationRequest,
+    ) -> Result<v1::StartDelegationReply, Status> {
+        let v1::StartDelegationRequest {
+            agent,
+            environment,
+            purpose,
+            valid_ms,
+            budget,
+            oauth_binding,
+        } = request;
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let terms = Delegation {
+            id: id("id", &self.ids.fresh("dlg", now))?,
+            person: caller.id().clone(),
+            purpose: purpose.trim().to_owned(),
+            budget: budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
+            expires_at: now.plus(DurationMs(valid_ms)),
+        };
+        let token = IssuedToken {
+            id: terms.id.to_string(),
+            principal: choose_agent(&state, caller.id(), &agent)?,
+            audience: format!("edge/{}", self.choose_environment(&state, caller, &environment)?),
+            expires_at: terms.expires_at,
+            delegation: Some(Box::new(IssuedDelegation {
+                terms,
+                login: caller.login().map(str::to_owned),
+            })),
+        };
+        let (issued, state) = self.record(caller, token).await?;
+        let recorded = issued.delegation.as_ref().map(|it| it.terms.clone());
+        let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
+        let actor = resolve_delegated(&*state, &issued.principal, Some(&terms.person));
+        let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let audience: Audience = issued.audience.parse().map_err(invalid)?;
+        let delegation = Some(wire(&issued, &terms, now, &DelegationUsage::default()));
+        let claims = TokenClaims {
+            // Policy sees how the person logged in, as it does in the person's own sessions.
+            authentication: caller.authentication().cloned(),
+            delegation: Some(terms),
+            ..TokenClaims::new(&actor, None, audience, (now, issued.expires_at), issued.id)
+        };
+        let token = self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        if oauth_binding.is_empty() {
+            return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
+        }
+        let (code, _) = self.one_time_code(caller, (&token, issued.expires_at), oauth_binding)?;
+        Ok(v1::StartDelegationReply { delegation, token: String::new(), code })
+    }
+
+    /// Returns the environments in which the caller may connect to a database.
+    fn environments_of(&self, state: &ControlState, caller: &Caller) -> BTreeSet<String> {
+        let databases = self.visible.databases(state, caller, self.leader.now());
+        databases.into_iter().map(|database| database.environment).collect()
+    }
+
+    fn choose_environment(
+        &self,
+        state: &ControlState,
+        caller: &Caller,
+        wanted: &str,
+    ) -> Result<String, Status> {
+        let known: Vec<String> = self.environments_of(state, caller).into_iter().collect();
+        match known.as_slice() {
+            [] => Err(Status::failed_precondition(format!(
+                "{} may not connect to any database, so an agent could not either",
+                caller.id()
+            ))),
+            [only] if wanted.is_empty() => Ok(only.clone()),
+            _ if known.iter().any(|name| name == wanted) => Ok(wanted.to_owned()),
+            _ => Err(invalid(format!(
+                "choose one environment with --environment: {}",
+                known.join(", ")
+            ))),
+        }
+    }
+
+    /// Returns the active delegations that the caller may see, oldest first.
+    pub(crate) fn delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let own = caller.delegation().map(|it| &it.id);
+        let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
+        let seen = state.delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
+            sees_all || terms.person == *caller.id() || own == Some(&terms.id)
+        });
+        let counters = self.fleet.usage_counts();
+        let delegations = seen.map(|(given, IssuedDelegation { terms, .. })| {
+            let mut usage = DelegationUsage::default();
+            let place = (environment(&given.token).to_owned(), given.token.principal.clone());
+            for (counter, total) in counters.get(&place).into_iter().flatten() {
+                usage.add(&terms.id, counter, *total);
+            }
+            wire(&given.token, terms, given.at, &usage)
+        });
+        let environments = self.environments_of(&state, caller);
+        let mut endpoints = self.fleet.mcp_endpoints(&state);
+        endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
+        let agents =
+            if own.is_some() { Vec::new() } else { texts(state.agents_for(caller.id()).0) };
+        v1::ListDelegationsReply { delegations: delegations.collect(), agents, endpoints }
+    }
+}
+
+fn choose_agent(
+    state: &ControlState,
+    person: &PrincipalId,
+    wanted: &str,
+) -> Result<PrincipalId, Status> {
+    match (wanted, state.agents_for(person)) {
+        ("", (agents, has_default)) => match agents.first() {
+            Some(first) if has_default => Ok((*first).clone()),
+            Some(_) => {
+                Err(invalid(format!("choose one agent with --agent: {}", texts(agents).join(", "))))
+            }
+            None => Err(Status::failed_precondition(format!(
+                "there is no agent yet; an administrator adds one for everybody with `writ identities add agent:assistant --on-behalf-of {person}`"
+            ))),
+        },
+        (name, _) if name.contains(':') => id("agent", name),
+        (name, _) => id("agent", &format!("agent:{name}")),
+    }
+}
+
+fn environment(token: &IssuedToken) -> &str {
+    token.audience.strip_prefix("edge/").unwrap_or_default()
+}
+
+fn wire(
+    token: &IssuedToken,
+    terms: &Delegation,
+    started_at: Timestamp,
+    usage: &DelegationUsage,
+) -> v1::Delegation {
+    v1::Delegation {
+        id: terms.id.to_string(),
+        agent: token.principal.to_string(),
+        person: terms.person.to_string(),
+        environment: environment(token).to_owned(),
+        purpose: terms.purpose.clone(),
+        budget: Some(terms.budget.into()),
+        used: Some(usage.used.into()),
+        has_read: texts(&usage.has_read),
+        started_at_micros: started_at.0,
+        expires_at_micros: terms.expires_at.0,
+    }
+}
