@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -23,6 +23,7 @@ use writ_proto::v1;
 
 use crate::accept::acceptor::{ClientAcceptor, OPENINGS_MAX};
 use crate::accept::authentication::Authenticator;
+use crate::accept::listener::accept;
 use crate::control_plane::approvals::ApprovalClient;
 use crate::control_plane::commands::keep_following;
 use crate::control_plane::shared_usage::SharedUsage;
@@ -31,6 +32,7 @@ use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
 use crate::limits::{LimitsConfig, ResourceLimiter};
 use crate::mask_key::MaskKey;
+use crate::mcp::{McpConfig, McpListener};
 use crate::session::registry::SessionRegistry;
 use crate::session::task::SessionServices;
 use crate::session::workers::SessionWorkers;
@@ -82,14 +84,14 @@ pub struct EdgeProcessConfig {
     pub spool_bytes_max: u64,
     /// Address that serves `/metrics`, `/livez` and `/readyz`.
     pub metrics_listen: Option<SocketAddr>,
+    /// The MCP server for agents. If `None`, the edge has none.
+    pub mcp: Option<McpConfig>,
     /// Allows clients to connect without TLS. Intended for benchmarks on loopback.
     pub plaintext: bool,
     /// Maximum number of concurrent sessions.
     pub sessions_max: usize,
-    /// Grace period for sessions to finish their work at shutdown.
-    pub drain_patience: Duration,
-    /// Takes over from the process that is serving from this data directory, if there is one.
-    pub take_over: bool,
+    /// The behavior at startup and shutdown.
+    pub restart: RestartConfig,
     /// Resource limits for principals and sessions.
     pub limits: LimitsConfig,
     /// Trace export settings. If `None`, no spans are created.
@@ -101,6 +103,15 @@ pub struct EdgeProcessConfig {
     /// File with the secret for hash masks. If `None`, the edge generates one in its data
     /// directory.
     pub mask_key_file: Option<PathBuf>,
+}
+
+/// Settings for replacing one edge process with another.
+#[derive(Debug, Clone)]
+pub struct RestartConfig {
+    /// Grace period for sessions to finish their work at shutdown.
+    pub drain_patience: Duration,
+    /// Takes over from the process that is serving from this data directory, if there is one.
+    pub take_over: bool,
 }
 
 /// Sources of database passwords.
@@ -180,7 +191,7 @@ impl RunningEdge {
 
 /// Starts an edge.
 pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<RunningEdge, StartError> {
-    let mut offered = match config.take_over {
+    let mut offered = match config.restart.take_over {
         true => successor::begin(&config.data_dir, config.name.as_str()).await?,
         false => None,
     };
@@ -198,6 +209,14 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         }
         None => None,
     };
+    let mcp_listener = match &config.mcp {
+        Some(mcp) => {
+            let socket = listen(&mut offered, &mut holdings, ListenerRole::Mcp, mcp.http.listen);
+            Some(McpListener::new(socket.await?, mcp)?)
+        }
+        None => None,
+    };
+    let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
     let control = PendingControlSocket::new(&config.data_dir)
         .map_err(|e| control_error(&config.data_dir, e))?;
     let port = listener.local_addr().map_err(|e| listen_error(config.listen, e))?.port();
@@ -249,7 +268,15 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let followed = follow(
         node,
         identity,
-        follow_ports((&ports, port), &databases, &sessions, &metrics, &spool, &drain, &status_seen),
+        follow_ports(
+            (&ports, port, mcp_url),
+            &databases,
+            &sessions,
+            &metrics,
+            &spool,
+            &drain,
+            &status_seen,
+        ),
     )?;
     let config_seen = followed.config.clone();
     databases.heard(*followed.last_heard.borrow());
@@ -361,8 +388,12 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         let router = metrics::router(metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
         tasks.spawn(metrics_port::serve(listener, router, stopped.clone()));
     }
+    if let Some(listener) = mcp_listener {
+        let edge = (config.name.to_string(), &*config.data_dir);
+        tasks.spawn(listener.serve(edge, (&door, &workers), stopped.clone()));
+    }
     tasks.spawn(accept(listener, Arc::clone(&door), Arc::clone(&workers), stopped));
-    let drain_patience = config.drain_patience;
+    let drain_patience = config.restart.drain_patience;
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         old: Arc::new(TakeoverServer::new(
@@ -473,7 +504,7 @@ fn last_gap_micros(metrics: Arc<EdgeMetrics>, clock: writ_node::Clock) -> impl F
 }
 
 fn follow_ports(
-    (ports, port): (&EdgePorts, u16),
+    (ports, port, mcp_url): (&EdgePorts, u16, String),
     databases: &Arc<DatabaseRegistry>,
     sessions: &Arc<SessionRegistry>,
     metrics: &Arc<EdgeMetrics>,
@@ -507,47 +538,10 @@ fn follow_ports(
                 unreached,
                 grounds: sessions.grounds(),
                 port: port.into(),
+                mcp_url: mcp_url.clone(),
                 last_gap_micros: last_gap(),
             }
         }),
-    }
-}
-
-async fn accept(
-    listener: TcpListener,
-    door: Arc<ClientAcceptor>,
-    workers: Arc<SessionWorkers>,
-    mut stopped: watch::Receiver<bool>,
-) {
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        };
-        match accepted {
-            Ok((stream, address)) => match stream.into_std() {
-                Ok(stream) => {
-                    let door = Arc::clone(&door);
-                    workers.spawn(async move {
-                        // Register the socket with the event loop of the session's own thread.
-                        match TcpStream::from_std(stream) {
-                            Ok(stream) => door.receive(stream, address).await,
-                            Err(error) => {
-                                tracing::warn!(%error, "could not register a connection with its worker thread")
-                            }
-                        }
-                    });
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "could not pass a connection to a worker thread")
-                }
-            },
-            Err(error) => {
-                // Out of file descriptors: wait for sessions to end rather than spin.
-                tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
     }
 }
 

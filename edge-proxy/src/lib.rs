@@ -9,6 +9,7 @@ pub mod database;
 pub mod drain;
 pub mod limits;
 pub mod mask_key;
+pub mod mcp;
 pub mod session;
 pub mod spool;
 mod start_error;

@@ -14,7 +14,7 @@ use crate::takeover::TakeOverError;
 pub enum StartError {
     /// Binding a listener failed.
     #[error(
-        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen` or `metrics_listen`"
+        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen`, `metrics_listen` or `mcp_listen`"
     )]
     Listen {
         /// The address to bind.
@@ -58,6 +58,9 @@ pub enum StartError {
     /// The Vault configuration is invalid.
     #[error("{0}")]
     Vault(String),
+    /// The certificate of the MCP listener cannot be loaded.
+    #[error("MCP: {0}")]
+    McpTls(#[from] writ_node::http_listener::TlsFileError),
     /// The certificate cannot be used.
     #[error("TLS: {0}")]
     Tls(String),

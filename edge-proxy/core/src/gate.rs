@@ -469,6 +469,25 @@ pub trait Gate: DdlWatch {
     }
     /// Charges the rows and bytes that the client received to these budgets.
     fn charge(&self, _now: Timestamp, _taken: (u64, u64), _budgets: &[Budget]) {}
+    /// Returns the name of a budget of the session's delegation that has no room for the statement.
+    fn exhausted_budget(&self, _facts: &StatementFacts, _now: Timestamp) -> Option<&'static str> {
+        None
+    }
+    /// Charges a statement to the session's delegation, and remembers the tags that it reads. Called
+    /// before the statement is forwarded, so that no value reaches the agent earlier.
+    fn note_forwarded(&mut self, _facts: &StatementFacts, _now: Timestamp) {}
+    /// Remembers that an error shows a row of this relation.
+    fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
+    /// Returns true if the delegation has read a further tag since the last forwarded statement was
+    /// decided.
+    fn has_read_more(&self, _now: Timestamp) -> bool {
+        false
+    }
+    /// Charges changed rows to the session's delegation. Returns false, and charges nothing, if they
+    /// exceed its budget.
+    fn charge_changed(&self, _rows: u64, _now: Timestamp) -> bool {
+        true
+    }
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     fn charge_bits(&self, _now: Timestamp, _bits: u64) {}
     /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.

@@ -6,9 +6,10 @@
 //! the other edges' counts.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use writ_model::{Budget, PrincipalId, Timestamp, Usage, UsageCounter};
+use writ_model::delegation::{DelegationMeter, DelegationUsage};
+use writ_model::{Budget, DelegationId, PrincipalId, Timestamp, Usage, UsageCounter};
 
 /// The maximum number of principals with their own account. Further principals share one account,
 /// which only makes their limits stricter.
@@ -22,13 +23,23 @@ pub const BITS_PER_HOUR_MAX: u64 = 1_000;
 pub type UsageByStep = BTreeMap<i64, Usage>;
 
 /// All accounts of one edge.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct UsageLedger {
     accounts: Mutex<HashMap<PrincipalId, Arc<UsageAccount>>>,
     shared: Arc<UsageAccount>,
+    on_urgent: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl UsageLedger {
+    /// Sets the function that is called when a count must be saved and shared without delay.
+    pub fn on_urgent(&self, notify: impl Fn() + Send + Sync + 'static) {
+        self.on_urgent.get_or_init(|| Box::new(notify));
+    }
+
+    pub(crate) fn share_now(&self) {
+        self.on_urgent.get().into_iter().for_each(|notify| notify());
+    }
+
     /// The account of `principal`.
     #[must_use]
     pub fn account(&self, principal: &PrincipalId, now: Timestamp) -> Arc<UsageAccount> {
@@ -110,8 +121,46 @@ impl UsageAccount {
         self.count(UsageCounter::Bits, now, Usage { bits, ..Usage::default() });
     }
 
+    /// Adds `amount` to a delegation's counter, unless its total on all edges would exceed `max`.
+    /// Returns true if it was added.
+    pub fn try_charge(
+        &self,
+        (delegation, meter): (&DelegationId, DelegationMeter<'_>),
+        (amount, max): (u64, u64),
+        now: Timestamp,
+    ) -> bool {
+        let (of, mut counts) = (delegation.counter(meter), lock(&self.counts));
+        let used = counts.get_mut(&of).map_or(0, |window| window.sum(now).rows);
+        let fits = used.saturating_add(amount) <= max;
+        if fits && amount > 0 {
+            Self::add(&mut counts, of, now, Usage { rows: amount, ..Usage::default() });
+        }
+        fits
+    }
+
+    /// Returns the totals of a delegation's counters on all edges.
+    #[must_use]
+    pub fn of_delegation(&self, id: &DelegationId, now: Timestamp) -> DelegationUsage {
+        let mut total = DelegationUsage::default();
+        // The names of a delegation's counters start with its id, so they are adjacent.
+        for (of, window) in lock(&self.counts).range_mut(id.counter(DelegationMeter::Output)..) {
+            if !total.add(id, of, window.sum(now)) {
+                break;
+            }
+        }
+        total
+    }
+
     fn count(&self, of: UsageCounter, now: Timestamp, more: Usage) {
-        let mut counts = lock(&self.counts);
+        Self::add(&mut lock(&self.counts), of, now, more);
+    }
+
+    fn add(
+        counts: &mut BTreeMap<UsageCounter, SlidingWindow>,
+        of: UsageCounter,
+        now: Timestamp,
+        more: Usage,
+    ) {
         if !counts.contains_key(&of) {
             // Drop empty counters, whose rules may no longer exist.
             counts.retain(|_, window| !window.is_empty(now));

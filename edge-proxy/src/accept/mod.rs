@@ -4,5 +4,6 @@ pub mod acceptor;
 pub mod authentication;
 pub(crate) mod client_certificates;
 pub mod handshake;
+pub(crate) mod listener;
 pub(crate) mod startup_parameters;
 pub mod tls;

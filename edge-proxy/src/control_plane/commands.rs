@@ -30,6 +30,7 @@ pub(crate) async fn keep_following(
     loop {
         while asked.try_join_next().is_some() {}
         tokio::select! {
+            () = usage.urgent.notified() => tell.reset_immediately(),
             _ = tell.tick() => {
                 if let Some(report) = usage.report() {
                     followed.answers.usage(report);

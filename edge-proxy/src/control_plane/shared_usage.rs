@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::Notify;
 use writ_edge_core::usage_ledger::UsageLedger;
 use writ_node::usage::{UsageTable, wire_count};
 use writ_node::{Clock, files};
@@ -25,6 +26,8 @@ pub(crate) struct SharedUsage {
     ledger: Arc<UsageLedger>,
     clock: Clock,
     known: Mutex<UsageSyncState>,
+    /// Signals that a count cannot wait for the next regular report.
+    pub(crate) urgent: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -45,7 +48,10 @@ impl SharedUsage {
     ) -> Self {
         // The file name dates from when only guesses were counted.
         let path = data_dir.join("guesses.pb");
-        let shared = Self { process, path, ledger, clock, known: Mutex::default() };
+        let urgent = Arc::new(Notify::new());
+        let signal = Arc::clone(&urgent);
+        ledger.on_urgent(move || signal.notify_one());
+        let shared = Self { process, path, ledger, clock, known: Mutex::default(), urgent };
         let before =
             files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
                 v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())

@@ -102,8 +102,10 @@ pub(crate) fn poll_io(
 impl BufferedPeer<UpstreamStream> {
     /// Stops read batching, because the next bytes belong to another request or session.
     pub(crate) fn end_bulk(&mut self) {
-        if let Some(mut bulk) = self.bulk.take() {
-            bulk.end(self.stream.tcp());
+        if let Some(mut bulk) = self.bulk.take()
+            && let Some(tcp) = self.stream.tcp()
+        {
+            bulk.end(tcp);
         }
     }
 
@@ -112,14 +114,18 @@ impl BufferedPeer<UpstreamStream> {
         if self.bulk.is_none() && self.read_bytes > READ_BYTES_MIN {
             self.bulk = Some(Box::default());
         }
-        if let Some(bulk) = &mut self.bulk {
-            bulk.received(self.stream.tcp(), count);
+        if let Some(bulk) = &mut self.bulk
+            && let Some(tcp) = self.stream.tcp()
+        {
+            bulk.received(tcp, count);
         }
     }
 
     fn poll_lull(&mut self, cx: &mut Context<'_>) {
-        if let Some(bulk) = &mut self.bulk {
-            bulk.poll_lull(self.stream.tcp(), cx);
+        if let Some(bulk) = &mut self.bulk
+            && let Some(tcp) = self.stream.tcp()
+        {
+            bulk.poll_lull(tcp, cx);
         }
     }
 }

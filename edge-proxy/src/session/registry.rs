@@ -363,6 +363,7 @@ pub(crate) mod testing {
             database: "shop".parse().expect("a name"),
             environment: "prod".parse().expect("a name"),
             database_role: "app".into(),
+            delegation: None,
         };
         let reach = SessionHandle {
             key: Secret::new(key.to_vec()),

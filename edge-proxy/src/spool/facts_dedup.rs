@@ -82,6 +82,7 @@ mod tests {
             database: "shop".parse().expect("id"),
             environment: "prod".parse().expect("id"),
             database_role: "app".into(),
+            delegation: None,
         }
     }
 

@@ -87,6 +87,7 @@ mod tests {
             database: "shop".parse().expect("an id"),
             environment: "prod".parse().expect("an id"),
             database_role: String::new(),
+            delegation: None,
         }
     }
 

@@ -105,6 +105,8 @@ pub enum ListenerRole {
     Clients,
     /// Metrics and health.
     Metrics,
+    /// MCP clients.
+    Mcp,
 }
 
 /// A listening socket of the old process.

@@ -124,6 +124,7 @@ fn profile() -> SessionProfile {
         database: "shop".parse().expect("id"),
         environment: "prod".parse().expect("id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 

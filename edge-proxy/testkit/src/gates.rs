@@ -198,6 +198,7 @@ pub fn gate_on(
         address: None,
         application_name: "psql".into(),
         authentication: None,
+        delegated: None,
     };
     let names = SessionNames {
         role: "app".into(),

@@ -104,6 +104,7 @@ pub fn profile() -> SessionProfile {
         database: "shop".parse().expect("an id"),
         environment: "prod".parse().expect("an id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 

@@ -23,9 +23,8 @@ pub(super) fn may_connect(
     now: Timestamp,
     usage: Usage,
 ) -> Result<(Actor, Limits), Denial> {
-    let actor = state
-        .config
-        .actor(&key.principal)
+    let actor = key
+        .actor(&state.config)
         .map_err(|e| Denial { reason: e.to_string(), next_step: "ask an administrator".into() })?;
     let limits = connect(&state.policies, &state.subject(&actor), &key.context(now, usage))?;
     Ok((actor, limits))

@@ -127,7 +127,7 @@ impl PolicyGate {
     ) -> RequestContext {
         RequestContext {
             rows_expected: expected.flatten(),
-            rows_undone: self.undone.rows_of(text),
+            rows_undone: self.rows_undone(text),
             ..self.key.context(now, self.usage(now))
         }
     }

@@ -50,9 +50,10 @@ impl SessionLocalCatalog {
         let has_more =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
         let carried = state.known.carried(shared, &catalog);
-        let list = sensitive_columns(&catalog, carried.as_ref().unwrap_or(&state.known), is_own);
+        let known = carried.as_ref().unwrap_or(&state.known);
+        let list = sensitive_columns(&catalog, known, is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known));
-        let sensitive = SensitiveColumns::new(list);
+        let sensitive = SensitiveColumns::new(list).with_untrusted(&catalog, known);
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,

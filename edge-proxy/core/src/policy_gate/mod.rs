@@ -6,6 +6,7 @@ mod budgets;
 mod cache_budget;
 mod connection;
 mod ddl_watch;
+mod delegation;
 mod evaluation;
 mod execute_prepared;
 mod local_catalog;
@@ -23,6 +24,7 @@ mod statement_profile;
 use std::sync::Arc;
 
 use connection::{database_gone, may_connect};
+pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
 use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
@@ -34,8 +36,8 @@ use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, StatementFacts,
-    StatementKind, Timestamp, Usage, Verdict,
+    Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, SessionChannel,
+    StatementFacts, StatementKind, Timestamp, Usage, Verdict,
 };
 use writ_sql::{DefaultSearchPath, NameContext, StatementShape};
 
@@ -67,6 +69,14 @@ struct ConnectionDetails {
     own_sessions: Option<OwnSessionPredicate>,
 }
 
+/// What the gate remembers of the session's earlier statements.
+#[derive(Default)]
+struct EarlierStatements {
+    undone: RolledBackStatements,
+    /// The size of `has_read` in the decision on the last forwarded statement.
+    tags_when_forwarded: usize,
+}
+
 /// Decides one session's statements by policy.
 pub struct PolicyGate {
     current: Arc<dyn DatabaseStateSource>,
@@ -85,8 +95,9 @@ pub struct PolicyGate {
     session_limits: Box<Limits>,
     ledger: Arc<UsageLedger>,
     /// The accounts of the principal and of everyone it acts for.
-    accounts: Vec<(PrincipalId, Arc<UsageAccount>)>,
-    undone: RolledBackStatements,
+    accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
+    /// Most sessions never need it.
+    earlier: Option<Box<EarlierStatements>>,
     detect: Option<Arc<dyn ValueDetector>>,
     /// The shape of the statement being decided.
     shape: StatementShape,
@@ -111,11 +122,12 @@ impl PolicyGate {
             client_address: client.address,
             application_name: client.application_name.into(),
             authentication: client.authentication,
+            delegated: client.delegated,
             role: String::new(),
-            search_path: vec![],
-            missing: vec![],
-            temp_relations: vec![],
-            temp_active: vec![],
+            search_path: Box::default(),
+            missing: Box::default(),
+            temp_relations: Box::default(),
+            temp_active: Box::default(),
             standard_conforming_strings: true,
             read_only: false,
             restricted: false,
@@ -125,7 +137,8 @@ impl PolicyGate {
         let usage = ledger.account(&key.principal, now).last_hour(now);
         let (actor, session_limits) = may_connect(&state, &key, now, usage)?;
         let acting = writ_decision::role_of(&state.database, &actor)?;
-        key.read_only = session_limits.read_only;
+        let is_query = key.delegated.as_ref().is_some_and(|it| it.channel == SessionChannel::Query);
+        key.read_only = session_limits.read_only || is_query;
         key.chain = Arc::new(basis::of_chain(&actor));
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
@@ -142,8 +155,8 @@ impl PolicyGate {
             stamp: 0,
             session_limits: Box::new(session_limits),
             ledger,
-            accounts: vec![],
-            undone: RolledBackStatements::default(),
+            accounts: Box::default(),
+            earlier: None,
             detect,
             shape: StatementShape::default(),
             connection: ConnectionDetails::default(),
@@ -214,6 +227,12 @@ impl PolicyGate {
     fn sensitive(&self) -> &SensitiveColumns {
         self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
+
+    /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
+    #[inline]
+    fn rows_undone(&self, text: &[u8]) -> Option<u64> {
+        self.earlier.as_ref()?.undone.rows_of(text)
+    }
 }
 
 /// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
@@ -234,7 +253,7 @@ impl Gate for PolicyGate {
     }
 
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
-        if self.undone.rows_of(text).is_some() {
+        if self.rows_undone(text).is_some() {
             return Arc::new(self.decide(text, None, now));
         }
         if let Some(ruling) = self.scope.known(text) {
@@ -406,20 +425,20 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<StatementDecision> {
         let ruling = Arc::new(self.decide(text, Some(rows), now));
-        if !self.is_labelled(&ruling.facts) && self.undone.rows_of(text).is_none() {
+        if !self.is_labelled(&ruling.facts) && self.rows_undone(text).is_none() {
             self.scope.remember_text(&ruling);
         }
         ruling
     }
 
     fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
-        self.undone.note(text, rows);
+        self.earlier.get_or_insert_default().undone.note(text, rows);
         let waits = matches!(self.rule(text, now).decision.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
             self.stamp += 1;
         } else {
-            self.undone.forget(text);
+            self.earlier.get_or_insert_default().undone.forget(text);
         }
         waits
     }
@@ -441,7 +460,31 @@ impl Gate for PolicyGate {
     }
 
     fn counts_usage(&self) -> bool {
-        self.state.policies.counts_usage()
+        self.state.policies.counts_usage() || self.key.delegated.is_some()
+    }
+
+    fn exhausted_budget(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
+        self.exhausted_by_delegation(facts, now)
+    }
+
+    #[inline]
+    fn note_forwarded(&mut self, facts: &StatementFacts, now: Timestamp) {
+        if let Some(delegated) = &self.key.delegated {
+            self.earlier.get_or_insert_default().tags_when_forwarded = delegated.has_read.len();
+            self.charge_delegation(facts, now);
+        }
+    }
+
+    fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
+        self.remember_quoted_row(relation, now);
+    }
+
+    fn has_read_more(&self, now: Timestamp) -> bool {
+        self.count_tags_read(now) > self.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
+    }
+
+    fn charge_changed(&self, rows: u64, now: Timestamp) -> bool {
+        self.charge_changed_rows(rows, now)
     }
 
     fn charge(&self, now: Timestamp, taken: (u64, u64), budgets: &[Budget]) {

@@ -13,6 +13,9 @@ impl PolicyGate {
     /// See [`crate::Gate::refresh`].
     #[inline]
     pub(super) fn take_newest(&mut self, now: Timestamp) -> Result<(), String> {
+        if self.key.delegated.is_some() {
+            self.follow_delegation(now)?;
+        }
         // Fast path for messages that arrive together: nothing has changed.
         if now == self.now && self.stale.is_not() && self.current.is_newest(&self.state) {
             return Ok(());
@@ -62,6 +65,6 @@ impl PolicyGate {
     fn goes_on_under(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
             && state.decides_as(&self.state)
-            && state.config.actor(&self.key.principal).is_ok_and(|actor| actor == self.actor)
+            && self.key.actor(&state.config).is_ok_and(|actor| actor == self.actor)
     }
 }

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use writ_model::{AuthenticationFacts, DurationMs, PrincipalId, Timestamp};
+use writ_model::{AuthenticationFacts, DelegatedContext, DurationMs, PrincipalId, Timestamp};
 
 use super::state::DatabaseState;
 use crate::gate::CatalogFreshness;
@@ -63,4 +63,6 @@ pub struct ConnectingClient {
     pub application_name: String,
     /// The facts of the login, if the client's token comes from single sign-on.
     pub authentication: Option<Arc<AuthenticationFacts>>,
+    /// The delegation and the channel, if the client's token is for a delegation.
+    pub delegated: Option<Arc<DelegatedContext>>,
 }

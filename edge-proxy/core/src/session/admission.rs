@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect as RecordEffect};
-use writ_model::approval::GrantBinding;
+use writ_model::approval::{BASIS_CHANGED, GrantBinding};
 use writ_model::facts::SessionEffect;
 use writ_model::{ApprovalId, BasisDigest, Decision, Verdict, sqlstate};
 
@@ -137,10 +137,7 @@ impl<G: Gate> Session<G> {
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
-        cx.out.effects.push(Effect::CancelApproval {
-            id: held.id.clone(),
-            reason: "the basis of the decision changed",
-        });
+        cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason: BASIS_CHANGED });
         // Do not wait for a new approval while holding locks that block other sessions.
         if matches!(ruling.decision.verdict, Verdict::Hold(_))
             && held.seal == RecheckState::Open
@@ -385,6 +382,7 @@ impl<G: Gate> Session<G> {
     ) -> AdmissionOutcome {
         let parts = IntentParts { protocol, effect: RecordEffect::Forwarded, approval, bind };
         let run = self.run(number, ruling, None, cx);
+        self.gate.note_forwarded(&ruling.facts, cx.now);
         match self.recorder.write_intent(number, ruling, &parts, cx) {
             Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
             // E6: a strict statement waits for its record; an approved one is strict by definition.

@@ -11,15 +11,16 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
 use writ_audit::SessionProfile;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
 use writ_edge_core::auth::scram;
-use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
+use writ_edge_core::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
 use writ_edge_core::wire::write::{DiagnosticMessage, framed};
 use writ_edge_core::{Session, SessionNames};
 use writ_model::sqlstate::{self, SqlState};
-use writ_model::{DatabaseName, PrincipalId, Secret, SessionId, Timestamp};
+use writ_model::{DatabaseName, PrincipalId, Secret, SessionChannel, SessionId, Timestamp};
 
 use crate::accept::authentication::{Authenticator, VerifiedIdentity, asks_for_certificates};
 use crate::accept::handshake::{ClientStream, HandshakeOutcome, open, part, turn_away};
@@ -39,8 +40,10 @@ use crate::telemetry::{LoginTrace, LoginTraceStep};
 use crate::upstream::pool::ServerGreeting;
 
 mod backend;
+mod delegation;
 
 pub(crate) use backend::{connect, no_connection};
+pub(crate) use delegation::{ClientOrigin, connecting_client};
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
@@ -132,7 +135,8 @@ struct EstablishedSession {
     session: SessionId,
     at: Timestamp,
     place: SessionRegistration,
-    room: (OwnedSemaphorePermit, SessionSlot),
+    /// Guards that last as long as the session.
+    room: (OwnedSemaphorePermit, SessionSlot, Option<AbortOnDropHandle<()>>),
 }
 
 impl ClientAcceptor {
@@ -156,7 +160,9 @@ impl ClientAcceptor {
         match opening {
             Ok(Ok(HandshakeOutcome::Session(stream, startup))) => {
                 login.step(LoginTraceStep::Tls);
-                self.session(stream, startup, (address, bound_to), login).await;
+                let (channel, session) = (SessionChannel::Postgres, (self.session_id)());
+                let origin = ClientOrigin { address, bound_to, channel, session };
+                self.session(stream, startup, Box::new(origin), login).await;
             }
             Ok(Ok(HandshakeOutcome::Cancel(stream, request))) => {
                 self.cancel(&request, address).await;
@@ -195,16 +201,17 @@ impl ClientAcceptor {
         tracing::debug!(%address, reason, "not a PostgreSQL client");
     }
 
-    async fn session(
+    /// Logs a client in, and runs its session.
+    pub(crate) async fn session(
         self: Arc<Self>,
         stream: ClientStream,
         startup: StartupMessage,
-        from: (SocketAddr, scram::ChannelBindingData),
+        origin: Box<ClientOrigin>,
         login: LoginTrace,
     ) {
         // Boxed, so that the login's memory is freed before the session starts. Sessions are idle
         // most of the time.
-        let Some(opened) = Box::pin(self.log_in(stream, startup, from, login)).await else {
+        let Some(opened) = Box::pin(self.log_in(stream, startup, origin, login)).await else {
             return;
         };
         let EstablishedSession { connection, session, at, place, room: _room } = opened;
@@ -228,11 +235,10 @@ impl ClientAcceptor {
         &self,
         mut stream: ClientStream,
         startup: StartupMessage,
-        (address, bound_to): (SocketAddr, scram::ChannelBindingData),
+        origin: Box<ClientOrigin>,
         mut login: LoginTrace,
     ) -> Option<EstablishedSession> {
-        let from = (address, &bound_to);
-        let admitted = self.admit(&mut stream, &startup, from, &mut login).await;
+        let admitted = self.admit(&mut stream, &startup, &origin, &mut login).await;
         let entered = admitted.and_then(|admitted| {
             let entered = self.enter(&admitted, startup.cancel_key_bytes())?;
             Ok((admitted, entered))
@@ -241,7 +247,7 @@ impl ClientAcceptor {
             Ok(entered) => entered,
             Err(refused) => {
                 login.refused(refused.code, stream.is_tls());
-                self.turn_away(&mut stream, &startup, address, refused).await;
+                self.turn_away(&mut stream, &startup, origin.address, refused).await;
                 return None;
             }
         };
@@ -272,11 +278,12 @@ impl ClientAcceptor {
             asked.meaningful().for_each(|(name, value)| core.note_begun_otherwise(name, value));
         }
         let session = core.id().clone();
+        let ending = proven.delegation().map(|it| self.end_with(it, events.0.clone()));
         let buffers = BufferShare::new(self.limits.buffers());
         let parts =
             SessionTaskParts { session: core, client: stream, link, served, events, buffers };
         let connection = SessionTask::new(parts, self.shared.clone());
-        Some(EstablishedSession { connection, session, at, place, room: (room, seat) })
+        Some(EstablishedSession { connection, session, at, place, room: (room, seat, ending) })
     }
 
     /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
@@ -353,36 +360,33 @@ impl ClientAcceptor {
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
-        (address, bound_to): (SocketAddr, &scram::ChannelBindingData),
+        origin: &ClientOrigin,
         login: &mut LoginTrace,
     ) -> Result<AdmittedClient, ClientRefusal> {
-        if !stream.is_tls() && !self.plaintext {
+        if matches!(stream, ClientStream::Plain(_)) && !self.plaintext {
             return Err(tls_only());
         }
         self.drain.admit()?;
         // Take the permit before authentication, so that concurrent logins count towards the limit.
         let room = self.room()?;
         let newest = || self.databases.config();
-        let from = (address.ip(), bound_to);
+        let from = (origin.address.ip(), &origin.bound_to);
         let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
         login.step(LoginTraceStep::Authentication);
         let principal = proven.principal().clone();
-        let (seat, served) = self.seat(&principal, startup).await?;
+        let delegation = self.recorded_delegation(&proven, origin.channel)?;
+        let (seat, served) = self.seat(&delegation::limited_as(&proven), startup).await?;
         let asked = ClientParameters::read(startup)?;
         let application = asked.application_name();
-        let client = ConnectingClient {
-            principal: principal.clone(),
-            address: Some(address.ip()),
-            application_name: application.clone(),
-            authentication: proven.authentication().cloned().map(Arc::new),
-        };
+        let facts = (&principal, proven.authentication(), proven.delegation());
+        let client = connecting_client(facts, (origin.address, origin.channel), &application);
         let now = (self.shared.clock)();
         let current: Arc<dyn DatabaseStateSource> =
             Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
-        let session = (self.session_id)();
+        let session = origin.session.clone();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = served.pool().is_none().then_some(&session);
         let label = served.database().label.of(&principal, own);
@@ -404,11 +408,12 @@ impl ClientAcceptor {
             session,
             on_behalf_of: gate.actor().chain_ids().cloned().collect(),
             principal,
-            client_address: address.to_string(),
+            client_address: origin.address.to_string(),
             application_name: application,
             database: served.database().name.clone(),
             environment: served.database().environment.clone(),
             database_role,
+            delegation,
         };
         let proven = Arc::new(proven);
         Ok(AdmittedClient { gate, served, link, greeting, profile, room, proven, seat })
@@ -425,10 +430,8 @@ impl ClientAcceptor {
             refused
         };
         let mut seat = self.limits.enter(principal).map_err(limited)?;
-        let served = self.find(startup)?;
-        if !served.wait_ready().await {
-            return Err(backend::not_ready(&served));
-        }
+        let wanted = startup.get("database").or(startup.get("user")).unwrap_or_default();
+        let served = self.ready_database(wanted).await?;
         let available =
             served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
         self.limits
@@ -437,8 +440,16 @@ impl ClientAcceptor {
         Ok((seat, served))
     }
 
-    fn find(&self, startup: &StartupMessage) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
-        let wanted = startup.get("database").or(startup.get("user")).unwrap_or_default();
+    /// Returns a database once its catalog is loaded.
+    pub(crate) async fn ready_database(
+        &self,
+        name: &str,
+    ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+        let served = self.find(name)?;
+        if served.wait_ready().await { Ok(served) } else { Err(backend::not_ready(&served)) }
+    }
+
+    fn find(&self, wanted: &str) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
         let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
         served.ok_or_else(|| {
             let config = self.databases.config();

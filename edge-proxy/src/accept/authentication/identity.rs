@@ -4,7 +4,7 @@
 use rustls::pki_types::CertificateDer;
 use writ_edge_core::auth::login::LoginMethod;
 use writ_model::config::EdgeConfig;
-use writ_model::{Actor, AuthenticationFacts, PrincipalId, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, Delegation, PrincipalId, Timestamp};
 use writ_node::token::VerifiedToken;
 
 use super::logins;
@@ -19,7 +19,7 @@ pub struct VerifiedIdentity {
 /// The credential that a client presented, with the actor as of the login.
 pub(super) enum PresentedCredential {
     /// A token. The session also depends on the principal that had the token issued.
-    Token(VerifiedToken),
+    Token(Box<VerifiedToken>),
     /// A password. Removing a password does not end sessions, so it can be rotated without
     /// interruption.
     Password(Actor),
@@ -64,6 +64,14 @@ impl VerifiedIdentity {
         }
     }
 
+    /// Returns the delegation, if the client's token is for one.
+    pub(crate) fn delegation(&self) -> Option<&Delegation> {
+        match &self.by {
+            PresentedCredential::Token(token) => token.delegation(),
+            PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
+        }
+    }
+
     /// Returns true if the client's access depends on `id`: the client is that principal, acts on
     /// its behalf, or has a token that it issued.
     pub(crate) fn rests_on(&self, id: &PrincipalId) -> bool {
@@ -82,7 +90,7 @@ impl VerifiedIdentity {
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         };
         let principals = std::iter::once(self.principal()).chain(self.actor().chain_ids());
-        let principals = principals.chain(token.and_then(VerifiedToken::issued_by));
+        let principals = principals.chain(token.and_then(|token| token.issued_by()));
         principals.map(ToString::to_string).chain(token.map(|token| token.id().to_owned()))
     }
 
@@ -170,7 +178,8 @@ mod tests {
         let mut all = config("service:robot", false);
         all.principals.extend(config("user:ada", false).principals);
         let sessions = Arc::new(SessionRegistry::default());
-        let (_place, mut told) = opened(&sessions, PresentedCredential::Token(token(&mut all)));
+        let (_place, mut told) =
+            opened(&sessions, PresentedCredential::Token(token(&mut all).into()));
         sessions.sweep(&all);
         sessions.revoke(&"user:dana".parse().expect("an id"));
         assert!(told.try_recv().is_none(), "control: also after the token's own time");

@@ -21,7 +21,7 @@ use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
 use writ_model::{Actor, PrincipalId, Secret, sqlstate};
 use writ_node::Clock;
-use writ_node::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
+use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
 use crate::accept::acceptor::{ClientRefusal, STARTUP_TIMEOUT, no_configuration};
 use crate::accept::client_certificates;
@@ -58,6 +58,8 @@ pub struct Authenticator {
     /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
     /// has a password, when comparing edges reveals nothing.
     mock_salts: Secret<[u8; KEY_BYTES]>,
+    /// An MCP client presents its token with every request.
+    signatures: SignatureCache,
 }
 
 /// Fills a buffer with cryptographically secure random bytes.
@@ -103,7 +105,19 @@ impl Authenticator {
         };
         let attempts = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
         let mock_salts = Secret::new(mock_salts);
-        Self { clock, random, metrics, attempts, mock_salts }
+        Self { clock, random, metrics, attempts, mock_salts, signatures: SignatureCache::default() }
+    }
+
+    /// Verifies a token for this edge's environment.
+    pub(crate) fn verify_token(
+        &self,
+        config: &EdgeConfig,
+        token: &str,
+    ) -> Result<VerifiedToken, TokenError> {
+        // Without an environment, there is no audience that a token could match.
+        let environment = config.environment.as_ref().map(|e| e.name.clone());
+        let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
+        TokenVerifier::from(config).verify_known(token, &asked, (self.clock)(), &self.signatures)
     }
 
     /// Runs the authentication exchange. `link` is the channel binding data, which is used only
@@ -174,12 +188,8 @@ impl AuthExchange<'_> {
 
     /// Verifies a token. Every login with a token goes through this function.
     fn verified(&self, token: &Secret<String>) -> Result<VerifiedToken, TokenError> {
-        let now = (self.by.clock)();
-        // Without an environment, there is no audience that a token could match.
         let config = (self.newest)().ok_or(TokenError::Signature)?;
-        let environment = config.environment.as_ref().map(|e| e.name.clone());
-        let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
-        let verified = TokenVerifier::from(&*config).verify(token.expose(), &asked, now);
+        let verified = self.by.verify_token(&config, token.expose());
         // A correctly signed token is not a guess, so its other errors do not count as failures.
         if let Err(TokenError::Malformed | TokenError::Signature) = verified {
             self.failed(LoginFailureKind::Token);
@@ -245,7 +255,7 @@ impl AuthExchange<'_> {
                 format!("connect with user={}", principal.name()),
             ));
         }
-        Ok(VerifiedIdentity::new(PresentedCredential::Token(token), LoginMethod::Token))
+        Ok(VerifiedIdentity::new(PresentedCredential::Token(token.into()), LoginMethod::Token))
     }
 
     async fn sasl(&mut self, offered: &[&'static str]) -> Result<VerifiedIdentity, ClientRefusal> {
@@ -259,7 +269,9 @@ impl AuthExchange<'_> {
             )
         })?;
         let shown = match method {
-            LoginMethod::OauthBearer => PresentedCredential::Token(self.bearer(first).await?),
+            LoginMethod::OauthBearer => {
+                PresentedCredential::Token(self.bearer(first).await?.into())
+            }
             _ => PresentedCredential::Password(self.scram(mechanism, first).await?),
         };
         Ok(VerifiedIdentity::new(shown, method))

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
-use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate};
+use writ_edge_core::{ApprovalSubmission, ApprovalUpdate};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::PeerRole;
@@ -19,6 +19,8 @@ use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use crate::control_plane::row_estimates::InFlightEstimates;
 use crate::session::mailbox::EventSender;
 use crate::session::registry::SessionEvent;
+
+mod request;
 
 /// Time after a request's deadline at which the edge expires the request itself, if the control
 /// plane has not.
@@ -171,7 +173,7 @@ impl ApprovalClient {
         let rows_estimate = self.estimates.share(ask.binding.joint_digest(), rows_estimate);
         self.background.spawn(async move {
             let estimate = rows_estimate.await;
-            let request = request(&ask, &requester, estimate);
+            let request = request::request(&ask, &requester, estimate);
             let ended = approvals.run(request, wishes, &news).await;
             if let Err(reason) = ended {
                 news.tell(ApprovalUpdate::Ended(reason));
@@ -217,6 +219,11 @@ impl ApprovalClient {
                     let Some(state) = state else {
                         return unknown(&followed);
                     };
+                    if state.confirmed_at_micros != 0 {
+                        // A confirmation gives the approvers more time.
+                        let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
+                        deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
+                    }
                     if self.hear(&mut followed, &state, news)? {
                         if followed.granted {
                             // C4: the grant was revoked. Report it as finished only after the
@@ -370,12 +377,26 @@ impl ApprovalClient {
         });
     }
 
-    /// Tells the control plane that the session has stopped waiting.
+    /// Returns the approvals of a delegation's session, oldest first. The session may be gone.
+    pub(crate) async fn find(
+        &self,
+        session: String,
+        delegation: String,
+    ) -> Result<Vec<v1::Approval>, String> {
+        let request = v1::FindApprovalsRequest { session, delegation };
+        Ok(call(self.client()?.find_approvals(request)).await?.approvals)
+    }
+
     async fn cancel(&self, followed: &WatchedApproval, reason: &str) {
+        self.withdraw(followed.id.as_str(), &followed.key, reason).await;
+    }
+
+    /// Tells the control plane that the statement `key` has stopped waiting for approval `id`.
+    pub(crate) async fn withdraw(&self, id: &str, key: &str, reason: &str) {
         let request = v1::CancelApprovalRequest {
-            id: followed.id.to_string(),
+            id: id.to_owned(),
             reason: reason.to_owned(),
-            idempotency_key: followed.key.clone(),
+            idempotency_key: key.to_owned(),
         };
         let told = match self.client() {
             Ok(mut client) => call(client.cancel_approval(request)).await.map(|_| ()),
@@ -383,7 +404,7 @@ impl ApprovalClient {
         };
         if let Err(reason) = told {
             // The request will expire. Until then, no session on this edge would use its grant.
-            tracing::warn!(approval = %followed.id, %reason, "could not cancel an approval request");
+            tracing::warn!(approval = id, %reason, "could not cancel an approval request");
         }
     }
 }
@@ -458,6 +479,10 @@ fn said(approval: &v1::Approval) -> ApprovalProgress {
         v1::ApprovalStatus::Pending => ApprovalProgress::Nothing,
         v1::ApprovalStatus::Granted => ApprovalProgress::Granted,
         v1::ApprovalStatus::Used => ApprovalProgress::Used,
+        // A person who declines to confirm casts no vote.
+        v1::ApprovalStatus::Denied if denied_by().is_empty() => {
+            ApprovalProgress::Ended(approval.ended_reason.clone())
+        }
         v1::ApprovalStatus::Denied => because(&format!("denied by {}", denied_by())),
         v1::ApprovalStatus::Expired => ApprovalProgress::Ended("it expired".into()),
         v1::ApprovalStatus::Cancelled => because("it was cancelled"),
@@ -466,66 +491,6 @@ fn said(approval: &v1::Approval) -> ApprovalProgress {
             "the control plane sent an approval status that this edge version does not support"
                 .into(),
         ),
-    }
-}
-
-fn request(
-    ask: &ApprovalSubmission,
-    requester: &ApprovalRequester,
-    rows_estimate: Option<f64>,
-) -> v1::ApprovalRequest {
-    let profile = &requester.profile;
-    let (ahead, approved) = match &ask.purpose {
-        ApprovalPurpose::Waits => (None, None),
-        ApprovalPurpose::Approved { change, place, places_after } => {
-            (None, Some((change.to_string(), *place, *places_after)))
-        }
-        ApprovalPurpose::Ahead(ahead) => (Some(ahead), None),
-    };
-    // A request for approval in advance has no waiting session, so other sessions cannot join it.
-    let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
-    let (change, place, places_after) = approved.unwrap_or_default();
-    v1::ApprovalRequest {
-        idempotency_key: ask.statement_id.clone(),
-        principal: profile.principal.to_string(),
-        on_behalf_of: profile.on_behalf_of.iter().map(ToString::to_string).collect(),
-        session: profile.session.to_string(),
-        environment: profile.environment.to_string(),
-        database: profile.database.to_string(),
-        database_owner: requester.database_owner.clone(),
-        client_address: profile.client_address.clone(),
-        application_name: profile.application_name.clone(),
-        statement_text: ask.shown.statement.clone(),
-        bind_summary: ask.shown.values.clone(),
-        kinds: ask.kinds.iter().map(ToString::to_string).collect(),
-        columns: ask
-            .touched
-            .iter()
-            .map(|c| v1::TouchedColumn {
-                schema: c.schema.clone(),
-                relation: c.relation.clone(),
-                column: c.column.clone(),
-                tag: c.tag.clone(),
-                written: c.written,
-            })
-            .collect(),
-        rows_estimate,
-        approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
-        quorum: ask.terms.quorum,
-        expires_ms: ask.terms.expires.0,
-        reason: ask.terms.reason.clone(),
-        rules: ask.rules.clone(),
-        epoch: ask.epoch.0,
-        binding_digest: ask.digest.0.to_vec(),
-        joint_digest: joint.unwrap_or_default(),
-        statements: ahead.map(|ahead| ahead.statements.to_bytes()).unwrap_or_default(),
-        footing: ahead.map(|ahead| ahead.footing.to_bytes()).unwrap_or_default(),
-        change,
-        place,
-        places_after,
-        step_up: ask.terms.step_up,
-        table_rows: requester.table_rows,
-        objects: ask.objects.clone(),
     }
 }
 

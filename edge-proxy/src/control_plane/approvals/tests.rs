@@ -105,6 +105,13 @@ impl EdgeService for Fake {
         Ok(Response::new(v1::CancelApprovalReply {}))
     }
 
+    async fn find_approvals(
+        &self,
+        _: Request<v1::FindApprovalsRequest>,
+    ) -> Result<Response<v1::FindApprovalsReply>, Status> {
+        Err(Status::unimplemented("not used by these tests"))
+    }
+
     async fn finish_approval(
         &self,
         request: Request<v1::FinishApprovalRequest>,

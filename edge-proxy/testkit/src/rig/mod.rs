@@ -145,6 +145,7 @@ pub fn verdict(word: &str) -> Verdict {
             approvers: vec!["dba".parse().expect("group")],
             quorum: 1,
             step_up: false,
+            confirm: false,
             expires: DurationMs(300_000),
             reason: "it deletes everything".into(),
         }),
@@ -490,6 +491,7 @@ impl Rig {
             database: "shop".parse().expect("id"),
             environment: "prod".parse().expect("id"),
             database_role: "app".into(),
+            delegation: None,
         };
         Self {
             session: Session::new(WordGate::default(), profile, "UTF8"),

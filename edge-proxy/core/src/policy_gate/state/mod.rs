@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use writ_decision::restricted::{self, ColumnGrants};
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
-use writ_model::config::{Database, EdgeConfig, Environment};
+use writ_model::config::{ActorError, Database, EdgeConfig, Environment, resolve_delegated};
 use writ_model::{
-    Actor, AuthenticationFacts, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId,
-    StatementFacts, Timestamp, Usage,
+    Actor, AuthenticationFacts, BasisDigest, Catalog, ColumnMasks, DelegatedContext, Denial,
+    PrincipalId, StatementFacts, Timestamp, Usage,
 };
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 use writ_sql::{ShapeTemplate, StatementShape};
@@ -74,6 +74,7 @@ impl DatabaseState {
     ) -> Self {
         let known = known.over_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
+        let sensitive = sensitive.with_untrusted(&catalog, &known);
         Self {
             config,
             policies,
@@ -215,8 +216,8 @@ impl DatabaseState {
         // Evict scopes of past periods, which are never used again, and of outdated chains, which
         // rarely are.
         let is_over = |known: &ScopeKey| {
-            known.period < key.period
-                || (known.principal == key.principal && known.chain != key.chain)
+            let is_same_actor = known.principal == key.principal && known.person() == key.person();
+            known.period < key.period || (is_same_actor && known.chain != key.chain)
         };
         scopes.retain(|known, _| !is_over(known));
         if scopes.len() >= SCOPES_MAX {
@@ -251,11 +252,12 @@ pub(super) struct ScopeKey {
     pub(super) client_address: Option<IpAddr>,
     pub(super) application_name: Box<str>,
     pub(super) authentication: Option<Arc<AuthenticationFacts>>,
+    pub(super) delegated: Option<Arc<DelegatedContext>>,
     pub(super) role: String,
-    pub(super) search_path: Vec<String>,
-    pub(super) missing: Vec<String>,
-    pub(super) temp_relations: Vec<String>,
-    pub(super) temp_active: Vec<String>,
+    pub(super) search_path: Box<[String]>,
+    pub(super) missing: Box<[String]>,
+    pub(super) temp_relations: Box<[String]>,
+    pub(super) temp_active: Box<[String]>,
     pub(super) standard_conforming_strings: bool,
     /// True if the session started read-only. This is set on the server and cannot change.
     pub(super) read_only: bool,
@@ -266,12 +268,23 @@ pub(super) struct ScopeKey {
 }
 
 impl ScopeKey {
+    /// Returns the person of the session's delegation, if it has one.
+    fn person(&self) -> Option<&PrincipalId> {
+        self.delegated.as_ref().map(|it| &it.delegation.person)
+    }
+
+    /// Resolves the session's principal and its chain.
+    pub(super) fn actor(&self, config: &EdgeConfig) -> Result<Actor, ActorError> {
+        resolve_delegated(config, &self.principal, self.person())
+    }
+
     pub(super) fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
         RequestContext {
             now,
             client_address: self.client_address,
             application_name: self.application_name.to_string(),
             authentication: self.authentication.clone(),
+            delegated: self.delegated.clone(),
             usage,
             rows_expected: None,
             rows_undone: None,
@@ -280,10 +293,10 @@ impl ScopeKey {
 
     pub(super) fn set_names(&mut self, names: &SessionNames) {
         self.role.clone_from(&names.role);
-        self.search_path.clone_from(&names.search_path);
-        self.missing.clone_from(&names.missing);
-        self.temp_relations.clone_from(&names.temp_relations);
-        self.temp_active.clone_from(&names.temp_active);
+        self.search_path = names.search_path.as_slice().into();
+        self.missing = names.missing.as_slice().into();
+        self.temp_relations = names.temp_relations.as_slice().into();
+        self.temp_active = names.temp_active.as_slice().into();
         self.standard_conforming_strings = names.standard_conforming_strings;
     }
 }

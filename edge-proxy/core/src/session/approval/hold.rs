@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
-use writ_model::{ApprovalId, Verdict};
+use writ_model::{ApprovalId, HoldTerms, Verdict};
 use writ_sql::Charset;
 
 use super::approval_recheck::{ApprovalBasis, RecheckState};
@@ -82,8 +82,10 @@ impl HeldStatement {
                 self.stage = HoldStage::Left;
             }
             (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
-                let notice = notice(&self.ruling, &id, expires.0 / 1_000);
-                notice.put_in(charset, b'N', &mut out.to_client);
+                if let Verdict::Hold(terms) = &self.ruling.decision.verdict {
+                    let notice = notice(&self.ruling, terms, &id, expires.0 / 1_000);
+                    notice.put_in(charset, b'N', &mut out.to_client);
+                }
                 self.id = Some(id);
                 self.stage = HoldStage::Waiting;
             }
@@ -129,17 +131,27 @@ impl HeldStatement {
     }
 }
 
-fn notice(ruling: &StatementDecision, id: &ApprovalId, seconds: u64) -> DiagnosticMessage {
-    let (approvers, reason) = match &ruling.decision.verdict {
-        Verdict::Hold(terms) => (groups(&terms.approvers), terms.reason.as_str()),
-        _ => (String::new(), ""),
+fn notice(
+    ruling: &StatementDecision,
+    terms: &HoldTerms,
+    id: &ApprovalId,
+    seconds: u64,
+) -> DiagnosticMessage {
+    let (approvers, reason) = (groups(&terms.approvers), &terms.reason);
+    let (what, command) = match (terms.confirm, terms.quorum) {
+        (false, _) => (format!("approval {id} by {approvers}"), "approve"),
+        (true, 0) => (format!("confirmation {id} by the responsible user"), "confirm"),
+        (true, _) => (
+            format!("confirmation {id} by the responsible user, then approval by {approvers}"),
+            "confirm",
+        ),
     };
     DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),
-        message: format!("waiting for approval {id} by {approvers}, for {seconds} s: {reason}"),
+        message: format!("waiting for {what}, for {seconds} s: {reason}"),
         detail: detail(ruling, Some(id)),
-        hint: format!("to approve: writ approvals approve {id}; to give up: cancel (Ctrl-C)"),
+        hint: format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)"),
         routine: "",
     }
 }

@@ -532,19 +532,9 @@ pub(crate) fn works_on_masks(ruling: &StatementDecision) -> bool {
 /// Merges the terms of several rules into one request: the approver groups that they have in
 /// common, if any, and the largest quorum.
 fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
-    let Some(all) = all else {
-        *all = Some(one);
-        return;
-    };
-    let both: Vec<_> =
-        all.approvers.iter().filter(|g| one.approvers.contains(g)).cloned().collect();
-    if !both.is_empty() {
-        all.approvers = both;
-    }
-    all.quorum = all.quorum.max(one.quorum);
-    all.step_up |= one.step_up;
-    if !all.reason.contains(&one.reason) {
-        all.reason = format!("{}; {}", all.reason, one.reason);
+    match all {
+        Some(all) => _ = all.merge(&one),
+        None => *all = Some(one),
     }
 }
 

@@ -10,6 +10,7 @@
 //! Nothing is forwarded until the cancel request has completed, because it could hit the next
 //! statement.
 
+use writ_model::approval::RUN_AGAIN_HINT;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
 use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind, sqlstate};
@@ -82,6 +83,8 @@ pub(in crate::session) enum CutoffReason {
         /// True if a retry would be held for approval.
         asks_next: bool,
     },
+    /// The changed rows exceed the rest of the delegation's budget.
+    ChangedOfDelegation,
     /// The rows are fetched in batches, so the number of changed rows would arrive too late.
     Uncounted,
     /// Concurrent DDL changed the objects that the statement uses.
@@ -102,8 +105,12 @@ impl CutoffReason {
                 format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
-            Self::RowsOf(span) => used_up("rows", *span),
-            Self::BytesOf(span) => used_up("bytes", *span),
+            Self::RowsOf(span) => return used_up("rows", *span, &run.ruling),
+            Self::BytesOf(span) => return used_up("bytes", *span, &run.ruling),
+            Self::ChangedOfDelegation => {
+                let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
+                return delegation_limit(what.to_owned(), &run.ruling);
+            }
             Self::Affected { max, along, asks_next } => (
                 match along {
                     0 => format!(
@@ -114,7 +121,7 @@ impl CutoffReason {
                     ),
                 },
                 if *asks_next {
-                    "nothing was changed; narrow the WHERE clause, or run it again to request approval"
+                    RUN_AGAIN_HINT
                 } else {
                     "nothing was changed; narrow the WHERE clause"
                 },
@@ -135,15 +142,28 @@ fn limit_reached(what: String, next: &str, ruling: &StatementDecision) -> Diagno
     message
 }
 
-/// Returns the message and hint for an exhausted budget.
-fn used_up(what: &str, span: BudgetWindow) -> (String, &'static str) {
+fn delegation_limit(what: String, ruling: &StatementDecision) -> DiagnosticMessage {
+    let hint = "ask the person you act for to start a delegation with a larger budget";
+    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
+    message.detail = format!("rule=delegation.budget epoch={}", ruling.decision.epoch);
+    message
+}
+
+/// Returns the error for an exhausted budget.
+fn used_up(what: &str, span: BudgetWindow, ruling: &StatementDecision) -> DiagnosticMessage {
     let (span, next) = match span {
+        BudgetWindow::Delegation => {
+            return delegation_limit(
+                format!("the delegation's budget of {what} is used up"),
+                ruling,
+            );
+        }
         BudgetWindow::Hour => {
             ("an hour", "wait for the budget to refill every five minutes over the next hour")
         }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
-    (format!("this principal's budget of {what} for {span} is used up"), next)
+    limit_reached(format!("this principal's budget of {what} for {span} is used up"), next, ruling)
 }
 
 /// Returns true if a statement may return rows to the client.
@@ -162,6 +182,11 @@ pub(crate) fn changes_rows(facts: &StatementFacts) -> bool {
     let only_prepares = facts.statements == 1 && !facts.prepares.is_empty();
     let changes = [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn];
     !only_prepares && changes.iter().any(|k| facts.kinds.contains(k))
+}
+
+/// Returns true if a statement may create a table from a query. Its command tag is then `SELECT`.
+fn fills_table(facts: &StatementFacts) -> bool {
+    facts.kinds.contains(&StatementKind::Create) && facts.rows.copies != ValueRetention::No
 }
 
 /// Returns true if a multi-statement query string ends a transaction.
@@ -222,7 +247,8 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns an error if the statement's budget is exhausted. The statement must not run at all,
-    /// because its errors could leak data too. Statements that change rows are exempt.
+    /// because its errors could leak data too. Statements that change rows are exempt from
+    /// the budgets of rows and bytes.
     #[inline]
     pub(crate) fn took_enough(
         &self,
@@ -230,15 +256,20 @@ impl<G: Gate> Session<G> {
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         let budgets = &ruling.decision.limits.budgets;
-        if budgets.is_empty() || !returns_rows(&ruling.facts) || changes_rows(&ruling.facts) {
+        if budgets.is_empty() {
+            return None;
+        }
+        if let Some(what) = self.gate.exhausted_budget(&ruling.facts, cx.now) {
+            return Some(used_up(what, BudgetWindow::Delegation, ruling));
+        }
+        if !returns_rows(&ruling.facts) || changes_rows(&ruling.facts) {
             return None;
         }
         let RemainingBudgets { rows, bytes } = self.gate.left(budgets, cx.now);
         let gone =
             |rest: Option<BudgetBalance>| rest.filter(|rest| rest.left == 0).map(|rest| rest.span);
-        let of_rows = gone(rows).map(|span| used_up("rows", span));
-        let (what, next) = of_rows.or_else(|| gone(bytes).map(|span| used_up("bytes", span)))?;
-        Some(limit_reached(what, next, ruling))
+        let of_rows = gone(rows).map(|span| used_up("rows", span, ruling));
+        of_rows.or_else(|| gone(bytes).map(|span| used_up("bytes", span, ruling)))
     }
 
     /// Starts metering a statement that is about to be forwarded.
@@ -322,7 +353,9 @@ impl<G: Gate> Session<G> {
     fn cut(&mut self, excess: &CutoffReason) {
         self.apart.changes.note_undone();
         match excess {
-            CutoffReason::Affected { .. } => self.note_guess_too_large(),
+            CutoffReason::Affected { .. } | CutoffReason::ChangedOfDelegation => {
+                self.note_guess_too_large()
+            }
             _ => self.note_guess_failed(),
         }
         if let Some(meter) = &mut self.usage.meter {
@@ -346,14 +379,26 @@ impl<G: Gate> Session<G> {
         let Some(meter) = &mut self.usage.meter else { return FrameAction::Pass };
         meter.completed = meter.completed.saturating_add(1);
         if meter.stage == MeterStage::Counting {
-            let along = match self.replies.pending.front().and_then(PendingReply::run) {
-                Some(run) => u64::from(run.ruling.facts.along),
-                None => 0,
-            };
+            let facts = self
+                .replies
+                .pending
+                .front()
+                .and_then(PendingReply::run)
+                .map(|run| &run.ruling.facts);
+            let along = facts.map_or(0, |facts| u64::from(facts.along));
+            // COPY TO reports its rows with the same tag as COPY FROM.
+            let is_change = facts.is_some_and(|facts| changes_rows(facts));
+            let stored = facts.filter(|facts| fills_table(facts) && tag.starts_with(b"SELECT "));
+            let stored = stored.map_or(0, |_| frame::rows_of_tag(tag));
             let changed = rows_affected(tag).saturating_mul(along.saturating_add(1));
             meter.affected = meter.affected.saturating_add(changed);
             if let Some(excess) = self.changed_too_many(whole.first() == Some(&b's'), cx) {
                 self.cut(&excess);
+            } else if !self
+                .gate
+                .charge_changed(stored + if is_change { changed } else { 0 }, cx.now)
+            {
+                self.cut(&CutoffReason::ChangedOfDelegation);
             }
         }
         let statements = match self.replies.pending.front() {
@@ -464,7 +509,8 @@ impl<G: Gate> Session<G> {
         limits: &Limits,
     ) -> Option<(&'static str, &'static str)> {
         let limited = limits.rows_affected_max.is_some() || limits.counts_rows();
-        if !limited || !changes_rows(facts) {
+        let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
+        if !limited || !(changes_rows(facts) || fills_table(facts) && is_delegated()) {
             return None;
         }
         let transacts = facts.kinds.contains(&StatementKind::Transaction);

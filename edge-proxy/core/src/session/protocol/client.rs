@@ -12,6 +12,7 @@ use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::outbox::EndReason;
 use crate::session::admission::AdmissionOutcome;
+use crate::session::limits::indirect_data::end_copy_in;
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session,
     StepContext,
@@ -185,7 +186,7 @@ impl<G: Gate> Session<G> {
         match self.replies.copy_in {
             CopyInState::Running => {
                 // The reply to the COPY also answers this message.
-                cx.out.control().extend_from_slice(whole);
+                end_copy_in(&self.gate, whole, cx);
                 self.replies.copy_in = CopyInState::No;
                 self.replies.flushed = false;
                 MessageOutcome::Taken

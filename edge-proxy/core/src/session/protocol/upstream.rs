@@ -10,6 +10,7 @@ use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
 use crate::outbox::EndReason;
+use crate::session::limits::indirect_data::shortened_error;
 use crate::session::limits::metering::FrameAction;
 use crate::session::masking::mask_notices::masks_as_data;
 use crate::session::{REPLY_BYTES_MAX, Session, StepContext};
@@ -423,8 +424,11 @@ impl<G: Gate> Session<G> {
         let own = if refusal.is_none() { masks_as_data(body) } else { None };
         let refusal = refusal.or(own.as_ref());
         let cleared = if refusal.is_none() { self.cleared_fields(body) } else { None };
+        let cleared =
+            shortened_error(self.usage.meter.as_deref(), cleared.as_deref().unwrap_or(body))
+                .or(cleared);
         let body = cleared.as_deref().unwrap_or(body);
-        let hides = self.quotes_a_hidden_row(body);
+        let hides = self.check_quoted_row(body, cx);
         match refusal {
             Some(message) => message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client),
             None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
@@ -437,8 +441,8 @@ impl<G: Gate> Session<G> {
     }
 
     /// Returns true if a constraint violation quotes a row or key of a relation that has masked
-    /// columns (E3).
-    fn quotes_a_hidden_row(&self, body: &[u8]) -> bool {
+    /// columns (E3). A row that the client will see counts as read.
+    fn check_quoted_row(&self, body: &[u8], cx: &StepContext<'_>) -> bool {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
         let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
         if !quotes || field(b'D').is_empty() {
@@ -449,9 +453,12 @@ impl<G: Gate> Session<G> {
             String::from_utf8(text.into_owned()).ok()
         };
         // A missing or undecodable name could be any relation.
-        text(b's')
-            .zip(text(b't'))
-            .is_none_or(|(schema, table)| self.gate.hides_rows(&schema, &table))
+        let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
+        let is_hidden = self.gate.hides_rows(&schema, &table);
+        if !is_hidden {
+            self.gate.note_row_quoted((&schema, &table), cx.now);
+        }
+        is_hidden
     }
 
     pub(crate) fn note_transaction(&mut self, body: &[u8], cx: &mut StepContext<'_>) {

@@ -42,6 +42,7 @@ fn sessions() -> (PolicyGate, PolicyGate) {
             address: None,
             application_name: String::new(),
             authentication: None,
+            delegated: None,
         };
         let names = SessionNames {
             search_path: vec!["pg_catalog".into(), "public".into()],

@@ -43,6 +43,7 @@ impl Shop {
             address: None,
             application_name: "".into(),
             authentication: None,
+            delegated: None,
         };
         let names = SessionNames {
             role: "app".into(),

@@ -22,6 +22,7 @@ fn session(who: &str) -> SessionProfile {
         database: "shop".parse().expect("id"),
         environment: "prod".parse().expect("id"),
         database_role: "app".into(),
+        delegation: None,
     }
 }
 
@@ -69,6 +70,7 @@ fn again(
         client_address: None,
         application_name: intent.session.application_name.clone(),
         authentication: None,
+        delegated: None,
         usage: Usage {
             rows: usage(inputs.rows_last_hour),
             bytes: usage(inputs.bytes_last_hour),

@@ -319,6 +319,7 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         address: None,
         application_name: String::new(),
         authentication: None,
+        delegated: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate = PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may");
@@ -441,6 +442,7 @@ fn a_transaction_sees_what_others_change_beside_it() {
         address: None,
         application_name: String::new(),
         authentication: None,
+        delegated: None,
     };
     let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate =

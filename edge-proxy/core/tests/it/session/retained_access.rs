@@ -45,6 +45,7 @@ impl Real {
             address: None,
             application_name: String::new(),
             authentication: None,
+            delegated: None,
         };
         let names = SessionNames {
             role: "app".into(),

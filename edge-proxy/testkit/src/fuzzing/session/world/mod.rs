@@ -116,6 +116,7 @@ impl World {
             database: "shop".parse().expect("id"),
             environment: "prod".parse().expect("id"),
             database_role: "app".into(),
+            delegation: None,
         };
         Self {
             session: Session::new(FuzzGate::default(), profile, "UTF8"),

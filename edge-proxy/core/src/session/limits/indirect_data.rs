@@ -1,0 +1,45 @@
+//! Applies limits to the data that is in neither a statement's SQL nor its rows: the text of errors,
+//! and the input of COPY.
+
+use super::metering::StatementMeter;
+use crate::gate::Gate;
+use crate::session::StepContext;
+use crate::wire::{frame, write};
+
+/// The maximum length of a field in the error of a statement whose output is limited, in bytes.
+const FIELD_BYTES_MAX: usize = 2_048;
+/// The reason for failing a COPY. The server adds it to its error.
+const READ_DURING_COPY: &[u8] =
+    b"the agent read other data after policy allowed this COPY; nothing was changed, so run it again\0";
+
+/// Returns the shortened fields of an error, or `None` if it needs no shortening. An error can
+/// quote any value, such as a whole table in one string.
+pub(crate) fn shortened_error(meter: Option<&StatementMeter>, body: &[u8]) -> Option<Vec<u8>> {
+    meter.filter(|it| it.limits.counts_rows() && body.len() > FIELD_BYTES_MAX)?;
+    let (mut rest, mut out) = (body, Vec::new());
+    while let Some([code]) = frame::take_array(&mut rest) {
+        let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
+        out.push(code);
+        match value.get(..FIELD_BYTES_MAX).filter(|start| start.len() < value.len()) {
+            None => out.extend_from_slice(value),
+            Some(start) => {
+                // In every encoding, a byte below `0` is a character of its own.
+                let end = start.iter().rposition(|byte| *byte < b'0').map_or(0, |at| at + 1);
+                out.extend(start.iter().take(end).chain(b"..."));
+            }
+        }
+        out.push(0);
+    }
+    out.push(0);
+    Some(out)
+}
+
+/// Forwards CopyDone or CopyFail. The data was chosen after the COPY was decided, so the COPY
+/// fails if the delegation has read something since that could change the decision.
+pub(crate) fn end_copy_in(gate: &impl Gate, whole: &[u8], cx: &mut StepContext<'_>) {
+    if whole.first() == Some(&b'c') && gate.has_read_more(cx.now) {
+        write::framed(b'f', cx.out.control(), |out| out.extend_from_slice(READ_DURING_COPY));
+    } else {
+        cx.out.control().extend_from_slice(whole);
+    }
+}

@@ -1,0 +1,294 @@
+//! Proposed changes. Each runs in a task and a session of its own, so it outlives the call and the
+//! client that proposed it.
+//!
+//! An attempt is written to disk before its statement is sent. A repeated call finds it, even after
+//! a restart of the edge, and starts a new attempt only if the earlier one is known not to have run.
+
+mod handle;
+mod state;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use writ_model::approval::RUN_AGAIN_HINT;
+use writ_model::delegation::LIFETIME_MAX;
+use writ_model::{DurationMs, SessionChannel, SessionId, Timestamp};
+
+pub(crate) use self::handle::{ChangeKey, Handle};
+pub(crate) use self::state::ChangeState;
+use crate::Refusal;
+use crate::connection::{Connection, Failed};
+use crate::gateway::{Caller, Gateway, HeldRequest, RequestStage, SessionRequest};
+
+/// The time for which a result is kept, and for which the same call does not run again.
+const RESULT_KEPT: DurationMs = DurationMs::from_seconds(60 * 60);
+/// The maximum number of unfinished changes per delegation. Each has a session.
+const OPEN_PER_DELEGATION_MAX: usize = 10;
+/// The maximum number of attempts in memory. The outcome of an evicted one is still on disk, without
+/// its rows.
+const IN_MEMORY_MAX: usize = 4_096;
+/// The longest wait for one answer from the control plane. A call may need three.
+const CONTROL_PLANE_WAIT: Duration = Duration::from_millis(1_200);
+/// The interval at which a cancel request is repeated. One that arrives too early has no effect.
+const CANCEL_EVERY: Duration = Duration::from_millis(500);
+
+/// An attempt that this process started.
+struct Attempt {
+    session: SessionId,
+    state: watch::Sender<ChangeState>,
+    cancelled: CancellationToken,
+    finished_at: Mutex<Option<Timestamp>>,
+}
+
+/// The file of an attempt. It has no SQL and no values.
+#[derive(Serialize, Deserialize)]
+struct SavedAttempt {
+    session: SessionId,
+    /// The command tag and the time, once the statement has committed.
+    done: Option<(String, Timestamp)>,
+}
+
+/// The changes of all delegations at this edge.
+pub(crate) struct Changes {
+    gateway: Arc<dyn Gateway>,
+    directory: PathBuf,
+    /// The latest attempt at each change.
+    attempts: Mutex<HashMap<ChangeKey, Arc<Attempt>>>,
+}
+
+impl Changes {
+    pub(crate) fn new(gateway: Arc<dyn Gateway>, directory: PathBuf) -> Arc<Self> {
+        Arc::new(Self { gateway, directory, attempts: Mutex::default() })
+    }
+
+    /// Starts a change, unless an earlier attempt stands. Returns true as well in that case.
+    pub(crate) async fn propose(
+        self: &Arc<Self>,
+        caller: &Caller,
+        key: ChangeKey,
+        (database, sql): (String, String),
+    ) -> Result<(Handle, bool), Refusal> {
+        let is_in_memory = self.attempts.lock().contains_key(&key);
+        if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load(&key)? {
+            let handle = Handle { key: key.clone(), session };
+            let stands = match done {
+                Some((_, at)) => at.plus(RESULT_KEPT) > self.gateway.now(),
+                None => !self.recover(caller, &handle).await.did_not_run(),
+            };
+            if stands {
+                return Ok((handle, true));
+            }
+        }
+        let mut attempts = self.attempts.lock();
+        if let Some(earlier) = attempts.get(&key).filter(|it| !it.state.borrow().did_not_run()) {
+            return Ok((Handle { session: earlier.session.clone(), key }, true));
+        }
+        let own = attempts.iter().filter(|(other, _)| other.delegation == key.delegation);
+        if own.filter(|(_, it)| it.finished_at.lock().is_none()).count() >= OPEN_PER_DELEGATION_MAX
+        {
+            let message =
+                format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
+            return Err(Refusal::too_many(&message, "wait for them, or cancel some"));
+        }
+        if attempts.len() >= IN_MEMORY_MAX {
+            let finished =
+                attempts.iter().filter_map(|(key, it)| Some(((*it.finished_at.lock())?, key)));
+            let oldest = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
+            oldest.and_then(|key| attempts.remove(&key));
+        }
+        let attempt = Arc::new(Attempt {
+            session: self.gateway.new_session_id(),
+            state: watch::Sender::new(ChangeState::Running),
+            cancelled: CancellationToken::new(),
+            finished_at: Mutex::default(),
+        });
+        attempts.insert(key.clone(), Arc::clone(&attempt));
+        let handle = Handle { key, session: attempt.session.clone() };
+        let (changes, caller, own) = (Arc::clone(self), caller.clone(), handle.clone());
+        tokio::spawn(async move {
+            let state = changes.run(&caller, (&own, &attempt), (&database, &sql)).await;
+            changes.finish(&own, &attempt, state).await;
+        });
+        Ok((handle, false))
+    }
+
+    async fn run(
+        &self,
+        caller: &Caller,
+        (handle, attempt): (&Handle, &Attempt),
+        (database, sql): (&str, &str),
+    ) -> ChangeState {
+        let (channel, session) = (SessionChannel::ProposeChange, handle.session.clone());
+        let opening =
+            Connection::open(&self.gateway, caller, SessionRequest { database, channel, session });
+        let mut connection = match opening.await {
+            Ok(connection) => connection,
+            Err(refusal) => return ChangeState::NotRun(refusal),
+        };
+        if let Err(refusal) = self.save(handle, None).await {
+            return ChangeState::NotRun(refusal);
+        }
+        let key = connection.key.clone();
+        let cancelling = async {
+            attempt.cancelled.cancelled().await;
+            loop {
+                key.cancel();
+                tokio::time::sleep(CANCEL_EVERY).await;
+            }
+        };
+        let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
+        let running = async {
+            match connection.run(sql, 0, on_held).await {
+                // The statement changed too many rows and was rolled back. Its next run is held.
+                Err(Failed::Rejected(it))
+                    if !it.rule.is_empty() && it.next_step.starts_with(RUN_AGAIN_HINT) =>
+                {
+                    connection.run(sql, 0, on_held).await
+                }
+                result => result,
+            }
+        };
+        let result = tokio::select! { result = running => result, never = cancelling => never };
+        match result {
+            Ok(completed) => ChangeState::Done(completed),
+            Err(Failed::Rejected(refusal)) => ChangeState::NotRun(refusal),
+            Err(Failed::Lost(refusal)) => match self.resolve(caller, &handle.session).await {
+                ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
+                _ => ChangeState::Unknown,
+            },
+        }
+    }
+
+    async fn finish(&self, handle: &Handle, attempt: &Attempt, state: ChangeState) {
+        let now = self.gateway.now();
+        // If either step fails, the file still says that the statement may have run.
+        match &state {
+            ChangeState::Done(it) => drop(self.save(handle, Some((it.command.clone(), now))).await),
+            ChangeState::NotRun(_) => drop(tokio::fs::remove_file(self.path(&handle.key)).await),
+            _ => {}
+        }
+        *attempt.finished_at.lock() = Some(now);
+        attempt.state.send_replace(state);
+    }
+
+    fn attempt(&self, handle: &Handle) -> Option<Arc<Attempt>> {
+        self.attempts.lock().get(&handle.key).filter(|it| it.session == handle.session).cloned()
+    }
+
+    /// Waits up to `patience` for the change to be in a state that satisfies `is_wanted`, and returns
+    /// the state that it is in.
+    pub(crate) async fn wait(
+        &self,
+        caller: &Caller,
+        handle: &Handle,
+        patience: Duration,
+        is_wanted: fn(&ChangeState) -> bool,
+    ) -> ChangeState {
+        let Some(attempt) = self.attempt(handle) else {
+            let began = tokio::time::Instant::now();
+            let state = self.recover(caller, handle).await;
+            if !is_wanted(&state) {
+                // Another edge has the change. The agent must not poll in a tight loop.
+                tokio::time::sleep_until(began + patience / 4).await;
+            }
+            return state;
+        };
+        let mut states = attempt.state.subscribe();
+        let _elapsed = timeout(patience, async { drop(states.wait_for(is_wanted).await) }).await;
+        attempt.state.borrow().clone()
+    }
+
+    /// Asks a change to stop. It has no effect on one that has finished.
+    pub(crate) fn cancel(&self, handle: &Handle) {
+        self.attempt(handle).inspect(|attempt| attempt.cancelled.cancel());
+    }
+
+    /// Returns the approval requests of a session, or none if the control plane does not answer.
+    pub(crate) async fn requests(&self, caller: &Caller, session: &SessionId) -> Vec<HeldRequest> {
+        let found = timeout(CONTROL_PLANE_WAIT, self.gateway.requests(caller, session)).await;
+        found.ok().flatten().unwrap_or_default()
+    }
+
+    /// Returns the state of an attempt that is not in memory.
+    async fn recover(&self, caller: &Caller, handle: &Handle) -> ChangeState {
+        match self.load(&handle.key) {
+            Ok(Some(SavedAttempt { session, done: Some((command, _)) }))
+                if session == handle.session =>
+            {
+                ChangeState::committed(command)
+            }
+            _ => self.resolve(caller, &handle.session).await,
+        }
+    }
+
+    /// Finds out from the control plane whether a session that is not here ran its statement.
+    async fn resolve(&self, caller: &Caller, session: &SessionId) -> ChangeState {
+        let requests = self.requests(caller, session).await;
+        let Some(orphan) =
+            requests.last().filter(|it| it.stage == RequestStage::Open { is_here: true })
+        else {
+            return ChangeState::of_requests(&requests);
+        };
+        // The grant is bound to the session, so nobody could use it. Approvers are spared the request.
+        let reason = "its session ended while it waited";
+        let _elapsed = timeout(CONTROL_PLANE_WAIT, self.gateway.withdraw(orphan, reason)).await;
+        ChangeState::of_requests(&self.requests(caller, session).await)
+    }
+
+    fn path(&self, key: &ChangeKey) -> PathBuf {
+        self.directory.join(key.file_name())
+    }
+
+    fn load(&self, key: &ChangeKey) -> Result<Option<SavedAttempt>, Refusal> {
+        let bytes = writ_node::read_file(&self.path(key)).map_err(|error| disk_failure(&error))?;
+        bytes
+            .map(|bytes| serde_json::from_slice(&bytes).map_err(|error| disk_failure(&error)))
+            .transpose()
+    }
+
+    async fn save(
+        &self,
+        handle: &Handle,
+        done: Option<(String, Timestamp)>,
+    ) -> Result<(), Refusal> {
+        let saved = SavedAttempt { session: handle.session.clone(), done };
+        let (path, bytes) =
+            (self.path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
+        let written =
+            tokio::task::spawn_blocking(move || writ_node::write_file(&path, &bytes)).await;
+        written.map_err(|error| disk_failure(&error))?.map_err(|error| disk_failure(&error))
+    }
+
+    /// Drops the results that are older than [`RESULT_KEPT`].
+    pub(crate) fn forget_results(&self) {
+        let now = self.gateway.now();
+        let is_kept =
+            |it: &Attempt| it.finished_at.lock().is_none_or(|at| at.plus(RESULT_KEPT) > now);
+        self.attempts.lock().retain(|_, attempt| is_kept(attempt));
+    }
+
+    /// Deletes the files of delegations that must have ended. It blocks.
+    pub(crate) fn delete_old_files(&self) {
+        let lifetime = Duration::from_millis(LIFETIME_MAX.0);
+        for file in std::fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            let age =
+                file.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
+            if age.is_some_and(|age| age > lifetime) {
+                // The next pass tries again.
+                let _ = std::fs::remove_file(file.path());
+            }
+        }
+    }
+}
+
+fn disk_failure(error: &dyn std::fmt::Display) -> Refusal {
+    tracing::error!(%error, "could not read or write the file of a proposed change");
+    Refusal::unavailable("the edge cannot keep track of changes, so this one did not run")
+}

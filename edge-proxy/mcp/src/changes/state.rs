@@ -1,0 +1,131 @@
+//! The state of a change, and the result that reports it.
+
+use serde_json::{Value, json};
+
+use crate::Refusal;
+use crate::connection::Completed;
+use crate::gateway::{HeldRequest, RequestStage};
+use crate::output::ToolOutput;
+use crate::refusal::shortened;
+
+/// The state of one attempt at a change.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum ChangeState {
+    /// The statement is being decided or executed.
+    Running,
+    /// The statement was held for the approval request with this id.
+    Held(String),
+    /// The statement has committed.
+    Done(Completed),
+    /// The statement was refused, not approved or rolled back.
+    NotRun(Refusal),
+    /// The session was lost, and the statement may have committed.
+    Unknown,
+}
+
+impl ChangeState {
+    /// Returns the state of a change that committed, if only its command tag is known.
+    pub(super) fn committed(command: String) -> Self {
+        Self::Done(Completed { command, ..Completed::default() })
+    }
+
+    /// Returns the state that follows from the approval requests of a session, oldest first.
+    ///
+    /// A session that has been held runs its statement only with a grant. A session that made no
+    /// request may have run it at once.
+    pub(super) fn of_requests(requests: &[HeldRequest]) -> Self {
+        match requests.last() {
+            Some(HeldRequest { stage: RequestStage::Open { .. }, id, .. }) => {
+                Self::Held(id.clone())
+            }
+            Some(HeldRequest { stage: RequestStage::Ended(reason), id, .. }) => {
+                let message = format!("the change did not run: request {id} has ended: {reason}");
+                Self::NotRun(Refusal::not_approved(&message))
+            }
+            Some(HeldRequest { stage: RequestStage::MayHaveRun, .. }) | None => Self::Unknown,
+        }
+    }
+
+    pub(super) fn did_not_run(&self) -> bool {
+        matches!(self, Self::NotRun(_))
+    }
+
+    pub(crate) fn is_final(&self) -> bool {
+        !matches!(self, Self::Running | Self::Held(_))
+    }
+
+    /// Builds the result. `request` is the latest request of a held change, if it is known, and
+    /// `console` is the console's URL.
+    pub(crate) fn output(self, request: Option<&HeldRequest>, console: Option<&str>) -> ToolOutput {
+        const WAIT: &str = "call wait with this handle";
+        match self {
+            Self::Held(id) if request.is_none_or(|it| it.stage != RequestStage::MayHaveRun) => {
+                waiting(request.map_or(&id, |it| &it.id), request, console)
+            }
+            Self::Running | Self::Held(_) => {
+                ToolOutput(json!({ "status": "running", "next_step": WAIT }))
+            }
+            Self::Done(Completed { command, rows }) => {
+                let start = if rows.is_empty() { ToolOutput(json!({})) } else { rows.output() };
+                start.with(json!({ "status": "done", "command": command }))
+            }
+            Self::NotRun(refusal) => ToolOutput::from(refusal).with(json!({ "status": "not_run" })),
+            Self::Unknown => ToolOutput(json!({
+                "status": "unknown",
+                "next_step": "this edge cannot tell whether the change committed; check the data with query, and propose it with a new idempotency_key only if it is missing",
+            })),
+        }
+    }
+}
+
+fn waiting(id: &str, request: Option<&HeldRequest>, console: Option<&str>) -> ToolOutput {
+    let approval = request.filter(|it| !it.approvers.is_empty());
+    let approval = approval.map(|it| format!("approval by {}", it.approvers.join(" or ")));
+    let confirmer = request.and_then(|it| it.confirmer.as_deref());
+    let steps: Vec<_> =
+        confirmer.map(|id| format!("confirmation by {id}")).into_iter().chain(approval).collect();
+    let next_step = match confirmer {
+        Some(_) => format!(
+            "tell the person you act for to review it in the console, or with `writ approvals show {id}`; then call wait with this handle"
+        ),
+        None => "call wait with this handle".to_owned(),
+    };
+    let waiting_for =
+        if steps.is_empty() { "a decision".to_owned() } else { steps.join(", then ") };
+    let link = console.map_or(Value::Null, |url| json!({ "url": format!("{url}/approvals/{id}") }));
+    let fields = json!({ "status": "waiting", "request": id, "waiting_for": waiting_for, "next_step": next_step });
+    let terms = request.map_or(
+        Value::Null,
+        |it| json!({ "reason": shortened(&it.reason, 600), "expires_in_seconds": it.seconds_left }),
+    );
+    ToolOutput(fields).with(link).with(terms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_ended_request_proves_that_a_change_did_not_run() {
+        let state = |stages: &[RequestStage]| {
+            let request = |stage: &RequestStage| HeldRequest {
+                id: "apr-1".into(),
+                statement: "s-1".into(),
+                confirmer: None,
+                approvers: vec![],
+                reason: String::new(),
+                seconds_left: 1,
+                stage: stage.clone(),
+            };
+            ChangeState::of_requests(&stages.iter().map(request).collect::<Vec<_>>())
+        };
+        let ended = || RequestStage::Ended("it expired".into());
+        assert!(state(&[ended()]).did_not_run());
+        assert_eq!(state(&[]), ChangeState::Unknown);
+        assert_eq!(state(&[ended(), RequestStage::MayHaveRun]), ChangeState::Unknown);
+        assert_eq!(
+            state(&[RequestStage::Open { is_here: false }]),
+            ChangeState::Held("apr-1".into())
+        );
+    }
+}

@@ -1,0 +1,280 @@
+//! A minimal PostgreSQL client for a session of the same edge. It runs one statement at a time, with
+//! results in text format and in bounded memory.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, BytesMut};
+use futures::FutureExt;
+use postgres_protocol::message::frontend;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
+
+use crate::Refusal;
+use crate::gateway::{Caller, Gateway, SessionRequest};
+use crate::output::ResultRows;
+use crate::refusal::shortened;
+
+/// The part of a message that is kept, in bytes. No result has room for more.
+const MESSAGE_BYTES_MAX: u64 = 256 * 1024;
+/// The OIDs of `boolean`, and of `bigint`, `smallint` and `integer`.
+const BOOLEAN: u32 = 16;
+const INTEGERS: [u32; 3] = [20, 21, 23];
+/// The largest integer that every JSON parser reads exactly.
+const EXACT_INTEGER_MAX: u64 = 1 << 53;
+
+/// The result of a statement that succeeded.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Completed {
+    /// The command tag, such as `DELETE 3`.
+    pub(crate) command: String,
+    pub(crate) rows: ResultRows,
+}
+
+/// The reason that a statement did not succeed.
+#[derive(Debug)]
+pub(crate) enum Failed {
+    /// The statement was refused or rolled back. The session is still usable.
+    Rejected(Refusal),
+    /// The session ended, so the statement's effect is unknown.
+    Lost(Refusal),
+}
+
+/// Cancels the statement of one session.
+#[derive(Clone)]
+pub(crate) struct CancelKey {
+    gateway: Arc<dyn Gateway>,
+    /// The body of BackendKeyData.
+    body: Vec<u8>,
+}
+
+impl CancelKey {
+    pub(crate) fn cancel(&self) {
+        if let Some((process_id, key)) = self.body.split_first_chunk() {
+            self.gateway.cancel(i32::from_be_bytes(*process_id), key);
+        }
+    }
+}
+
+/// A logged-in session. Dropping it cancels its statement and ends it.
+pub(crate) struct Connection {
+    stream: BufReader<DuplexStream>,
+    pub(crate) key: CancelKey,
+    is_running: bool,
+    pub(crate) had_notice: bool,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.is_running {
+            self.key.cancel();
+        }
+        // Terminate lets the session record a normal end.
+        let _ = self.stream.write_all(b"X\0\0\0\x04").now_or_never();
+    }
+}
+
+fn session_ended() -> Refusal {
+    Refusal::unavailable("the session ended unexpectedly")
+}
+
+impl Connection {
+    /// Starts a session, and logs in with the caller's token.
+    pub(crate) async fn open(
+        gateway: &Arc<dyn Gateway>,
+        caller: &Caller,
+        request: SessionRequest<'_>,
+    ) -> Result<Self, Refusal> {
+        let stream = BufReader::new(gateway.connect(caller, request));
+        let key = CancelKey { gateway: Arc::clone(gateway), body: Vec::new() };
+        let mut connection = Self { stream, key, is_running: false, had_notice: false };
+        connection.log_in(caller).await.map_err(|_| session_ended())??;
+        Ok(connection)
+    }
+
+    async fn log_in(&mut self, caller: &Caller) -> io::Result<Result<(), Refusal>> {
+        loop {
+            match self.receive().await? {
+                (b'R', request) if request != [0; 4] => {
+                    let mut out = BytesMut::new();
+                    frontend::password_message(caller.token.expose().as_bytes(), &mut out)?;
+                    self.stream.write_all(&out).await?;
+                }
+                (b'K', body) => self.key.body = body,
+                (b'E', body) => return Ok(Err(Diagnostic(&body).refusal())),
+                (b'Z', _) => return Ok(Ok(())),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns true if an idle session can take a statement. One that has ended has sent the reason.
+    pub(crate) fn is_usable(&mut self) -> bool {
+        !self.is_running && self.stream.fill_buf().now_or_never().is_none()
+    }
+
+    /// Reads a message's tag and the start of its body.
+    async fn receive(&mut self) -> io::Result<(u8, Vec<u8>)> {
+        let tag = self.stream.read_u8().await?;
+        let length = u64::from(self.stream.read_u32().await?).saturating_sub(4);
+        let kept = length.min(MESSAGE_BYTES_MAX);
+        let mut body = vec![0; usize::try_from(kept).map_err(io::Error::other)?];
+        self.stream.read_exact(&mut body).await?;
+        if length > kept {
+            tokio::io::copy(&mut (&mut self.stream).take(length - kept), &mut tokio::io::sink())
+                .await?;
+        }
+        Ok((tag, body))
+    }
+
+    /// Runs one statement. The database stops after `rows_max` rows, unless that is 0. `on_held`
+    /// receives the id of each approval request that the statement waits for.
+    pub(crate) async fn run(
+        &mut self,
+        sql: &str,
+        rows_max: i32,
+        on_held: impl Fn(&str),
+    ) -> Result<Completed, Failed> {
+        self.is_running = true;
+        // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
+        // record too. Its Sync also releases the tables' locks before any wait for approval.
+        let result = match self.exchange(parse_messages(sql), Completed::default(), &on_held).await
+        {
+            Ok(Ok(parsed)) => self.exchange(execute_messages(rows_max), parsed, &on_held).await,
+            failed => failed,
+        };
+        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended())));
+        self.is_running = matches!(result, Err(Failed::Lost(_)));
+        result
+    }
+
+    /// Sends messages that end with Sync, and adds the replies to `completed`.
+    async fn exchange(
+        &mut self,
+        messages: io::Result<BytesMut>,
+        mut completed: Completed,
+        on_held: impl Fn(&str),
+    ) -> io::Result<Result<Completed, Failed>> {
+        self.stream.write_all(&messages?).await?;
+        let (mut types, mut error) = (Vec::new(), None);
+        loop {
+            let (tag, body) = self.receive().await?;
+            self.had_notice |= tag == b'N';
+            match tag {
+                b'T' => {
+                    let names;
+                    (names, types) = columns(&body).into_iter().unzip();
+                    completed.rows.set_columns(names);
+                }
+                b'D' if completed.rows.wants_rows() => {
+                    completed.rows.add_row(values(&body, &types));
+                    completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
+                }
+                b'C' => completed.command = next_text(&mut &body[..]),
+                b'N' => match Diagnostic(&body).detail("request") {
+                    Some(request) => on_held(&request),
+                    None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
+                },
+                b'E' if Diagnostic(&body).ends_session() => {
+                    return Ok(Err(Failed::Lost(Diagnostic(&body).refusal())));
+                }
+                b'E' => error = error.or_else(|| Some(Diagnostic(&body).refusal())),
+                // The transaction commits at Sync, so only now is the outcome certain.
+                b'Z' => return Ok(error.map_or(Ok(completed), |it| Err(Failed::Rejected(it)))),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Encodes Parse and Sync for a statement without parameters.
+fn parse_messages(sql: &str) -> io::Result<BytesMut> {
+    let mut out = BytesMut::new();
+    frontend::parse("", sql, [], &mut out)?;
+    frontend::sync(&mut out);
+    Ok(out)
+}
+
+/// Encodes Bind, Describe, Execute and Sync for that statement.
+fn execute_messages(rows_max: i32) -> io::Result<BytesMut> {
+    let mut out = BytesMut::new();
+    // Two empty names, then no formats, no values and no result formats.
+    out.put_slice(b"B\0\0\0\x0c\0\0\0\0\0\0\0\0");
+    frontend::describe(b'P', "", &mut out)?;
+    frontend::execute("", rows_max, &mut out)?;
+    frontend::sync(&mut out);
+    Ok(out)
+}
+
+/// Takes a NUL-terminated string off the front of `body`.
+fn next_text(body: &mut &[u8]) -> String {
+    let (text, rest) = body.split_at(body.iter().position(|byte| *byte == 0).unwrap_or(body.len()));
+    *body = rest.get(1..).unwrap_or_default();
+    String::from_utf8_lossy(text).into_owned()
+}
+
+/// Returns the name and the type OID of each column in a RowDescription.
+fn columns(mut body: &[u8]) -> Vec<(String, u32)> {
+    let count = body.try_get_u16().unwrap_or(0);
+    let column = |_| {
+        let name = next_text(&mut body);
+        let (attributes, rest) = body.split_first_chunk::<18>()?;
+        body = rest;
+        Some((name, (&attributes[6..]).get_u32()))
+    };
+    (0..count).map_while(column).collect()
+}
+
+/// Converts a DataRow. If the message was cut, so are its last values.
+fn values(mut body: &[u8], types: &[u32]) -> Vec<Value> {
+    let _count = body.try_get_u16();
+    let value = |oid: &u32| {
+        let Ok(length) = body.try_get_i32() else { return Value::from("…") };
+        let Ok(length) = usize::try_from(length) else { return Value::Null };
+        let (bytes, rest) = body.split_at(length.min(body.len()));
+        body = rest;
+        let text = String::from_utf8_lossy(bytes);
+        let integer = text.parse::<i64>().ok().filter(|it| it.unsigned_abs() <= EXACT_INTEGER_MAX);
+        match integer {
+            Some(integer) if INTEGERS.contains(oid) => Value::from(integer),
+            _ if *oid == BOOLEAN => Value::from(text == "t"),
+            _ => Value::from(text),
+        }
+    };
+    types.iter().map(value).collect()
+}
+
+/// The body of an ErrorResponse or a NoticeResponse.
+struct Diagnostic<'a>(&'a [u8]);
+
+impl Diagnostic<'_> {
+    fn field(&self, code: u8) -> String {
+        let mut fields = self.0.split(|byte| *byte == 0);
+        String::from_utf8_lossy(fields.find_map(|it| it.strip_prefix(&[code])).unwrap_or_default())
+            .into_owned()
+    }
+
+    /// Returns a value from the DETAIL that Writ gives its own messages: `rule=… request=… epoch=…`.
+    fn detail(&self, name: &str) -> Option<String> {
+        // The database names the source file of every message that it raises.
+        let detail = Some(self.field(b'D')).filter(|_| self.field(b'F').is_empty())?;
+        let value = detail.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        value.filter(|_| detail.starts_with("rule=")).map(|value| shortened(value, 300))
+    }
+
+    fn ends_session(&self) -> bool {
+        [b'V', b'S'].iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
+    }
+
+    fn refusal(&self) -> Refusal {
+        let (rule, detail) = (self.detail("rule"), self.field(b'D'));
+        let message = match rule.is_some() || detail.is_empty() {
+            true => self.field(b'M'),
+            false => format!("{}: {detail}", self.field(b'M')),
+        };
+        let refusal = Refusal::of_sqlstate(&self.field(b'C'), message, self.field(b'H'));
+        let is_unapproved = refusal.code == "cancelled" && rule.is_some();
+        let refusal = if is_unapproved { Refusal::not_approved(&refusal.message) } else { refusal };
+        Refusal { rule: rule.unwrap_or_default(), ..refusal }
+    }
+}

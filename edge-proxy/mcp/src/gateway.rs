@@ -1,0 +1,154 @@
+//! The interface through which the MCP server reaches the rest of the edge.
+
+use std::net::SocketAddr;
+
+use serde::Serialize;
+use tokio::io::DuplexStream;
+use writ_model::delegation::DelegationUsage;
+use writ_model::{
+    AuthenticationFacts, Delegation, PrincipalId, Secret, SessionChannel, SessionId, Timestamp,
+};
+
+use crate::Refusal;
+
+/// An agent whose token was verified for the current request.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The agent.
+    pub agent: PrincipalId,
+    /// The delegation under which it acts.
+    pub delegation: Delegation,
+    /// The facts of its person's single sign-on, if there was one.
+    pub authentication: Option<AuthenticationFacts>,
+    /// Its token, with which sessions log in.
+    pub token: Secret<String>,
+    /// The address of the HTTP client.
+    pub address: SocketAddr,
+}
+
+/// The parameters of a new session.
+#[derive(Debug)]
+pub struct SessionRequest<'a> {
+    /// The database, as the agent named it.
+    pub database: &'a str,
+    /// The tool that uses the session.
+    pub channel: SessionChannel,
+    /// The id that the session gets.
+    pub session: SessionId,
+}
+
+/// A table or a view that the agent may read.
+#[derive(Debug, Serialize)]
+pub struct TableDescription {
+    /// The name, with its schema.
+    pub name: String,
+    /// True for a view. The masks of its tables apply, though its columns are not marked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub view: bool,
+    /// The columns, in order.
+    pub columns: Vec<ColumnDescription>,
+}
+
+/// A column as the agent sees it.
+#[derive(Debug, Serialize)]
+pub struct ColumnDescription {
+    /// The column's name.
+    pub name: String,
+    /// Its SQL type.
+    pub r#type: String,
+    /// The table that its foreign key refers to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub references: Option<String>,
+    /// The tag because of which the agent gets masked values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub masked: Option<String>,
+    /// True if outsiders write the column.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub untrusted: bool,
+}
+
+/// A session's approval request, as the control plane knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldRequest {
+    /// The request's id.
+    pub id: String,
+    /// The id of the held statement.
+    pub statement: String,
+    /// The person whose confirmation is still missing.
+    pub confirmer: Option<String>,
+    /// The groups that may approve.
+    pub approvers: Vec<String>,
+    /// The reason that policy holds the statement.
+    pub reason: String,
+    /// The time until the request expires.
+    pub seconds_left: u64,
+    /// The request's stage.
+    pub stage: RequestStage,
+}
+
+/// The stage of an approval request, as far as it shows whether its statement ran.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RequestStage {
+    /// The statement has not run, and still can.
+    Open {
+        /// True if the request was made under this edge's name.
+        is_here: bool,
+    },
+    /// The statement has not run, and never will. The string is the reason.
+    Ended(String),
+    /// The statement may have been sent to the database.
+    MayHaveRun,
+}
+
+/// A request that was refused before it reached a session.
+#[derive(Debug)]
+pub struct RefusedCall<'a> {
+    /// The address of the HTTP client.
+    pub address: SocketAddr,
+    /// The agent, if its token was valid.
+    pub agent: Option<&'a PrincipalId>,
+    /// The database that the call named, or an empty string.
+    pub database: &'a str,
+    /// The SQLSTATE that is closest to the refusal.
+    pub sqlstate: &'a str,
+    /// The reason.
+    pub reason: String,
+}
+
+/// The edge, as the MCP server uses it.
+#[async_trait::async_trait]
+pub trait Gateway: Send + Sync {
+    /// Returns the current time.
+    fn now(&self) -> Timestamp;
+    /// Returns an id that is unique across the fleet.
+    fn new_session_id(&self) -> SessionId;
+    /// Verifies a bearer token. It must be a delegation's token for this environment.
+    fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal>;
+    /// Returns the totals of the caller's delegation on all edges.
+    fn usage(&self, caller: &Caller) -> DelegationUsage;
+    /// Returns the names of the databases that the caller may connect to.
+    fn databases(&self, caller: &Caller) -> Vec<String>;
+
+    /// Returns the database that a call uses if it names none: the only one there is, or else the only
+    /// one that the caller may connect to.
+    fn default_database(&self, caller: &Caller) -> Option<String>;
+    /// Returns up to `count` readable tables that match a search, best first, and whether there are
+    /// more.
+    async fn tables(
+        &self,
+        caller: &Caller,
+        database_and_search: (&str, &str),
+        count: usize,
+    ) -> Result<(Vec<TableDescription>, bool), Refusal>;
+    /// Starts a session. The stream continues the PostgreSQL protocol after the startup message.
+    fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream;
+    /// Cancels the running or held statement of the session with this cancel key.
+    fn cancel(&self, process_id: i32, key: &[u8]);
+    /// Returns the approval requests of one of the caller's sessions, oldest first. Returns `None`
+    /// if the control plane does not answer.
+    async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>>;
+    /// Cancels a request that was made under this edge's name, unless its grant is used.
+    async fn withdraw(&self, request: &HeldRequest, reason: &str);
+    /// Writes the audit record of a refused request.
+    fn record(&self, call: RefusedCall<'_>);
+}

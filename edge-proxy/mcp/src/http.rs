@@ -1,0 +1,169 @@
+//! The Streamable HTTP transport, as an OAuth protected resource (RFC 9728). It keeps no MCP sessions:
+//! every request carries its own token.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::serve::ListenerExt;
+use axum::{Json, Router};
+use rmcp::model::{Extensions, JsonObject};
+use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
+use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
+use serde_json::json;
+use writ_node::http_listener::HttpListener;
+
+use crate::Refusal;
+use crate::changes::Changes;
+use crate::gateway::{Caller, Gateway, RefusedCall};
+use crate::handler::{ToolRunner, ToolServer};
+use crate::output::ToolOutput;
+use crate::tools::Tools;
+
+/// The path of the MCP endpoint, and the path of its OAuth metadata.
+const PATH: &str = "/mcp";
+const METADATA_PATH: &str = "/.well-known/oauth-protected-resource";
+/// The interval at which idle sessions are closed, and the number of those intervals between
+/// searches for old files.
+const CLEAN_EVERY: Duration = Duration::from_secs(5);
+const CLEANINGS_PER_FILE_SEARCH: u64 = 720;
+
+/// The public addresses of an MCP server.
+#[derive(Debug, Clone)]
+pub struct ServerSettings {
+    /// The URL at which clients reach the server. It is an origin followed by `/mcp`.
+    pub url: String,
+    /// The origin of the console, which is the OAuth authorization server. Without it, clients need
+    /// a token from `writ agent run`.
+    pub console_url: Option<String>,
+}
+
+impl ServerSettings {
+    fn origin(&self) -> &str {
+        self.url.trim_end_matches(PATH)
+    }
+}
+
+#[async_trait::async_trait]
+impl ToolRunner for Tools {
+    async fn run(&self, tool: &str, arguments: JsonObject, extensions: &Extensions) -> ToolOutput {
+        match extensions.get::<Parts>().and_then(|request| request.extensions.get::<Caller>()) {
+            Some(caller) => self.call(caller, tool, &arguments).await,
+            None => Refusal::invalid_token("the request has no token").into(),
+        }
+    }
+}
+
+/// Serves MCP until `stop` completes. Proposed changes are tracked in `directory`.
+pub async fn serve(
+    listener: HttpListener,
+    settings: ServerSettings,
+    gateway: Arc<dyn Gateway>,
+    directory: PathBuf,
+    stop: impl Future<Output = ()> + Send + 'static,
+) {
+    let changes = Changes::new(Arc::clone(&gateway), directory);
+    let tools = Arc::new(Tools::new(gateway, changes, settings.console_url.clone()));
+    let routes = routes(&tools, settings).into_make_service_with_connect_info::<SocketAddr>();
+    // `tap_io` makes the client's address available to handlers.
+    let serving = axum::serve(listener.tap_io(|_| {}), routes).with_graceful_shutdown(stop);
+    tokio::select! {
+        _never_fails = serving.into_future() => {}
+        () = keep_clean(&tools) => {}
+    }
+}
+
+async fn keep_clean(tools: &Tools) {
+    for round in 0_u64.. {
+        tools.clean_up();
+        if round.is_multiple_of(CLEANINGS_PER_FILE_SEARCH) {
+            let changes = Arc::clone(&tools.changes);
+            tokio::task::spawn_blocking(move || changes.delete_old_files());
+        }
+        tokio::time::sleep(CLEAN_EVERY).await;
+    }
+}
+
+fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
+    // A bearer token, which a browser never sends by itself, and the check of `Origin` below defeat
+    // DNS rebinding. Any host name may therefore lead here, as behind a load balancer.
+    let config = StreamableHttpServerConfig::default()
+        .with_legacy_session_mode(false)
+        .with_json_response(true)
+        .disable_allowed_hosts();
+    let server = ToolServer(Arc::clone(tools) as Arc<dyn ToolRunner>);
+    let service = StreamableHttpService::new(
+        move || Ok(server.clone()),
+        Arc::new(NeverSessionManager::default()),
+        config,
+    );
+    let metadata = json!({
+        "resource": settings.url,
+        "resource_name": "Writ",
+        "authorization_servers": settings.console_url.as_slice(),
+        "bearer_methods_supported": ["header"],
+    });
+    let metadata = get(async move || Json(metadata));
+    let state = Arc::new((Arc::clone(&tools.gateway), settings));
+    Router::new()
+        .route_service(PATH, service)
+        .route_layer(middleware::from_fn_with_state(state, authenticate))
+        .route(METADATA_PATH, metadata.clone())
+        .route(&format!("{METADATA_PATH}{PATH}"), metadata)
+}
+
+/// Passes a request with a valid token on, together with its [`Caller`].
+async fn authenticate(
+    State(state): State<Arc<(Arc<dyn Gateway>, ServerSettings)>>,
+    ConnectInfo(address): ConnectInfo<SocketAddr>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (gateway, settings) = &*state;
+    if request.headers().get(header::ORIGIN).is_some_and(|origin| origin != settings.origin()) {
+        return (StatusCode::FORBIDDEN, "requests from other web sites are not accepted")
+            .into_response();
+    }
+    let authorization =
+        request.headers().get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
+    let token = authorization
+        .and_then(|it| it.split_once(' '))
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let Some((_, token)) = token else {
+        // This is how an OAuth client begins, so it is not recorded.
+        return unauthorized(
+            settings,
+            "",
+            &Refusal::invalid_token("the request has no bearer token"),
+        );
+    };
+    match gateway.authenticate(token.trim(), address) {
+        Ok(caller) => {
+            request.extensions_mut().insert(caller);
+            next.run(request).await
+        }
+        Err(refusal) => {
+            let (sqlstate, reason) = (&refusal.sqlstate, format!("MCP: {}", refusal.message));
+            gateway.record(RefusedCall { address, agent: None, database: "", sqlstate, reason });
+            unauthorized(settings, r#"error="invalid_token", "#, &refusal)
+        }
+    }
+}
+
+/// Returns the response that tells a client where to get a token. `error` starts the challenge.
+fn unauthorized(settings: &ServerSettings, error: &str, refusal: &Refusal) -> Response {
+    let body = Json(json!({ "error": refusal }));
+    if refusal.retry {
+        return (StatusCode::SERVICE_UNAVAILABLE, body).into_response();
+    }
+    let challenge =
+        format!(r#"Bearer {error}resource_metadata="{}{METADATA_PATH}{PATH}""#, settings.origin());
+    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)], body).into_response()
+}

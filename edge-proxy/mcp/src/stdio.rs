@@ -1,0 +1,94 @@
+//! The transport over standard input and output. It forwards each tool call to an edge, and has no
+//! access to a database itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rmcp::ServiceExt;
+use rmcp::model::{Extensions, JsonObject};
+use serde_json::{Value, json};
+use writ_model::Secret;
+use writ_node::error_chain;
+
+use crate::handler::{ToolRunner, ToolServer};
+use crate::output::ToolOutput;
+use crate::{CALL_TIME_MAX, Refusal};
+
+/// The time that an edge may take beyond [`CALL_TIME_MAX`].
+const OVERTIME: Duration = Duration::from_millis(4_500);
+
+struct EdgeClient {
+    http: reqwest::Client,
+    url: String,
+    token: Secret<String>,
+}
+
+impl EdgeClient {
+    async fn post(
+        &self,
+        tool: &str,
+        arguments: JsonObject,
+    ) -> reqwest::Result<(reqwest::StatusCode, Value)> {
+        let params = json!({ "name": tool, "arguments": arguments });
+        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+        let request = self.http.post(&self.url).bearer_auth(self.token.expose());
+        let request = request
+            .header("accept", "application/json, text/event-stream")
+            .header("content-type", "application/json")
+            .header("mcp-protocol-version", "2025-11-25");
+        let response = request.body(call.to_string()).send().await?;
+        let status = response.status();
+        Ok((status, serde_json::from_slice(&response.bytes().await?).unwrap_or_default()))
+    }
+}
+
+#[async_trait::async_trait]
+impl ToolRunner for EdgeClient {
+    async fn run(&self, tool: &str, arguments: JsonObject, _: &Extensions) -> ToolOutput {
+        let (status, mut reply) = match self.post(tool, arguments).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                return Refusal::unavailable(&format!(
+                    "the edge did not answer: {}",
+                    error_chain(&error)
+                ))
+                .into();
+            }
+        };
+        if let Some(result) = reply.pointer_mut("/result/structuredContent") {
+            return ToolOutput(result.take());
+        }
+        let refusal = ["/error/data", "/error"]
+            .into_iter()
+            .find_map(|at| serde_json::from_value(reply.pointer(at)?.clone()).ok());
+        let message = format!("{} answered with HTTP status {status}", self.url);
+        let other = || match status.is_client_error() {
+            true => Refusal::invalid_arguments(
+                &message,
+                "send a smaller call, or ask the person you act for to check the URL",
+            ),
+            false => Refusal::unavailable(&message),
+        };
+        refusal.unwrap_or_else(other).into()
+    }
+}
+
+/// Serves one client on standard input and output until it disconnects. Calls go to the MCP server
+/// at `url`, with `token`.
+pub async fn serve(url: String, token: Secret<String>) -> Result<(), String> {
+    let mut http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+    if !url.starts_with("https:") {
+        // A proxy must not see a token that is sent without TLS.
+        http = http.no_proxy();
+    }
+    let http =
+        http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(|error| error_chain(&error))?;
+    let server = ToolServer(Arc::new(EdgeClient { http, url, token }));
+    let running = server.serve((tokio::io::stdin(), tokio::io::stdout())).await;
+    running
+        .map_err(|error| error.to_string())?
+        .waiting()
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
+}

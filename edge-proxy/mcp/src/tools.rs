@@ -1,0 +1,367 @@
+//! The six tools.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rmcp::model::JsonObject;
+use serde_json::{Value, json};
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+use writ_model::{DelegationId, DurationMs, SessionChannel, Timestamp, sqlstate};
+
+use crate::changes::{ChangeKey, ChangeState, Changes, Handle};
+use crate::connection::{Connection, Failed};
+use crate::gateway::{Caller, Gateway, RefusedCall, SessionRequest};
+use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, size_in_result};
+use crate::refusal::shortened;
+use crate::{CALL_TIME_MAX, Refusal};
+
+/// The time that a call may take beyond [`CALL_TIME_MAX`], to report that it has run out of time.
+const OVERTIME: Duration = Duration::from_secs(3);
+/// The maximum number of calls per second and delegation, apart from `query`. The edge limits the rate
+/// of statements itself.
+const CALLS_PER_SECOND_MAX: u32 = 20;
+/// The maximum number of tables in one description.
+const TABLES_MAX: usize = 200;
+/// The maximum length of an argument other than `sql`, in bytes.
+const ARGUMENT_BYTES_MAX: usize = 1_000;
+/// The time for which an idle session of `query` stays open, and the most that one caller keeps.
+const SESSION_KEPT: DurationMs = DurationMs::from_seconds(30);
+const IDLE_SESSIONS_MAX: usize = 2;
+
+/// The inputs to policy that a session is opened with: delegation, database and client.
+type SessionKey = (DelegationId, String, IpAddr);
+
+/// The tools and the state that their calls share.
+pub(crate) struct Tools {
+    pub(crate) gateway: Arc<dyn Gateway>,
+    pub(crate) changes: Arc<Changes>,
+    console_url: Option<String>,
+    idle: Mutex<HashMap<SessionKey, Vec<(Connection, Timestamp)>>>,
+    /// The current second and the number of calls in it.
+    calls: Mutex<HashMap<DelegationId, (i64, u32)>>,
+}
+
+/// The arguments of a call.
+struct Arguments<'a>(&'a JsonObject);
+
+impl Arguments<'_> {
+    /// Fails if there is an argument that is not among `known`. It may be a misspelt one.
+    fn only(&self, known: &[&str]) -> Result<(), Refusal> {
+        let Some(unknown) = self.0.keys().find(|name| !known.contains(&name.as_str())) else {
+            return Ok(());
+        };
+        let message = format!("unknown argument {:?}", shortened(unknown, 40));
+        Err(Refusal::invalid_arguments(
+            &message,
+            &format!("use only these arguments: [{}]", known.join(", ")),
+        ))
+    }
+
+    /// Returns a string argument. It is empty if the argument is absent.
+    fn text(&self, name: &str) -> Result<&str, Refusal> {
+        let bytes_max = if name == "sql" { SHOWN_TEXT_BYTES_MAX } else { ARGUMENT_BYTES_MAX };
+        let (message, next_step) = match self.0.get(name) {
+            None | Some(Value::Null) => return Ok(""),
+            Some(Value::String(text)) if text.len() > bytes_max => (
+                format!("{name} has {} bytes, and the limit is {bytes_max}", text.len()),
+                "shorten it, or split the work into several calls",
+            ),
+            Some(Value::String(text)) if text.contains('\0') => {
+                (format!("{name} contains a NUL character"), "remove it")
+            }
+            Some(Value::String(text)) => return Ok(text),
+            Some(_) => (format!("{name} must be a string"), "follow the tool's input schema"),
+        };
+        Err(Refusal::invalid_arguments(&message, next_step))
+    }
+
+    fn required(&self, name: &str) -> Result<&str, Refusal> {
+        let missing = || {
+            Refusal::invalid_arguments(
+                &format!("{name} is required"),
+                "follow the tool's input schema",
+            )
+        };
+        Some(self.text(name)?).filter(|text| !text.trim().is_empty()).ok_or_else(missing)
+    }
+
+    fn patience(&self) -> Result<Duration, Refusal> {
+        let Some(seconds) = self.0.get("seconds").filter(|it| !it.is_null()) else {
+            return Ok(CALL_TIME_MAX);
+        };
+        let wrong = || {
+            Refusal::invalid_arguments("seconds must be a whole number", "use 0 to 20, or omit it")
+        };
+        Ok(Duration::from_secs(seconds.as_u64().ok_or_else(wrong)?).min(CALL_TIME_MAX))
+    }
+}
+
+impl Tools {
+    pub(crate) fn new(
+        gateway: Arc<dyn Gateway>,
+        changes: Arc<Changes>,
+        console_url: Option<String>,
+    ) -> Self {
+        Self { gateway, changes, console_url, idle: Mutex::default(), calls: Mutex::default() }
+    }
+
+    /// Runs a tool. A refusal that no session has recorded is recorded here.
+    pub(crate) async fn call(
+        &self,
+        caller: &Caller,
+        tool: &str,
+        arguments: &JsonObject,
+    ) -> ToolOutput {
+        let arguments = Arguments(arguments);
+        let calls = (tool != "query").then(|| self.count_call(caller));
+        let result = match calls {
+            Some(calls) if calls > CALLS_PER_SECOND_MAX => {
+                let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
+                Err(Refusal::too_many(
+                    &message,
+                    "pause for a second; wait blocks until there is news, so do not poll",
+                ))
+            }
+            _ => self.dispatch(caller, tool, &arguments).await,
+        };
+        let refusal = match result {
+            Ok(output) => return output,
+            Err(refusal) => refusal,
+        };
+        // A flood leaves a bounded number of records each second, the last of which names it.
+        if refusal.is_by_server()
+            && calls.unwrap_or_else(|| self.count_call(caller)) <= CALLS_PER_SECOND_MAX + 1
+        {
+            let (delegation, tool) = (&caller.delegation, shortened(tool, 40));
+            self.gateway.record(RefusedCall {
+                address: caller.address,
+                agent: Some(&caller.agent),
+                database: arguments.text("database").unwrap_or_default(),
+                sqlstate: &refusal.sqlstate,
+                reason: format!(
+                    "MCP tool {tool}: {} (delegation {} of {}: {})",
+                    refusal.message, delegation.id, delegation.person, delegation.purpose
+                ),
+            });
+        }
+        refusal.into()
+    }
+
+    /// Counts a call, and returns the number of calls in the current second.
+    fn count_call(&self, caller: &Caller) -> u32 {
+        let (now, mut calls) = (self.gateway.now().seconds(), self.calls.lock());
+        let (second, count) = calls.entry(caller.delegation.id.clone()).or_default();
+        *count = if *second == now { count.saturating_add(1) } else { 1 };
+        *second = now;
+        *count
+    }
+
+    async fn dispatch(
+        &self,
+        caller: &Caller,
+        tool: &str,
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        let handle = || Handle::parse(arguments.required("handle")?, &caller.delegation.id);
+        match tool {
+            "databases" => arguments.only(&[]).map(|()| self.databases(caller)),
+            "describe" => in_time(self.describe(caller, arguments)).await,
+            "query" => in_time(self.query(caller, arguments)).await,
+            "propose_change" => self.propose_change(caller, arguments).await,
+            "wait" => {
+                arguments.only(&["handle", "seconds"])?;
+                Ok(self
+                    .report(caller, &handle()?, arguments.patience()?, ChangeState::is_final)
+                    .await)
+            }
+            "cancel" => {
+                arguments.only(&["handle"])?;
+                self.changes.cancel(&handle()?);
+                let mut output =
+                    self.report(caller, &handle()?, CALL_TIME_MAX, ChangeState::is_final).await;
+                // A change that did not run is the aim of this tool, not its failure.
+                output.0.as_object_mut().map(|fields| fields.shift_remove("error"));
+                Ok(output)
+            }
+            _ => Err(Refusal::by_server(
+                "unknown_tool",
+                sqlstate::NOT_SUPPORTED.0,
+                "there is no such tool",
+                "list the tools",
+            )),
+        }
+    }
+
+    /// Returns the database that a call names, or the only one.
+    fn database(&self, caller: &Caller, arguments: &Arguments<'_>) -> Result<String, Refusal> {
+        match arguments.text("database")? {
+            "" => self.gateway.default_database(caller).ok_or_else(|| {
+                Refusal::invalid_arguments(
+                    "database is required",
+                    "call databases to see the names",
+                )
+            }),
+            named => Ok(named.to_owned()),
+        }
+    }
+
+    fn databases(&self, caller: &Caller) -> ToolOutput {
+        let (delegation, usage) = (&caller.delegation, self.gateway.usage(caller));
+        let (databases, truncated) = fitting(self.gateway.databases(caller));
+        ToolOutput(json!({
+            "databases": databases,
+            "truncated": truncated,
+            "delegation": {
+                "id": delegation.id,
+                "agent": caller.agent,
+                "person": delegation.person,
+                "purpose": delegation.purpose,
+                "seconds_left": delegation.expires_at.since(self.gateway.now()).0 / 1_000,
+            },
+            "budget_left": delegation.budget.minus(usage.used),
+            "has_read": usage.has_read,
+        }))
+    }
+
+    async fn describe(
+        &self,
+        caller: &Caller,
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        arguments.only(&["database", "search"])?;
+        let (database, search) = (self.database(caller, arguments)?, arguments.text("search")?);
+        let (mut tables, mut has_more) =
+            self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
+        // The best match is always shown, if only in part.
+        while let Some(first) = tables.first_mut().filter(|it| size_in_result(it) > LIST_CHARS_MAX)
+        {
+            first.columns.truncate(first.columns.len() * 9 / 10);
+            has_more = true;
+        }
+        let (tables, is_cut) = fitting(tables);
+        let output = ToolOutput(json!({ "tables": tables, "truncated": has_more || is_cut }));
+        let advice = json!({ "next_step": "this is only a part; narrow the search" });
+        Ok(if has_more || is_cut { output.with(advice) } else { output })
+    }
+
+    async fn query(
+        &self,
+        caller: &Caller,
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        arguments.only(&["database", "sql"])?;
+        let (sql, database) = (arguments.required("sql")?, self.database(caller, arguments)?);
+        let key = (caller.delegation.id.clone(), database, caller.address.ip());
+        let mut connection = match self.idle_session(&key) {
+            Some(connection) => connection,
+            None => {
+                let (channel, session) = (SessionChannel::Query, self.gateway.new_session_id());
+                Connection::open(
+                    &self.gateway,
+                    caller,
+                    SessionRequest { database: &key.1, channel, session },
+                )
+                .await?
+            }
+        };
+        // One more row shows whether there are more. The budget is not charged for the rest.
+        let result = connection.run(sql, i32::try_from(ROWS_MAX + 1).unwrap_or(0), |_| {}).await;
+        // A session gives some notices only once, such as the one about a filter on a masked column.
+        // Every call needs them.
+        if !connection.had_notice {
+            let mut idle = self.idle.lock();
+            let own = idle.entry(key).or_default();
+            own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
+        }
+        let rows =
+            result.map_err(|(Failed::Rejected(it) | Failed::Lost(it))| explain_privilege(it))?.rows;
+        let advice = json!({ "next_step": "this is only a part of the result; filter, aggregate, or select fewer or shorter columns" });
+        Ok(if rows.truncated { rows.output().with(advice) } else { rows.output() })
+    }
+
+    fn idle_session(&self, key: &SessionKey) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        let own = idle.get_mut(key)?;
+        std::iter::from_fn(|| own.pop()).find_map(|(mut it, _)| it.is_usable().then_some(it))
+    }
+
+    async fn propose_change(
+        &self,
+        caller: &Caller,
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        let began = tokio::time::Instant::now();
+        arguments.only(&["database", "sql", "idempotency_key"])?;
+        let (sql, database) = (arguments.required("sql")?, self.database(caller, arguments)?);
+        let key = ChangeKey::new(
+            &caller.delegation.id,
+            &[&database, sql.trim(), arguments.text("idempotency_key")?],
+        );
+        let (handle, is_repeated) =
+            self.changes.propose(caller, key, (database, sql.to_owned())).await?;
+        let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
+        let output =
+            self.report(caller, &handle, patience, |state| *state != ChangeState::Running).await;
+        let repeated = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
+        Ok(if is_repeated { output.with(json!({ "repeated": repeated })) } else { output })
+    }
+
+    /// Waits for a change as [`Changes::wait`] does, and describes its state.
+    async fn report(
+        &self,
+        caller: &Caller,
+        handle: &Handle,
+        patience: Duration,
+        is_wanted: fn(&ChangeState) -> bool,
+    ) -> ToolOutput {
+        let state = self.changes.wait(caller, handle, patience, is_wanted).await;
+        let requests = match state {
+            ChangeState::Held(_) => self.changes.requests(caller, &handle.session).await,
+            _ => Vec::new(),
+        };
+        let output = state.output(requests.last(), self.console_url.as_deref());
+        ToolOutput(json!({ "handle": handle.to_string() })).with(output.0)
+    }
+
+    /// Closes idle sessions, and drops old results and counters.
+    pub(crate) fn clean_up(&self) {
+        let now = self.gateway.now();
+        self.idle.lock().retain(|_, sessions| {
+            sessions.retain(|(_, since)| since.plus(SESSION_KEPT) > now);
+            !sessions.is_empty()
+        });
+        self.calls.lock().retain(|_, (second, _)| *second == now.seconds());
+        self.changes.forget_results();
+    }
+}
+
+/// Adds the next step to a query's error if the database itself denied access.
+fn explain_privilege(refusal: Refusal) -> Refusal {
+    if refusal.code != "refused" || !refusal.rule.is_empty() {
+        return refusal;
+    }
+    let next_step = "query uses a restricted database role, which may not cover a new table yet; ask the person you act for to have `writ databases harden` run again";
+    Refusal { next_step: next_step.to_owned(), ..refusal }
+}
+
+/// Limits the time of a read-only call. Dropping the call cancels its statement.
+async fn in_time(
+    call: impl Future<Output = Result<ToolOutput, Refusal>>,
+) -> Result<ToolOutput, Refusal> {
+    let answer = tokio::time::timeout(CALL_TIME_MAX + OVERTIME, call).await;
+    answer.unwrap_or_else(|_| Err(Refusal::unavailable("the database did not answer in time")))
+}
+
+/// Returns the first items that fit into a result, and whether any were dropped.
+fn fitting<T: serde::Serialize>(mut items: Vec<T>) -> (Vec<T>, bool) {
+    let (count, mut size) = (items.len(), 0);
+    items.retain(|item| {
+        size += size_in_result(item);
+        size <= LIST_CHARS_MAX
+    });
+    let is_cut = items.len() < count;
+    (items, is_cut)
+}

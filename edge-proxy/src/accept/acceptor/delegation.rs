@@ -1,0 +1,98 @@
+//! The steps of a login that concern a delegation, and the origin of a session.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::task::AbortOnDropHandle;
+use writ_audit::RecordedDelegation;
+use writ_audit::record::DELEGATION_VERSION;
+use writ_edge_core::auth::scram::ChannelBindingData;
+use writ_edge_core::policy_gate::ConnectingClient;
+use writ_model::{
+    AuthenticationFacts, DelegatedContext, Delegation, PrincipalId, SessionChannel, SessionId,
+    sqlstate,
+};
+
+use super::{ClientAcceptor, ClientRefusal};
+use crate::accept::authentication::VerifiedIdentity;
+use crate::session::mailbox::EventSender;
+use crate::session::registry::{SessionEvent, TerminationNotice};
+
+/// The facts about a new session that the edge knows without asking the client.
+pub(crate) struct ClientOrigin {
+    /// The client's address. For an MCP call, it is that of the HTTP client.
+    pub(crate) address: SocketAddr,
+    /// The connection's channel binding data.
+    pub(crate) bound_to: ChannelBindingData,
+    pub(crate) channel: SessionChannel,
+    /// The id that the session gets.
+    pub(crate) session: SessionId,
+}
+
+/// Describes an authenticated client to the gate.
+pub(crate) fn connecting_client(
+    (principal, authentication, delegation): (
+        &PrincipalId,
+        Option<&AuthenticationFacts>,
+        Option<&Delegation>,
+    ),
+    (address, channel): (SocketAddr, SessionChannel),
+    application_name: &str,
+) -> ConnectingClient {
+    ConnectingClient {
+        principal: principal.clone(),
+        address: Some(address.ip()),
+        application_name: application_name.to_owned(),
+        authentication: authentication.cloned().map(Arc::new),
+        delegated: delegation.map(|it| Arc::new(DelegatedContext::new(it.clone(), channel))),
+    }
+}
+
+/// Returns the name under which a client's sessions and statement rate are limited. An agent has
+/// separate limits for each person, so that one person's agent cannot lock out another's.
+pub(super) fn limited_as(proven: &VerifiedIdentity) -> PrincipalId {
+    let own = proven.principal();
+    let for_person = proven.delegation().map(|it| format!("{own}/{}", it.person.name()));
+    for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
+}
+
+impl ClientAcceptor {
+    /// Returns the delegation for the session's audit records. Fails if the lake could not store it.
+    pub(super) fn recorded_delegation(
+        &self,
+        proven: &VerifiedIdentity,
+        channel: SessionChannel,
+    ) -> Result<Option<RecordedDelegation>, ClientRefusal> {
+        let Some(Delegation { id, purpose, .. }) = proven.delegation() else { return Ok(None) };
+        if self.shared.spool.lake_takes() < DELEGATION_VERSION {
+            return Err(ClientRefusal::new(
+                sqlstate::UNAVAILABLE,
+                "this edge cannot record delegations: it has not reached the lake yet, or the lake is an older version",
+                "try again in a moment; an operator can start or upgrade the lake",
+            ));
+        }
+        let (id, purpose, channel) = (id.clone(), purpose.clone(), channel.as_str().to_owned());
+        Ok(Some(RecordedDelegation { id, purpose, channel }))
+    }
+
+    /// Ends a session when its delegation does, even if it is idle or its statement is running.
+    pub(super) fn end_with(
+        &self,
+        delegation: &Delegation,
+        events: EventSender,
+    ) -> AbortOnDropHandle<()> {
+        let left = Duration::from_millis(delegation.expires_at.since((self.shared.clock)()).0);
+        let notice = TerminationNotice {
+            by: "the edge".to_owned(),
+            reason: format!("delegation {} has ended", delegation.id),
+            event: None,
+            next_step: "ask the person you act for to start a new delegation",
+        };
+        AbortOnDropHandle::new(self.shared.background.spawn(async move {
+            tokio::time::sleep(left).await;
+            // Sending fails only if the session has ended.
+            let _ = events.send(SessionEvent::Killed(Arc::new(notice)));
+        }))
+    }
+}

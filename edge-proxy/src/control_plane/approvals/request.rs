@@ -1,0 +1,69 @@
+//! Builds the message that requests an approval.
+
+use writ_edge_core::{ApprovalPurpose, ApprovalSubmission};
+use writ_proto::v1;
+
+use super::ApprovalRequester;
+
+pub(super) fn request(
+    ask: &ApprovalSubmission,
+    requester: &ApprovalRequester,
+    rows_estimate: Option<f64>,
+) -> v1::ApprovalRequest {
+    let profile = &requester.profile;
+    let (ahead, approved) = match &ask.purpose {
+        ApprovalPurpose::Waits => (None, None),
+        ApprovalPurpose::Approved { change, place, places_after } => {
+            (None, Some((change.to_string(), *place, *places_after)))
+        }
+        ApprovalPurpose::Ahead(ahead) => (Some(ahead), None),
+    };
+    // A request for approval in advance has no waiting session, so other sessions cannot join it.
+    let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
+    let (change, place, places_after) = approved.unwrap_or_default();
+    v1::ApprovalRequest {
+        idempotency_key: ask.statement_id.clone(),
+        principal: profile.principal.to_string(),
+        on_behalf_of: profile.on_behalf_of.iter().map(ToString::to_string).collect(),
+        session: profile.session.to_string(),
+        environment: profile.environment.to_string(),
+        database: profile.database.to_string(),
+        database_owner: requester.database_owner.clone(),
+        client_address: profile.client_address.clone(),
+        application_name: profile.application_name.clone(),
+        statement_text: ask.shown.statement.clone(),
+        bind_summary: ask.shown.values.clone(),
+        kinds: ask.kinds.iter().map(ToString::to_string).collect(),
+        columns: ask
+            .touched
+            .iter()
+            .map(|c| v1::TouchedColumn {
+                schema: c.schema.clone(),
+                relation: c.relation.clone(),
+                column: c.column.clone(),
+                tag: c.tag.clone(),
+                written: c.written,
+            })
+            .collect(),
+        rows_estimate,
+        approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
+        quorum: ask.terms.quorum,
+        expires_ms: ask.terms.expires.0,
+        reason: ask.terms.reason.clone(),
+        rules: ask.rules.clone(),
+        epoch: ask.epoch.0,
+        binding_digest: ask.digest.0.to_vec(),
+        joint_digest: joint.unwrap_or_default(),
+        statements: ahead.map(|ahead| ahead.statements.to_bytes()).unwrap_or_default(),
+        footing: ahead.map(|ahead| ahead.footing.to_bytes()).unwrap_or_default(),
+        change,
+        place,
+        places_after,
+        step_up: ask.terms.step_up,
+        table_rows: requester.table_rows,
+        objects: ask.objects.clone(),
+        confirm: ask.terms.confirm,
+        delegation: profile.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
+        purpose: profile.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
+    }
+}

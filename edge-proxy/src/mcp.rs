@@ -1,0 +1,307 @@
+//! Connects the MCP server to the rest of the edge. Each statement from a tool runs in an ordinary
+//! session, over a stream inside this process.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::io::DuplexStream;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use writ_audit::record::ConnectionRefused;
+use writ_edge_core::SessionNames;
+use writ_edge_core::auth::scram::ChannelBindingData;
+use writ_edge_core::policy_gate::{PolicyGate, VisibleColumn};
+use writ_edge_core::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
+pub use writ_edge_mcp::ServerSettings;
+use writ_edge_mcp::gateway::{
+    Caller, ColumnDescription, Gateway, HeldRequest, RefusedCall, RequestStage, SessionRequest,
+    TableDescription,
+};
+use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
+use writ_model::approval::BASIS_CHANGED;
+use writ_model::delegation::DelegationUsage;
+use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
+use writ_node::http_listener::{HttpConfig, HttpListener};
+use writ_node::token::TokenError;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use crate::accept::acceptor::{
+    ClientAcceptor, ClientOrigin, ClientRefusal, connecting_client, no_configuration,
+};
+use crate::accept::handshake::ClientStream;
+use crate::app::StartError;
+use crate::database::registry::DatabaseHandle;
+use crate::session::workers::SessionWorkers;
+use crate::telemetry::LoginTrace;
+
+/// The maximum number of HTTP connections. A further one evicts the oldest.
+const CONNECTIONS_MAX: usize = 4_096;
+/// The time after a response at which a connection is closed. HTTP clients drop an idle connection
+/// well before, so a long call does not run into it.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The capacity of a session's stream in each direction, in bytes.
+const STREAM_BYTES: usize = 64 * 1024;
+/// The maximum number of tables on which one `describe` evaluates policy.
+const TABLES_EXAMINED_MAX: usize = 2_000;
+/// The `application_name` of the tools' sessions.
+const APPLICATION: &str = "writ-mcp";
+
+/// The configuration of the MCP server.
+#[derive(Debug, Clone)]
+pub struct McpConfig {
+    /// The listener.
+    pub http: HttpConfig,
+    /// The addresses at which clients reach the server and the console.
+    pub settings: ServerSettings,
+}
+
+/// The MCP server's listener, before the edge serves.
+pub(crate) struct McpListener(HttpListener, ServerSettings);
+
+impl McpListener {
+    pub(crate) fn new(socket: TcpListener, config: &McpConfig) -> Result<Self, StartError> {
+        let listener = HttpListener::new(socket, &config.http, CONNECTIONS_MAX, IDLE_MAX)?;
+        Ok(Self(listener, config.settings.clone()))
+    }
+
+    /// Returns the task that serves MCP clients until `stopped` becomes true.
+    pub(crate) fn serve(
+        self,
+        (name, data_dir): (String, &Path),
+        (acceptor, workers): (&Arc<ClientAcceptor>, &Arc<SessionWorkers>),
+        mut stopped: watch::Receiver<bool>,
+    ) -> impl Future<Output = ()> + use<> {
+        let gateway =
+            EdgeGateway { name, acceptor: Arc::clone(acceptor), workers: Arc::downgrade(workers) };
+        let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
+        writ_edge_mcp::serve(self.0, self.1, Arc::new(gateway), data_dir.join("mcp-changes"), stop)
+    }
+}
+
+struct EdgeGateway {
+    /// This edge's name.
+    name: String,
+    acceptor: Arc<ClientAcceptor>,
+    /// Weak, because dropping the workers is what ends the last sessions at shutdown.
+    workers: Weak<SessionWorkers>,
+}
+
+fn refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusal {
+    Refusal::of_sqlstate(code.0, reason, hint)
+}
+
+impl EdgeGateway {
+    /// Returns the gate that a `query` of the caller would get. It has no database connection.
+    fn gate(&self, caller: &Caller, database: Arc<DatabaseHandle>) -> Result<PolicyGate, Refusal> {
+        let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
+        let client = connecting_client(facts, (caller.address, SessionChannel::Query), APPLICATION);
+        PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
+            |denial| Refusal::of_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
+        )
+    }
+
+    fn held_request(&self, approval: v1::Approval) -> HeldRequest {
+        let is_here = approval.sessions.iter().any(|session| session.edge == self.name);
+        let stage = match approval.status() {
+            ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
+            // A revoked grant may have been used, and a cancelled request may have a successor.
+            _ if approval.used > 0 || approval.ended_reason == BASIS_CHANGED => {
+                RequestStage::MayHaveRun
+            }
+            ApprovalStatus::Used | ApprovalStatus::Revoked | ApprovalStatus::Unspecified => {
+                RequestStage::MayHaveRun
+            }
+            ApprovalStatus::Denied | ApprovalStatus::Expired | ApprovalStatus::Cancelled => {
+                RequestStage::Ended(approval.ended_reason.clone())
+            }
+        };
+        let request = approval.request.unwrap_or_default();
+        let is_unconfirmed = request.confirm && approval.confirmed_at_micros == 0;
+        HeldRequest {
+            id: approval.id,
+            statement: request.idempotency_key,
+            confirmer: is_unconfirmed.then_some(approval.confirmer),
+            approvers: request.approvers,
+            reason: request.reason,
+            seconds_left: Timestamp(approval.expires_at_micros).since(self.now()).0 / 1_000,
+            stage,
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Gateway for EdgeGateway {
+    fn now(&self) -> Timestamp {
+        (self.acceptor.shared.clock)()
+    }
+
+    fn new_session_id(&self) -> SessionId {
+        (self.acceptor.session_id)()
+    }
+
+    fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal> {
+        let config = self.acceptor.databases.config().ok_or_else(|| refusal(no_configuration()))?;
+        let verified = self.acceptor.authenticator.verify_token(&config, token);
+        let verified = verified.map_err(|error| match error {
+            TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
+            // The rest of the message tells a person how to log in.
+            other => Refusal::invalid_token(other.to_string().split(';').next().unwrap_or_default()),
+        })?;
+        let delegation = verified.delegation().cloned();
+        Ok(Caller {
+            delegation: delegation
+                .ok_or_else(|| Refusal::invalid_token("the token is not for a delegation"))?,
+            agent: verified.principal().clone(),
+            authentication: verified.authentication().cloned(),
+            token: Secret::new(token.to_owned()),
+            address,
+        })
+    }
+
+    fn usage(&self, caller: &Caller) -> DelegationUsage {
+        let (ledger, now) = (self.acceptor.databases.ledger(), self.now());
+        ledger.account(&caller.agent, now).of_delegation(&caller.delegation.id, now)
+    }
+
+    fn databases(&self, caller: &Caller) -> Vec<String> {
+        let (databases, config) = (&self.acceptor.databases, self.acceptor.databases.config());
+        let names = config.iter().flat_map(|config| config.databases.keys());
+        let may_connect =
+            |name: &&_| databases.get(name).is_some_and(|it| self.gate(caller, it).is_ok());
+        names.filter(may_connect).map(ToString::to_string).collect()
+    }
+
+    fn default_database(&self, caller: &Caller) -> Option<String> {
+        let config = self.acceptor.databases.config()?;
+        // Evaluating policy would cost more than most queries do.
+        let mut names = match config.databases.len() {
+            1 => config.databases.keys().map(ToString::to_string).collect(),
+            _ => self.databases(caller),
+        };
+        names.pop().filter(|_| names.is_empty())
+    }
+
+    async fn tables(
+        &self,
+        caller: &Caller,
+        (database, search): (&str, &str),
+        count: usize,
+    ) -> Result<(Vec<TableDescription>, bool), Refusal> {
+        let gate =
+            self.gate(caller, self.acceptor.ready_database(database).await.map_err(refusal)?)?;
+        let search = search.to_lowercase();
+        let described = tokio::task::spawn_blocking(move || {
+            let tables = gate.catalog().relations().iter();
+            let mut found: Vec<_> =
+                tables.filter_map(|it| Some((rank(it, &search)?, it))).collect();
+            found.sort_by_key(|(rank, it)| (*rank, &it.schema, &it.name));
+            let examined = found.iter().take(TABLES_EXAMINED_MAX);
+            let mut readable = examined.filter_map(|(_, it)| describe(&gate, it));
+            let shown: Vec<_> = readable.by_ref().take(count).collect();
+            (shown, readable.next().is_some() || found.len() > TABLES_EXAMINED_MAX)
+        });
+        described.await.map_err(|_| Refusal::unavailable("the edge is shutting down"))
+    }
+
+    fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream {
+        let SessionRequest { database, channel, session } = request;
+        let timeout = CALL_TIME_MAX.as_millis().to_string();
+        let parameters = [
+            ("user", caller.agent.name()),
+            ("database", database),
+            ("application_name", APPLICATION),
+            ("client_encoding", "UTF8"),
+        ];
+        let of_query =
+            (channel == SessionChannel::Query).then_some(("statement_timeout", &*timeout));
+        let parameters = parameters.into_iter().chain(of_query);
+        let startup = StartupMessage {
+            parameters: parameters
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            asked: ProtocolVersion::OLDEST,
+            unknown_options: Vec::new(),
+        };
+        let (address, bound_to) = (caller.address, ChannelBindingData::Unbound);
+        let origin = Box::new(ClientOrigin { address, bound_to, channel, session });
+        let (acceptor, (ours, theirs)) =
+            (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BYTES));
+        // Without workers the stream is closed, which the caller reports.
+        if let Some(workers) = self.workers.upgrade() {
+            workers.spawn(async move {
+                let login = LoginTrace::begin(acceptor.shared.journal.telemetry(), address);
+                acceptor.session(ClientStream::Local(theirs), startup, origin, login).await;
+            });
+        }
+        ours
+    }
+
+    fn cancel(&self, process_id: i32, key: &[u8]) {
+        let request = CancelRequest { process_id, key: Secret::new(key.to_vec()) };
+        self.acceptor.sessions.cancel(&request, self.now());
+    }
+
+    async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>> {
+        let approvals = &self.acceptor.shared.approvals;
+        let found = approvals.find(session.to_string(), caller.delegation.id.to_string()).await;
+        Some(found.ok()?.into_iter().map(|approval| self.held_request(approval)).collect())
+    }
+
+    async fn withdraw(&self, request: &HeldRequest, reason: &str) {
+        self.acceptor.shared.approvals.withdraw(&request.id, &request.statement, reason).await;
+    }
+
+    fn record(&self, call: RefusedCall<'_>) {
+        let RefusedCall { address, agent, database, sqlstate, reason } = call;
+        let refused = ConnectionRefused {
+            client_address: address.to_string(),
+            user: agent.map(ToString::to_string).unwrap_or_default(),
+            database: database.to_owned(),
+            sqlstate: sqlstate.to_owned(),
+            reason,
+        };
+        self.acceptor.shared.journal.refused(self.now(), refused);
+    }
+}
+
+/// Returns how well a user's relation matches a lower-case search, best first, or `None` if it does
+/// not match.
+fn rank(relation: &Relation, search: &str) -> Option<u8> {
+    if relation.is_system() || relation.schema.starts_with("pg_") || relation.columns.is_empty() {
+        return None;
+    }
+    let name = format!("{}.{}", relation.schema, relation.name).to_lowercase();
+    let words =
+        || search.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty());
+    let has_column = |word| relation.columns.iter().any(|it| it.name.to_lowercase().contains(word));
+    let matches = [
+        search.trim().is_empty()
+            || words().any(|word| word == name || word == relation.name.to_lowercase()),
+        words().any(|word| name.contains(word)),
+        words().any(has_column),
+    ];
+    (0..).zip(matches).find_map(|(rank, is_match)| is_match.then_some(rank))
+}
+
+fn describe(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> {
+    let catalog = gate.catalog();
+    let references = |number: i16| {
+        let mut keys = catalog.keys(relation.oid).filter(|key| key.relation == relation.oid);
+        let key = keys.find(|key| key.referenced != 0 && key.columns.contains(&number))?;
+        catalog.relation_by_oid(key.referenced).map(|it| format!("{}.{}", it.schema, it.name))
+    };
+    let column = |VisibleColumn { column, masked, is_untrusted }| ColumnDescription {
+        name: column.name.clone(),
+        r#type: column.type_name.clone(),
+        references: references(column.number),
+        masked: masked.map(String::from),
+        untrusted: is_untrusted,
+    };
+    Some(TableDescription {
+        name: format!("{}.{}", relation.schema, relation.name),
+        view: relation.definition.is_some(),
+        columns: gate.visible_columns(relation)?.into_iter().map(column).collect(),
+    })
+}
