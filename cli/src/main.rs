@@ -100,6 +100,8 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Whoami => commands::auth::whoami(&settings).await,
         Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
         Command::Console { print } => commands::auth::console(&settings, print).await,
+        Command::Agent(agent) => commands::agents::run(&settings, agent).await,
+        Command::Mcp(mcp) => commands::agents::mcp::run(&settings, mcp).await,
         Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => commands::edges::join_token(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,

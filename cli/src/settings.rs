@@ -270,6 +270,9 @@ pub(crate) struct UnverifiedClaims {
     /// The issue time, in seconds since the Unix epoch.
     #[serde(default)]
     iat: i64,
+    /// Present in the token of a delegation.
+    #[serde(default)]
+    pub(crate) delegation: Option<serde_json::Value>,
 }
 
 impl UnverifiedClaims {
@@ -299,8 +302,13 @@ mod tests {
     fn claims_are_read_from_the_middle_part() {
         let body = r#"{"sub":"user:dana","aud":"lake","exp":7}"#;
         let body = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(body);
-        let claimed =
-            UnverifiedClaims { sub: "user:dana".to_owned(), aud: Audience::Lake, exp: 7, iat: 0 };
+        let claimed = UnverifiedClaims {
+            sub: "user:dana".to_owned(),
+            aud: Audience::Lake,
+            exp: 7,
+            iat: 0,
+            delegation: None,
+        };
         assert_eq!(claims(&format!("h.{body}.s")), Some(claimed));
         assert_eq!(claims("hunter2"), None);
         assert_eq!(claims("a.%%%.c"), None);

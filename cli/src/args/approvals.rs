@@ -43,7 +43,14 @@ pub(crate) enum ApprovalsCommand {
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Deny a request
+    /// Confirm a statement of an agent that acts for you
+    ///
+    /// A confirmation is not a vote. If the request also needs approval, approvers see it next.
+    Confirm {
+        /// Request ID, as shown by `writ approvals list`
+        id: String,
+    },
+    /// Deny a request, or decline to confirm it
     Deny {
         /// Request ID, as shown by `writ approvals list`
         id: String,

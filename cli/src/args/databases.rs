@@ -33,6 +33,9 @@ pub(crate) enum DatabasesCommand {
         /// Column to show or override, as SCHEMA.TABLE.COLUMN
         column: Option<String>,
         /// Classify the column with this tag, such as pii.email
+        ///
+        /// untrusted.text marks a column that outsiders write, and trusted.text one that they do not.
+        /// Neither changes how the column is masked.
         #[arg(long, value_name = "TAG", requires = "column", conflicts_with = "harmless")]
         set: Option<String>,
         /// Classify the column as harmless, so that it needs no mask

@@ -49,9 +49,12 @@ fn mentions(text: &str, is_page: bool) -> Vec<String> {
     }
     let mut found = Vec::new();
     for (opened, closed) in
-        [("`writ ", '`'), ("list: \"writ ", '"'), (", \"writ ", '"'), (": writ ", '"')]
+        [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")]
     {
-        let named = whole.split(opened).skip(1).filter_map(|rest| rest.split(closed).next());
+        let named = whole
+            .split(opened)
+            .skip(1)
+            .filter_map(|rest| rest.split(|c| closed.contains(c)).next());
         found.extend(named.map(str::to_owned));
     }
     if is_page {

@@ -3,6 +3,7 @@
 //! Command and flag names are part of the public interface. The doc comments of commands and
 //! arguments are the `--help` texts: `-h` shows only their first paragraph.
 
+mod agents;
 mod approvals;
 mod audit;
 mod channels;
@@ -24,6 +25,7 @@ mod tokens;
 
 use std::path::PathBuf;
 
+pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
 pub(crate) use approvals::ApprovalsCommand;
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
@@ -110,6 +112,14 @@ pub(crate) enum Command {
         #[arg(long)]
         print: bool,
     },
+    /// Run, list and stop AI agents that act for you
+    #[command(subcommand)]
+    Agent(AgentCommand),
+    /// Serve an MCP client on standard input and output
+    ///
+    /// The client's tool calls go to an edge. Under `writ agent run` they use that delegation.
+    /// Otherwise this command starts a delegation with your login, and reuses it until it ends.
+    Mcp(McpArgs),
     /// Issue, list and revoke tokens
     #[command(subcommand)]
     Token(TokenCommand),

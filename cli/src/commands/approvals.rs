@@ -45,6 +45,11 @@ pub(crate) async fn run(
             vote(settings, &mut admin, v1::VoteApproval { id, approve: true, reason, sessions })
                 .await
         }
+        ApprovalsCommand::Confirm { id } => {
+            let confirm = v1::ConfirmApproval { id: id.clone() };
+            client::submit(&mut admin, Command::ConfirmApproval(confirm)).await?;
+            say(settings, &mut admin, id).await
+        }
         ApprovalsCommand::Deny { id, reason } => {
             let vote_no = v1::VoteApproval { id, approve: false, reason, sessions: 0 };
             vote(settings, &mut admin, vote_no).await
@@ -66,7 +71,12 @@ async fn list(
     let reply =
         admin.list_approvals(v1::ListApprovalsRequest { all, recent: 0 }).await?.into_inner();
     let now = now_micros();
-    let list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
+    let mut list: Vec<Value> = reply.approvals.into_iter().map(|a| row(a, now)).collect();
+    for value in list.iter_mut().filter(|_| settings.format == OutputFormat::Table) {
+        if value["awaits_confirmation"] == json!(true) {
+            value["status"] = json!("unconfirmed");
+        }
+    }
     let columns = [
         ("REQUEST", "id"),
         ("STATUS", "status"),
@@ -114,6 +124,7 @@ async fn show(
         ("Status", "status"),
         ("Why it ended", "ended_reason"),
         ("Who", "who"),
+        ("Purpose", "purpose"),
         ("From", "from"),
         ("Database", "database"),
         ("Environment", "environment"),
@@ -125,6 +136,7 @@ async fn show(
         ("Rows, planned", "rows_estimate"),
         ("Why it is held", "reason"),
         ("Rules", "rules"),
+        ("Confirmation", "confirmation"),
         ("May approve", "approvers"),
         ("Takes", "quorum"),
         ("Votes", "votes"),
@@ -221,6 +233,9 @@ fn outcome(approval: &v1::Approval) -> String {
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
     let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
     match status {
+        v1::ApprovalStatus::Pending if approval.confirmed_at_micros > 0 && votes == 0 => {
+            text = format!("{} is confirmed, and now waits for approval", approval.id);
+        }
         v1::ApprovalStatus::Pending if votes >= quorum => {
             text.push_str(
                 ": an earlier approver is no longer eligible, so another approver is needed",
@@ -303,7 +318,14 @@ pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {
 }
 
 fn row(approval: v1::Approval, now: i64) -> Value {
-    let status = approval.status();
+    let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
+    let confirmation = match (approval.confirmer.as_str(), approval.confirmed_at_micros) {
+        (person, 0) if is_unconfirmed => {
+            format!("waiting for {person}: writ approvals confirm {}", approval.id)
+        }
+        (_, 0) => String::new(),
+        (person, at) => format!("confirmed by {person} at {}", moment(at)),
+    };
     let request = approval.request.unwrap_or_default();
     let who = match request.on_behalf_of.as_slice() {
         [] => request.principal.clone(),
@@ -332,6 +354,11 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "who": who,
         "principal": request.principal,
         "on_behalf_of": request.on_behalf_of,
+        "delegation": request.delegation,
+        "purpose": request.purpose,
+        "confirmer": approval.confirmer,
+        "awaits_confirmation": is_unconfirmed,
+        "confirmation": confirmation,
         "session": request.session,
         "from": from(&request.client_address, &request.application_name),
         "environment": request.environment,

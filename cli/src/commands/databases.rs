@@ -343,12 +343,13 @@ async fn show(
     let known = !reply.columns.is_empty();
     let wanted = |value: &Value| match &only {
         Some(column) => value["column"] == json!(column),
-        None => all || value["holds"] != json!("harmless"),
+        None => all || value["holds"] != json!("harmless") || value["untrusted"] == json!(true),
     };
     let list: Vec<Value> = reply.columns.into_iter().map(column_row).filter(wanted).collect();
     let columns = [
         ("COLUMN", "column"),
         ("HOLDS", "holds"),
+        ("TEXT", "text"),
         ("SURE", "confidence"),
         ("SAID BY", "source"),
         ("WHY", "reason"),
@@ -376,6 +377,7 @@ fn column_row(column: v1::ColumnClassification) -> Value {
         tag,
         confidence_percent,
         reason,
+        untrusted,
         source: _,
     } = column;
     json!({
@@ -384,6 +386,8 @@ fn column_row(column: v1::ColumnClassification) -> Value {
         "confidence": format!("{confidence_percent} %"),
         "source": source,
         "reason": reason,
+        "untrusted": untrusted,
+        "text": if untrusted { "untrusted" } else { "" },
     })
 }
 

@@ -49,13 +49,15 @@ pub(crate) async fn run(
     }
 }
 
-/// Reads the given files, and the `.cedar` files of the given directories in name order.
+/// Reads the given files, and the `.cedar` files of the given directories in name order. A
+/// directory's subdirectory `pack` holds replacements for the default pack.
 fn read(paths: &[PathBuf]) -> Result<Vec<v1::PolicyFile>> {
     let mut found = Vec::new();
     for path in paths {
         if path.is_dir() {
             let entries = std::fs::read_dir(path).map_err(|error| file(path, error))?;
             let mut inside: Vec<PathBuf> = entries
+                .chain(std::fs::read_dir(path.join("pack")).into_iter().flatten())
                 .filter_map(|entry| Some(entry.ok()?.path()))
                 .filter(|p| p.extension().is_some_and(|e| e == "cedar"))
                 .collect();

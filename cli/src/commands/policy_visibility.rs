@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, PolicyFile, resolve_actor};
-use writ_model::facts::WriteExtent;
 use writ_model::mask::ColumnMask;
 use writ_model::{
     Actor, ColumnMasks, Decision, Denial, MaskKind, Principal, PrincipalId, RelationUse,
-    StatementFacts, StatementKind, Timestamp, Usage, Verdict,
+    StatementFacts, Timestamp, Usage, Verdict,
 };
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
 use writ_proto::v1;
@@ -109,6 +108,7 @@ impl VisibilityEvaluator {
             client_address: None,
             application_name: String::new(),
             authentication: None,
+            delegated: None,
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,
@@ -149,13 +149,7 @@ fn reading((schema, name): (&str, &str)) -> StatementFacts {
         columns: [].into(),
         through_view: false,
     };
-    StatementFacts {
-        kinds: [StatementKind::Select].into(),
-        statements: 1,
-        reads: [table].into(),
-        extent: WriteExtent::Bounded,
-        ..StatementFacts::default()
-    }
+    StatementFacts::select(table)
 }
 
 fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {

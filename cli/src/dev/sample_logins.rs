@@ -71,13 +71,11 @@ pub(super) async fn tokens(dir: &Path) -> Result<Vec<SampleTokens>> {
 }
 
 async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens> {
-    // An agent's tokens are issued by the user that it acts for.
-    let person = if sample.on_behalf_of.is_empty() { sample.id } else { sample.on_behalf_of };
-    let (mut client, session) = log_in(dir, person).await?;
-    let control_plane = match person == sample.id {
-        true => session,
-        false => issue(&mut client, sample, &Audience::ControlPlane).await?,
-    };
+    if !sample.on_behalf_of.is_empty() {
+        let token = delegate(dir, sample).await?;
+        return Ok(SampleTokens { control_plane: token.clone(), edge: token, lake: None });
+    }
+    let (mut client, control_plane) = log_in(dir, sample.id).await?;
     let edge = format!("edge/{ENVIRONMENT}").parse::<Audience>().map_err(Failure::no)?;
     let edge = issue(&mut client, sample, &edge).await?;
     let lake = match sample.role {
@@ -85,6 +83,27 @@ async fn tokens_of(dir: &Path, sample: &SamplePrincipal) -> Result<SampleTokens>
         _ => None,
     };
     Ok(SampleTokens { control_plane, edge, lake })
+}
+
+/// Starts a delegation to a sample agent, and returns its token. The budget is large, because this
+/// one delegation serves every experiment of a day.
+async fn delegate(dir: &Path, agent: &SamplePrincipal) -> Result<String> {
+    let budget = v1::DelegationAmounts {
+        rows: 10_000_000,
+        bytes: 10_000_000_000,
+        rows_changed: 1_000_000,
+        statements: 1_000_000,
+    };
+    let request = v1::StartDelegationRequest {
+        agent: agent.id.to_owned(),
+        environment: ENVIRONMENT.to_owned(),
+        purpose: "try Writ".to_owned(),
+        valid_ms: 12 * 3_600_000,
+        budget: Some(budget),
+        oauth_binding: String::new(),
+    };
+    let (mut person, _) = log_in(dir, agent.on_behalf_of).await?;
+    Ok(person.start_delegation(request).await?.into_inner().token)
 }
 
 async fn issue(

@@ -311,6 +311,12 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         mask_key_file: None,
         otlp_endpoint: None,
         otlp_people: true,
+        mcp_listen: Some(choices.mcp()),
+        mcp_url: None,
+        mcp_cert_file: None,
+        mcp_key_file: None,
+        mcp_plaintext: false,
+        console_url: Some(format!("http://{}", choices.console())),
     }
 }
 
@@ -373,6 +379,7 @@ impl SampleTargets<'_> {
         let mut env = EnvFile::default();
         env.set("WRIT_CONTROL_PLANE", control_plane_url(choices));
         env.set("WRIT_CONSOLE", format!("http://{}", choices.console()));
+        env.set("WRIT_MCP_URL", format!("http://{}/mcp", choices.mcp()));
         env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge().port()));
         env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql().port()));
         env.set("WRIT_CA", ca_file(dir).display());
@@ -417,7 +424,7 @@ fn guide(dir: &Path, choices: &DevSettings) -> String {
         .iter()
         .map(|(name, address)| format!("    {name:<14} {HOST}:{}\n", address.port()))
         .collect();
-    let console = choices.console();
+    let (console, mcp) = (choices.console(), choices.mcp());
     let single_sign_on = match choices.oidc {
         true => {
             "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
@@ -428,6 +435,7 @@ fn guide(dir: &Path, choices: &DevSettings) -> String {
         r#"
 Writ is ready.
     console        http://{console}
+    MCP server     http://{mcp}/mcp
 {ports}
 In another terminal:
 
@@ -443,6 +451,8 @@ In another terminal:
     psql service=analyst -c 'SELECT current_user, id, ssn, loyalty_tier FROM customers LIMIT 3'
     # An agent drops a table: refused, and the session continues.
     psql service=agent -c 'DROP TABLE orders' -c 'SELECT count(*) FROM orders'
+    # Connect an AI agent, here Claude Code. `writ mcp config` covers other clients.
+    claude mcp add --transport http writ $WRIT_MCP_URL --header "Authorization: Bearer $WRIT_TOKEN_AGENT"
     # A developer deletes everything: it waits for a DBA ...
     psql service=developer -c 'DELETE FROM order_items'
     # ... who sees it and decides, in the console or in a third terminal.
@@ -477,6 +487,7 @@ mod tests {
         let mut names = vec![
             "WRIT_CONTROL_PLANE",
             "WRIT_CONSOLE",
+            "WRIT_MCP_URL",
             "WRIT_EDGE",
             "WRIT_LAKE",
             "WRIT_CA",

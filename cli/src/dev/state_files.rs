@@ -17,7 +17,7 @@ pub(super) const SECRETS: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
-const PORTS: u16 = 9;
+const PORTS: u16 = 10;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,9 @@ impl DevSettings {
     pub(super) fn console(&self) -> SocketAddr {
         self.port(8)
     }
+    pub(super) fn mcp(&self) -> SocketAddr {
+        self.port(9)
+    }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports(&self) -> Result<()> {
@@ -73,6 +76,8 @@ impl DevSettings {
             self.lake_ingest(),
             self.lake_sql(),
             self.edge_metrics(),
+            self.console(),
+            self.mcp(),
         ];
         planes
             .into_iter()

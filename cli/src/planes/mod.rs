@@ -16,12 +16,14 @@ use crate::settings::ClientSettings;
 pub(crate) mod backups;
 #[cfg(feature = "control-plane")]
 mod http;
+mod http_options;
 #[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
 mod sd_notify;
 mod startup;
 
+pub(crate) use http_options::is_secure;
 pub(crate) use startup::{RunningPlane, compile_policies, default_pack};
 
 /// The contents of `control-plane.toml`.
@@ -163,6 +165,24 @@ pub(crate) struct EdgeFile {
     /// Includes the principal and the client's address in spans.
     #[serde(default = "otlp_people")]
     pub(crate) otlp_people: bool,
+    /// The listen address for MCP clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mcp_listen: Option<SocketAddr>,
+    /// The URL at which MCP clients reach the edge, as `https://host/mcp`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mcp_url: Option<String>,
+    /// The MCP listener's certificate chain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mcp_cert_file: Option<PathBuf>,
+    /// The MCP listener's private key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mcp_key_file: Option<PathBuf>,
+    /// Allows MCP without TLS on an address other than loopback, behind a proxy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) mcp_plaintext: bool,
+    /// The console's URL, where MCP clients are authorized and people confirm statements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) console_url: Option<String>,
 }
 
 /// The contents of `lake.toml`.
@@ -344,6 +364,12 @@ impl ConfigFile for EdgeFile {
         "mask_key_file",
         "otlp_endpoint",
         "otlp_people",
+        "mcp_listen",
+        "mcp_url",
+        "mcp_cert_file",
+        "mcp_key_file",
+        "mcp_plaintext",
+        "console_url",
     ];
 }
 
@@ -549,6 +575,12 @@ mod tests {
             mask_key_file: Some("/m".into()),
             otlp_endpoint: Some("http://h:3".into()),
             otlp_people: true,
+            mcp_listen: Some(([127, 0, 0, 1], 3).into()),
+            mcp_url: Some("https://h/mcp".into()),
+            mcp_cert_file: Some("/c".into()),
+            mcp_key_file: Some("/k".into()),
+            mcp_plaintext: true,
+            console_url: Some("https://h".into()),
         };
         let table = toml::Table::try_from(&edge).expect("a table");
         let mut names: Vec<&str> = table.keys().map(String::as_str).collect();

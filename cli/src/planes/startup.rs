@@ -134,8 +134,11 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 /// Starts an edge.
 #[cfg(feature = "edge")]
 pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
-    use writ_edge_proxy::app::{CredentialsConfig, EdgePorts, EdgeProcessConfig, start};
+    use writ_edge_proxy::app::{
+        CredentialsConfig, EdgePorts, EdgeProcessConfig, RestartConfig, start,
+    };
     use writ_edge_proxy::telemetry::TracingSettings;
+    let mcp = mcp_config(&file)?;
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
@@ -152,6 +155,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let config = EdgeProcessConfig {
         traces,
+        mcp,
         name: file.name.parse().map_err(|_| name(&file.name))?,
         environment: file.environment.parse().map_err(|_| name(&file.environment))?,
         data_dir: file.data_dir,
@@ -165,8 +169,10 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         metrics_listen: file.metrics_listen,
         plaintext: file.plaintext,
         sessions_max: file.sessions_max,
-        take_over: file.take_over,
-        drain_patience: std::time::Duration::from_secs(file.drain_seconds),
+        restart: RestartConfig {
+            take_over: file.take_over,
+            drain_patience: std::time::Duration::from_secs(file.drain_seconds),
+        },
         census_every: std::time::Duration::from_secs(file.census_seconds),
         credentials: CredentialsConfig { dir: file.credentials_dir, vault },
         limits: writ_edge_proxy::limits::LimitsConfig {
@@ -185,6 +191,27 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let running = start(config, ports).await.map_err(|e| Failure::no(format!("edge: {e}")))?;
     Ok(RunningPlane::Edge(Box::new(running)))
+}
+
+#[cfg(feature = "edge")]
+fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>> {
+    use writ_edge_proxy::mcp::{McpConfig, ServerSettings};
+
+    use super::http_options::{TlsOptions, origin, public_origin};
+    let Some(listen) = file.mcp_listen else {
+        return file
+            .mcp_url
+            .as_ref()
+            .map_or(Ok(None), |_| Err(Failure::usage("mcp_url needs mcp_listen")));
+    };
+    let files = (file.mcp_cert_file.clone(), file.mcp_key_file.clone());
+    let http = TlsOptions { prefix: "mcp", files, is_plaintext: file.mcp_plaintext }
+        .listener("mcp_listen", listen)?;
+    let given = file.mcp_url.as_deref().map(|url| url.strip_suffix("/mcp").unwrap_or(url));
+    let url = format!("{}/mcp", public_origin("mcp_url", given, &http, &file.host_names)?);
+    let console_url =
+        file.console_url.as_deref().map(|url| origin("console_url", url)).transpose()?;
+    Ok(Some(McpConfig { http, settings: ServerSettings { url, console_url } }))
 }
 
 /// Generates a session ID from a ULID, which sorts by time and is unique without coordination.

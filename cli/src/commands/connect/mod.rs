@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 
 use self::route::EdgeRoute;
+pub(crate) use self::route::nearest_edge;
 use super::auth::{edge_address, name};
 use crate::args::ConnectArgs;
 use crate::failure::{CommandOutcome, Failure, Result};

@@ -117,7 +117,7 @@ async fn reach(edge: String) -> Result<(String, TcpStream)> {
 }
 
 /// Returns the address of the edge of `database` that accepts a connection first.
-async fn nearest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
+pub(crate) async fn nearest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
     let request = v1::FindEdgesRequest { database: database.to_owned() };
     let reply = client::connect(settings).await?.find_edges(request).await?;
     let mut addresses = reply.into_inner().addresses;

@@ -1,0 +1,105 @@
+//! `writ mcp`: serves an MCP client on standard input and output, or prints its configuration.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use prost::Message;
+use serde_json::{Value, json};
+use url::Url;
+use writ_model::Secret;
+use writ_proto::v1;
+
+use super::{find_mcp_url, start_request};
+use crate::args::{McpArgs, McpClient, McpCommand};
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{document, note};
+use crate::planes::is_secure;
+use crate::settings::{ClientSettings, claims, private_path, write_private};
+
+/// Runs `writ mcp`.
+pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<CommandOutcome> {
+    if let Some(McpCommand::Config { client, http, environment, agent }) = args.command {
+        return print_config(settings, client, http, (environment, agent)).await;
+    }
+    let token = delegation_token(settings, &args).await?;
+    let url = match args.url {
+        Some(url) => url,
+        None => {
+            let audience = claims(&token).map(|it| it.aud.to_string()).unwrap_or_default();
+            let mut admin = client::connect(&settings.with_token(token.clone())).await?;
+            find_mcp_url(&mut admin, audience.strip_prefix("edge/")).await?
+        }
+    };
+    if !Url::parse(&url).is_ok_and(|url| is_secure(&url)) {
+        return Err(Failure::usage(format!("invalid MCP URL {url}; use https://HOST/mcp")));
+    }
+    writ_edge_mcp::stdio::serve(url, Secret::new(token)).await.map_err(Failure::no)?;
+    // The runtime would wait for its thread that reads standard input.
+    std::process::exit(0)
+}
+
+/// Returns the delegation token that this process was given, or else one for the logged-in person.
+///
+/// A client restarts its servers often. The delegation is saved, so that its handles, its budget and
+/// what it has read carry over.
+async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<String> {
+    let session = settings.session().await?;
+    let caller =
+        claims(&session).ok_or_else(|| Failure::usage("the token is invalid; paste it again"))?;
+    if caller.delegation.is_some() {
+        return Ok(session);
+    }
+    let request = start_request(&args.purpose, args.valid_ms, &args.terms);
+    let terms =
+        [settings.control_plane()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
+            .join(&0);
+    let path = private_path(&format!("delegations/{:.16}", hex::encode(digest(&SHA256, &terms))))?;
+    if let Ok(saved) = std::fs::read_to_string(&path) {
+        let mut agent = client::connect(&settings.with_token(saved.clone())).await?;
+        match agent.list_delegations(v1::Empty {}).await {
+            Ok(_) => return Ok(saved),
+            Err(ended) if ended.code() == tonic::Code::Unauthenticated => {}
+            Err(status) => return Err(status.into()),
+        }
+    }
+    let token =
+        client::connect(settings).await?.start_delegation(request).await?.into_inner().token;
+    write_private(&path, &token)?;
+    Ok(token)
+}
+
+async fn print_config(
+    settings: &ClientSettings,
+    client: McpClient,
+    is_http: bool,
+    (environment, agent): (Option<String>, Option<String>),
+) -> Result<CommandOutcome> {
+    let server = match (is_http, std::env::var("WRIT_MCP_URL")) {
+        (true, Ok(url)) if environment.is_none() => json!({ "type": "http", "url": url }),
+        (true, _) => {
+            let url =
+                find_mcp_url(&mut client::connect(settings).await?, environment.as_deref()).await?;
+            json!({ "type": "http", "url": url })
+        }
+        (false, _) => stdio_server([("--environment", environment), ("--agent", agent)]),
+    };
+    let (key, file) = match client {
+        McpClient::ClaudeCode => ("mcpServers", ".mcp.json"),
+        McpClient::Cursor => ("mcpServers", ".cursor/mcp.json"),
+        McpClient::Vscode => ("servers", ".vscode/mcp.json"),
+    };
+    document(&json!({ key: { "writ": server } }));
+    if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        note(&format!("Add this to {file} in your project. It contains no secret."));
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn stdio_server(options: [(&str, Option<String>); 2]) -> Value {
+    // An editor that was started from the desktop does not have the shell's PATH.
+    let program = std::env::current_exe()
+        .map_or_else(|_| "writ".to_owned(), |path| path.display().to_string());
+    let options =
+        options.into_iter().filter_map(|(option, value)| Some(format!("{option}={}", value?)));
+    let arguments: Vec<String> = std::iter::once("mcp".to_owned()).chain(options).collect();
+    json!({ "type": "stdio", "command": program, "args": arguments })
+}

@@ -1,0 +1,148 @@
+//! `writ agent`: starts, lists and stops delegations.
+
+pub(crate) mod mcp;
+mod program;
+
+use serde_json::{Value, json};
+use writ_proto::v1;
+use writ_proto::v1::command::Command;
+
+use crate::args::{AgentCommand, DelegationArgs};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{distance, moment, now_micros, rows, sentence};
+use crate::settings::{ClientSettings, claims};
+
+/// Runs a `writ agent` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: AgentCommand,
+) -> Result<CommandOutcome> {
+    match command {
+        AgentCommand::Run(args) => program::run(settings, &args).await,
+        AgentCommand::List => list(settings).await,
+        AgentCommand::Stop { id, .. } => stop(settings, id).await,
+    }
+}
+
+fn start_request(
+    purpose: &str,
+    valid_ms: u64,
+    terms: &DelegationArgs,
+) -> v1::StartDelegationRequest {
+    v1::StartDelegationRequest {
+        agent: terms.agent.clone().unwrap_or_default(),
+        environment: terms.environment.clone().unwrap_or_default(),
+        purpose: purpose.to_owned(),
+        valid_ms,
+        budget: Some(v1::DelegationAmounts {
+            rows: terms.max_rows,
+            bytes: terms.max_bytes,
+            rows_changed: terms.max_rows_changed,
+            statements: terms.max_statements,
+        }),
+        oauth_binding: String::new(),
+    }
+}
+
+async fn delegations(admin: &mut AdminClient) -> Result<v1::ListDelegationsReply> {
+    Ok(admin.list_delegations(v1::Empty {}).await?.into_inner())
+}
+
+/// Returns the URL of an MCP server in `environment`, or in the only environment that has one.
+async fn find_mcp_url(admin: &mut AdminClient, environment: Option<&str>) -> Result<String> {
+    let mut endpoints = delegations(admin).await?.endpoints;
+    endpoints.retain(|it| environment.is_none_or(|name| name == it.environment));
+    // Always the same one, because an edge knows only its own handles.
+    endpoints.sort_by(|a, b| (&a.environment, &a.url).cmp(&(&b.environment, &b.url)));
+    endpoints.dedup_by(|a, b| a.environment == b.environment);
+    match endpoints.as_slice() {
+        [only] => Ok(only.url.clone()),
+        [] => Err(Failure::no(
+            "no connected edge of the environment serves MCP; an administrator sets mcp_listen in edge.toml",
+        )),
+        several => {
+            let names: Vec<&str> = several.iter().map(|it| it.environment.as_str()).collect();
+            Err(Failure::usage(format!(
+                "choose one environment with --environment: {}",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+async fn revoke(admin: &mut AdminClient, id: &str) -> Result<()> {
+    client::submit(admin, Command::RevokeToken(v1::RevokeToken { id: id.to_owned() }))
+        .await
+        .map(drop)
+}
+
+async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
+    let reply = delegations(&mut client::connect(settings).await?).await?;
+    let now = now_micros();
+    let list: Vec<Value> = reply.delegations.iter().map(|it| row(it, now)).collect();
+    let columns = [
+        ("DELEGATION", "id"),
+        ("AGENT", "agent"),
+        ("FOR", "person"),
+        ("ENVIRONMENT", "environment"),
+        ("PURPOSE", "purpose"),
+        ("BUDGET USED", "most_used"),
+        ("ENDS", "ends"),
+    ];
+    rows(
+        settings.format,
+        &columns,
+        &list,
+        "no active delegations; start one with `writ agent run`",
+    );
+    Ok(CommandOutcome::Done)
+}
+
+fn row(delegation: &v1::Delegation, now: i64) -> Value {
+    let amounts = |it: Option<v1::DelegationAmounts>| {
+        let v1::DelegationAmounts { rows, bytes, rows_changed, statements } =
+            it.unwrap_or_default();
+        json!({ "rows": rows, "bytes": bytes, "rows_changed": rows_changed, "statements": statements })
+    };
+    json!({
+        "id": delegation.id,
+        "agent": delegation.agent,
+        "person": delegation.person,
+        "environment": delegation.environment,
+        "purpose": delegation.purpose,
+        "budget": amounts(delegation.budget),
+        "used": amounts(delegation.used),
+        "most_used": delegation.most_used(),
+        "has_read": delegation.has_read,
+        "started_at": moment(delegation.started_at_micros),
+        "expires_at": moment(delegation.expires_at_micros),
+        "ends": distance(delegation.expires_at_micros, now),
+    })
+}
+
+/// Stops one delegation, or all of the caller's own.
+async fn stop(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let caller = claims(&settings.session().await?).map(|it| it.sub);
+    let is_wanted = |it: &v1::Delegation| match &id {
+        Some(id) => it.id == *id,
+        None => Some(&it.person) == caller.as_ref(),
+    };
+    let active = delegations(&mut admin).await?.delegations;
+    let stopped: Vec<String> = active.into_iter().filter(is_wanted).map(|it| it.id).collect();
+    for id in &stopped {
+        revoke(&mut admin, id).await?;
+    }
+    let text = match (id, stopped.is_empty()) {
+        (Some(id), true) => {
+            return Err(Failure::no(format!(
+                "{id} is not an active delegation; see `writ agent list`"
+            )));
+        }
+        (None, true) => "you have no active delegations".to_owned(),
+        (_, false) => format!("stopped {}", stopped.join(", ")),
+    };
+    sentence(settings.format, &text, &json!({ "stopped": stopped }));
+    Ok(CommandOutcome::Done)
+}

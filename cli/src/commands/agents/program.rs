@@ -1,0 +1,120 @@
+//! `writ agent run`: runs a program under a delegation.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+use writ_proto::v1;
+
+use super::{find_mcp_url, revoke, start_request};
+use crate::args::RunAgent;
+use crate::client::{self, AdminClient};
+use crate::commands::auth::{edge_address, name};
+use crate::commands::connect::nearest_edge;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{note, span};
+use crate::settings::ClientSettings;
+
+/// The variables, besides Writ's own, through which libpq would find another login or server.
+const LIBPQ_SOURCES: [&str; 5] =
+    ["PGSERVICE", "PGSERVICEFILE", "PGPASSFILE", "PGHOSTADDR", "PGSSLCERT"];
+
+/// Starts the delegation, runs the program, and exits with the program's status.
+pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<CommandOutcome> {
+    args.edge.as_deref().map(edge_address).transpose()?;
+    let mut admin = client::connect(settings).await?;
+    let request = start_request(&args.purpose, args.valid_ms, &args.terms);
+    let reply = admin.start_delegation(request).await?.into_inner();
+    let delegation = reply.delegation.unwrap_or_default();
+    let v1::Delegation { id, agent, person, environment, .. } = &delegation;
+    note(&format!("{agent} acts for {person} in {environment} for {} ({id})", span(args.valid_ms)));
+    let ran = async {
+        let mut variables = variables(settings, &mut admin, &delegation, args.edge.clone()).await?;
+        variables
+            .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
+        supervise(&args.command, variables).await.map_err(|error| {
+            let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
+            Failure::no(format!("could not run {program}: {error}"))
+        })
+    };
+    let status = ran.await;
+    if !args.keep || status.is_err() {
+        // The person's token may have expired in the meantime.
+        let stopped = async { revoke(&mut client::connect(settings).await?, id).await };
+        if let Err(failure) = stopped.await {
+            note(&format!("could not end the delegation: {failure}; run `writ agent stop {id}`"));
+        }
+    }
+    let status = status?;
+    std::process::exit(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1))
+}
+
+/// Returns the variables that tell the program where to connect.
+async fn variables(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    delegation: &v1::Delegation,
+    edge: Option<String>,
+) -> Result<Vec<(&'static str, String)>> {
+    let ca = std::path::absolute(settings.ca()?).unwrap_or_default().display().to_string();
+    let mut variables = vec![
+        ("WRIT_CONTROL_PLANE", settings.control_plane()?.to_owned()),
+        ("WRIT_CA", ca.clone()),
+        ("WRIT_DELEGATION", delegation.id.clone()),
+        ("PGUSER", name(&delegation.agent).to_owned()),
+        ("PGSSLMODE", "verify-full".to_owned()),
+        ("PGSSLROOTCERT", ca),
+    ];
+    if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
+        variables.push(("WRIT_MCP_URL", url));
+    }
+    let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    databases.retain(|database| database.environment == delegation.environment);
+    if let [only] = databases.as_slice() {
+        variables.push(("PGDATABASE", only.name.clone()));
+    }
+    let edge = match (edge, databases.first()) {
+        (Some(edge), _) => edge,
+        (None, Some(database)) => nearest_edge(settings, &database.name).await?,
+        (None, None) => return Ok(variables),
+    };
+    let (host, port) = edge_address(&edge)?;
+    variables.extend([("PGHOST", host.to_string()), ("PGPORT", port.to_string())]);
+    variables.push(("WRIT_EDGE", edge));
+    Ok(variables)
+}
+
+/// Runs the program until it exits. This process outlives it, so that it can end the delegation.
+async fn supervise(command: &[OsString], variables: Vec<(&str, String)>) -> io::Result<ExitStatus> {
+    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut child = Command::new(program);
+    // C6: any of Writ's variables may hold or name one of the person's credentials.
+    for (name, _) in std::env::vars_os() {
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with("WRIT_") || LIBPQ_SOURCES.contains(&name))
+        {
+            child.env_remove(name);
+        }
+    }
+    // The terminal sends Ctrl-C to the program as well.
+    let _interrupt = signal(SignalKind::interrupt())?;
+    let (mut terminate, mut hangup) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let mut child = child.args(arguments).envs(variables).spawn()?;
+    loop {
+        let received = tokio::select! {
+            status = child.wait() => return status,
+            _ = terminate.recv() => Signal::TERM,
+            _ = hangup.recv() => Signal::HUP,
+        };
+        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            // An error means that the program has just exited.
+            let _ = kill_process(pid, received);
+        }
+    }
+}
