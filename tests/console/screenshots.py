@@ -41,7 +41,7 @@ with sync_playwright() as playwright:
     page.get_by_text("The database answered").wait_for()
     save("outcome")
     sign_in("ADMIN")
-    for path in ["dashboard", "audit", "audit/approvals", "audit/completeness", "data", "access", "access/principals", "system"]:
+    for path in ["dashboard", "audit", "audit/approvals", "audit/completeness", "agents", "data", "access", "access/principals", "system"]:
         save(path.replace("/", "-"), f"/{path}")
     save("disable", "/access/disable?id=user:dana")
     save("readers", "/data/readers?database=shop&schema=public&table=customers&column=ssn")

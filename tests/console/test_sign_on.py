@@ -21,7 +21,7 @@ def dev(new_dev):
     instance = new_dev()
     instance.env["WRIT_CONTROL_PLANE_SSO_TOKEN_VALID_SECONDS"] = str(TOKEN_SECONDS)
     instance.start("--oidc")
-    instance.apply_policy(hold_rule("fresh", "@step_up", "update"))
+    instance.apply_policy(hold_rule("fresh", "@step_up", "update") + hold_rule("fresh-confirmation", "@confirm @step_up", "delete"))
     return instance
 
 
@@ -85,3 +85,21 @@ def test_step_up_needs_a_login_after_the_request(dev, chromium):
         page.get_by_role("button", name=account.email).click()
         shows(page, result)
     assert held.end()[0] == "UPDATE 1"
+
+
+def test_a_program_with_its_persons_saved_login_cannot_confirm_a_step_up(dev, chromium):
+    person = Employee(dev)
+    person.log_in()
+    page = signed_in(dev, chromium, person)
+    logged_in = int(time.time())
+    until("the next second", lambda: int(time.time()) > logged_in)
+    agent, log, request = person.start("agent", "run", "--purpose", "tidy up", "--", "psql", "-c", "DELETE FROM order_items WHERE order_id = 1 AND line = 1",
+                                       until_output=r"apr-\w+")
+    assert "writ login --fresh" in person.writ("approvals", "confirm", request[0], check=False).stderr
+    page.goto(f"/approvals/{request[0]}")
+    page.get_by_role("button", name="Confirm: ").click()
+    page.get_by_role("button", name=person.email).click()
+    shows(page, "Your confirmation is recorded.")
+    assert agent.poll() is None
+    person.writ("logout")
+    assert agent.wait(30) != 0 and "DELETE 1" not in log.read_text()

@@ -153,16 +153,16 @@ def kill_all_in_any_order(dev, servers):
             print(f"{number} kills")
 
 
-def restart_if_overtaken(dev):
+def restart_if_superseded(dev):
     """Restarts a lake that stopped because the last write of its killed predecessor arrived late, as systemd would."""
     if (dev.dir / "log/lake.log").read_text().splitlines()[-1].startswith("writ: another lake has written"):
-        faults["overtaken"] += 1
-        assert faults["overtaken"] <= faults["lake killed"], "only a killed lake can overtake its successor"
+        faults["superseded"] += 1
+        assert faults["superseded"] <= faults["lake killed"], "only a killed lake can overtake its successor"
         start(dev, "lake")
 
 
 def recorded(dev):
-    restart_if_overtaken(dev)
+    restart_if_superseded(dev)
     return collections.Counter(text for text, in ask(dev, "WRIT_LAKE_URL", "SELECT statement_text FROM statements WHERE statement_text LIKE '%numbered_%'"))
 
 

@@ -1,0 +1,155 @@
+"""The official MCP clients, OAuth and the console, against `writ dev`."""
+
+import base64
+import hashlib
+import json
+import pathlib
+import re
+import shutil
+import socket
+import subprocess
+import urllib.parse
+
+import pytest
+
+from console.browsing import open_console, shows
+from testkit import tools
+from testkit.dev import until
+
+from .delegation import counted_table, from_lake, post
+
+pytestmark = [pytest.mark.edge, pytest.mark.control]
+
+PROGRAMS = pathlib.Path(__file__).parent / "programs"
+# The other scenarios need the suite's own sample tools, or resources, prompts, logging, completion, sampling or
+# elicitation. Writ declares none of those capabilities.
+CONFORMANCE_SCENARIOS = ["server-initialize", "ping", "tools-list", "server-sse-multiple-streams", "dns-rebinding-protection"]
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    return new_dev().start()
+
+
+@pytest.fixture
+def python_client():
+    return [tools.venv("mcp", "mcp==2.4.1"), PROGRAMS / "task.py"]
+
+
+@pytest.fixture
+def typescript_client():
+    return ["node", shutil.copy(PROGRAMS / "task.mjs", tools.npm("mcp", "@modelcontextprotocol/client@2.6.0"))]
+
+
+@pytest.fixture
+def conformance():
+    return tools.npm("mcp-conformance", "@modelcontextprotocol/conformance@0.1.16", "node@22") / "node_modules/.bin"
+
+
+def start_task(dev, client, transport, table):
+    """Starts a client, and returns a function that reads its next result. Over stdio it has only Dana's own login."""
+    env = {**dev.env, "WRIT_BINARY": dev.binary, "WRIT_TOKEN": dev.env["WRIT_TOKEN_DEVELOPER"], "XDG_CONFIG_HOME": str(dev.work)}
+    if transport == "stdio":
+        del env["WRIT_MCP_URL"]
+    process = subprocess.Popen([*client, transport, table], env=env, stdout=subprocess.PIPE, text=True)
+    return lambda: json.loads(process.stdout.readline())
+
+
+def until_held(results, table):
+    """Checks the results up to the held change, and returns it."""
+    assert results() == ["databases", "describe", "query", "propose_change", "wait", "cancel"]
+    assert results()["databases"] == ["shop"]
+    assert results()["tables"][0]["name"] == f"public.{table}"
+    assert results()["rows"] == [[3]]
+    assert results()["error"]["code"] == "refused"
+    return results()
+
+
+def run_task(dev, client, transport, table):
+    runs, results = counted_table(dev, table), start_task(dev, client, transport, table)
+    request = until_held(results, table)["request"]
+    dev.writ("approvals", "confirm", request, token="DEVELOPER")
+    dev.writ("approvals", "approve", request, token="DBA1")
+    assert (results()["command"], runs()) == ("DELETE 3", 1)
+
+
+@pytest.mark.parametrize("transport", ["http", "stdio"])
+def test_the_python_sdk_runs_a_task(dev, python_client, transport):
+    run_task(dev, python_client, transport, f"python_{transport}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("transport", ["http", "stdio"])
+def test_the_typescript_client_runs_a_task(dev, typescript_client, transport):
+    run_task(dev, typescript_client, transport, f"typescript_{transport}")
+
+
+@pytest.mark.long
+def test_the_conformance_suite_passes(dev, conformance):
+    port = dev.spare_port(0)
+    dev.spawn("with-token", "node", PROGRAMS / "with_token.mjs", port)
+    until("the proxy", lambda: socket.create_connection(("127.0.0.1", port)).close() or True, ignore=OSError)
+    for scenario in CONFORMANCE_SCENARIOS:
+        run = dev.run([conformance / "node", conformance / "conformance", "server", "--url", f"http://127.0.0.1:{port}/mcp", "--scenario", scenario])
+        assert re.search(r"Passed: (\d+)/\1, 0 failed", run.stdout), run.stdout
+
+
+def test_a_person_authorizes_confirms_reviews_and_stops_an_agent_in_the_console(dev, python_client, chromium):
+    runs, results = counted_table(dev, "by_oauth"), start_task(dev, python_client, "oauth", "by_oauth")
+    page = open_console(dev, chromium, "DEVELOPER")
+    page.goto(results())
+    shows(page, "Test editor")
+    page.get_by_label("Purpose").fill("empty the <b>test</b> table")
+    page.get_by_role("button", name="Allow").click()
+    change = until_held(results, "by_oauth")
+    page.goto(change["url"])
+    shows(page, "empty the <b>test</b> table")
+    page.get_by_role("button", name="Confirm: ").click()
+    shows(page, "Your confirmation is recorded.")
+    dev.writ("approvals", "approve", change["request"], token="DBA1")
+    assert (results()["command"], runs()) == ("DELETE 3", 1)
+    from_lake(dev, f"SELECT 1 FROM statements s JOIN approvals a USING (approval_id) WHERE approval_id = '{change['request']}' AND used_at IS NOT NULL")
+    page.goto("/agents?person=dana")
+    row = " ".join(page.get_by_role("row").filter(has_text="DELETE FROM by_oauth").first.inner_text().split())
+    assert all(part in row for part in ["empty the <b>test</b> table", "dana confirmed", "dbora approved"]), row
+    page.get_by_role("row").filter(has_text="empty the").get_by_role("button", name="Stop").click()
+    until("the delegation to end", lambda: "empty the" not in dev.writ("agent", "list", token="DEVELOPER").stdout)
+    stranger = open_console(dev, chromium, "ANALYST")
+    stranger.goto("/agents")
+    assert "empty the" not in stranger.content()
+
+
+def test_a_code_works_once_and_only_for_the_request_that_it_was_made_for(dev, chromium):
+    page, redirect, verifier = open_console(dev, chromium, "DEVELOPER"), "http://127.0.0.1:9/back", "v" * 43
+    client = page.request.post("/oauth/register", data={"redirect_uris": [redirect]}).json()["client_id"]
+    challenge = base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
+    request = {"response_type": "code", "client_id": client, "redirect_uri": redirect, "code_challenge": challenge,
+               "code_challenge_method": "S256", "resource": dev.env["WRIT_MCP_URL"]}
+    csrf = page.locator("[name=csrf]").first.input_value()
+
+    def consent(csrf=csrf, **changes):
+        form = {"csrf": csrf, "allow": "true", "purpose": "test", "hours": "1"}
+        reply = page.request.post("/oauth/authorize?" + urllib.parse.urlencode({**request, **changes}), form=form)
+        return re.search("code=([^&]+)", reply.headers["refresh"])[1] if reply.ok else None
+
+    def exchange(code, **changes):
+        form = {"grant_type": "authorization_code", "code": code, "client_id": client, "redirect_uri": redirect, "code_verifier": verifier}
+        return page.request.post("/oauth/token", form={**form, **changes}).json()
+
+    for changes in [{"csrf": "x"}, {"resource": "https://evil.example/mcp"}, {"redirect_uri": "https://evil.example/"}, {"code_challenge_method": "plain"}]:
+        assert consent(**changes) is None, changes
+    for changes in [{"code_verifier": "w" * 43}, {"client_id": "other"}, {"redirect_uri": "http://127.0.0.1:9/other"}]:
+        assert exchange(consent(), **changes)["error"] == "invalid_grant"
+    assert page.request.get(f"/login/link?code={consent()}").status == 403
+    link = dev.writ("console", "--print", token="DEVELOPER").stdout.strip()
+    assert exchange(link.split("code=")[1])["error"] == "invalid_grant"
+    code = consent()
+    assert post(dev, exchange(code)["access_token"], "tools/list", {})[0] == 200
+    assert exchange(code)["error"] == "invalid_grant"
+
+
+def test_client_configurations_contain_no_secret(dev):
+    for client, key in [("claude-code", "mcpServers"), ("cursor", "mcpServers"), ("vscode", "servers")]:
+        assert json.loads(dev.writ("mcp", "config", client, token="DEVELOPER").stdout)[key]["writ"]["args"] == ["mcp"]
+        entry = json.loads(dev.writ("mcp", "config", client, "--http", token="DEVELOPER").stdout)
+        assert entry == {key: {"writ": {"type": "http", "url": dev.env["WRIT_MCP_URL"]}}}
