@@ -76,8 +76,6 @@ impl DevSettings {
             self.lake_ingest(),
             self.lake_sql(),
             self.edge_metrics(),
-            self.console(),
-            self.mcp(),
         ];
         planes
             .into_iter()
