@@ -58,12 +58,12 @@ pub struct McpConfig {
 }
 
 /// The MCP server's listener, before the edge serves.
-pub(crate) struct McpListener(HttpListener, ServerSettings);
+pub(crate) struct McpListener(HttpListener, McpConfig);
 
 impl McpListener {
     pub(crate) fn new(socket: TcpListener, config: &McpConfig) -> Result<Self, StartError> {
         let listener = HttpListener::new(socket, &config.http, CONNECTIONS_MAX, IDLE_MAX)?;
-        Ok(Self(listener, config.settings.clone()))
+        Ok(Self(listener, config.clone()))
     }
 
     /// Returns the task that serves MCP clients until `stopped` becomes true.
@@ -73,16 +73,28 @@ impl McpListener {
         (acceptor, workers): (&Arc<ClientAcceptor>, &Arc<SessionWorkers>),
         mut stopped: watch::Receiver<bool>,
     ) -> impl Future<Output = ()> + use<> {
-        let gateway =
-            EdgeGateway { name, acceptor: Arc::clone(acceptor), workers: Arc::downgrade(workers) };
+        let gateway = EdgeGateway {
+            name,
+            is_tls: self.1.http.tls.is_some(),
+            acceptor: Arc::clone(acceptor),
+            workers: Arc::downgrade(workers),
+        };
         let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
-        writ_edge_mcp::serve(self.0, self.1, Arc::new(gateway), data_dir.join("mcp-changes"), stop)
+        writ_edge_mcp::serve(
+            self.0,
+            self.1.settings,
+            Arc::new(gateway),
+            data_dir.join("mcp-changes"),
+            stop,
+        )
     }
 }
 
 struct EdgeGateway {
     /// This edge's name.
     name: String,
+    /// True if the listener uses TLS.
+    is_tls: bool,
     acceptor: Arc<ClientAcceptor>,
     /// Weak, because dropping the workers is what ends the last sessions at shutdown.
     workers: Weak<SessionWorkers>,
@@ -225,7 +237,8 @@ impl Gateway for EdgeGateway {
             unknown_options: Vec::new(),
         };
         let (address, bound_to) = (caller.address, ChannelBindingData::Unbound);
-        let origin = Box::new(ClientOrigin { address, bound_to, channel, session });
+        let origin =
+            Box::new(ClientOrigin { address, bound_to, is_tls: self.is_tls, channel, session });
         let (acceptor, (ours, theirs)) =
             (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BYTES));
         // Without workers the stream is closed, which the caller reports.

@@ -228,18 +228,24 @@ def test_indirect_reads_and_writes_count_too(dev):
         assert dev.direct("SELECT count(*) FROM tallies") == "1", read
 
 
-def test_another_edge_knows_what_was_read(dev):
+def test_another_edge_knows_what_was_read(dev, monkeypatch):
+    certificate, key = str(dev.work / "mcp.crt"), str(dev.work / "mcp.key")
+    dev.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1",
+             "-out", certificate, "-keyout", key])
+    monkeypatch.setenv("SSL_CERT_FILE", certificate)
     ports = {name: f"127.0.0.1:{dev.spare_port(number)}" for number, name in enumerate(["LISTEN", "METRICS_LISTEN", "MCP_LISTEN"])}
-    options = {**ports, "NAME": "edge-2", "DATA_DIR": str(dev.work / "edge-2"),
+    options = {**ports, "NAME": "edge-2", "DATA_DIR": str(dev.work / "edge-2"), "MCP_CERT_FILE": certificate, "MCP_KEY_FILE": key,
                "JOIN_TOKEN": dev.writ("join-token", "edge", "--environment", "prod", token="ADMIN").stdout.strip()}
     edge = dev.spawn("edge-2", dev.binary, "edge", "--config", dev.dir / "edge.toml", **{f"WRIT_EDGE_{name}": it for name, it in options.items()})
     here, write = Delegation(dev, "work in two regions"), "UPDATE products SET stock = stock WHERE id = "
     there = copy.copy(here)
-    there.dev = types.SimpleNamespace(env={"WRIT_MCP_URL": f"http://{ports['MCP_LISTEN']}/mcp"})
+    there.dev = types.SimpleNamespace(env={"WRIT_MCP_URL": f"https://{ports['MCP_LISTEN']}/mcp"})
     until("the second edge", lambda: there.call("propose_change", sql=write + "1")["status"] == "done", 60, 0.2, ignore=(OSError, AssertionError))
     here.rows("SELECT subject FROM support_tickets LIMIT 1")
     until("the second edge to know", lambda: there.call("databases")["has_read"], interval=0.1)
     assert there.held(write + "2")["waiting_for"] == "confirmation by user:dana"
+    query = f"SELECT DISTINCT source, tls FROM sessions WHERE delegation_id = '{here.id}' ORDER BY 1"
+    until("both edges' sessions", lambda: dev.psql_lake(query).split() == ["edge-1|f", "edge-2|t"], 60, 0.5)
     edge.terminate()
     edge.wait(30)
 

@@ -30,6 +30,8 @@ use crate::tools::Tools;
 /// The path of the MCP endpoint, and the path of its OAuth metadata.
 const PATH: &str = "/mcp";
 const METADATA_PATH: &str = "/.well-known/oauth-protected-resource";
+/// The part of an unauthorized request that is read, in bytes.
+const DISCARDED_BYTES_MAX: usize = 64 * 1024;
 /// The interval at which idle sessions are closed, and the number of those intervals between
 /// searches for old files.
 const CLEAN_EVERY: Duration = Duration::from_secs(5);
@@ -138,11 +140,8 @@ async fn authenticate(
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let Some((_, token)) = token else {
         // This is how an OAuth client begins, so it is not recorded.
-        return unauthorized(
-            settings,
-            "",
-            &Refusal::invalid_token("the request has no bearer token"),
-        );
+        let refusal = Refusal::invalid_token("the request has no bearer token");
+        return unauthorized(settings, request, "", &refusal).await;
     };
     match gateway.authenticate(token.trim(), address) {
         Ok(caller) => {
@@ -152,13 +151,20 @@ async fn authenticate(
         Err(refusal) => {
             let (sqlstate, reason) = (&refusal.sqlstate, format!("MCP: {}", refusal.message));
             gateway.record(RefusedCall { address, agent: None, database: "", sqlstate, reason });
-            unauthorized(settings, r#"error="invalid_token", "#, &refusal)
+            unauthorized(settings, request, r#"error="invalid_token", "#, &refusal).await
         }
     }
 }
 
 /// Returns the response that tells a client where to get a token. `error` starts the challenge.
-fn unauthorized(settings: &ServerSettings, error: &str, refusal: &Refusal) -> Response {
+async fn unauthorized(
+    settings: &ServerSettings,
+    request: Request,
+    error: &str,
+    refusal: &Refusal,
+) -> Response {
+    // With unread data, the connection would be reset, and the client might never see the response.
+    let _unused = axum::body::to_bytes(request.into_body(), DISCARDED_BYTES_MAX).await;
     let body = Json(json!({ "error": refusal }));
     if refusal.retry {
         return (StatusCode::SERVICE_UNAVAILABLE, body).into_response();

@@ -25,6 +25,8 @@ pub(crate) struct ClientOrigin {
     pub(crate) address: SocketAddr,
     /// The connection's channel binding data.
     pub(crate) bound_to: ChannelBindingData,
+    /// True if the client's own connection uses TLS.
+    pub(crate) is_tls: bool,
     pub(crate) channel: SessionChannel,
     /// The id that the session gets.
     pub(crate) session: SessionId,

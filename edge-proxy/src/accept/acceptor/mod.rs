@@ -161,7 +161,8 @@ impl ClientAcceptor {
             Ok(Ok(HandshakeOutcome::Session(stream, startup))) => {
                 login.step(LoginTraceStep::Tls);
                 let (channel, session) = (SessionChannel::Postgres, (self.session_id)());
-                let origin = ClientOrigin { address, bound_to, channel, session };
+                let origin =
+                    ClientOrigin { address, bound_to, is_tls: stream.is_tls(), channel, session };
                 self.session(stream, startup, Box::new(origin), login).await;
             }
             Ok(Ok(HandshakeOutcome::Cancel(stream, request))) => {
@@ -246,7 +247,7 @@ impl ClientAcceptor {
         let (admitted, entered) = match entered {
             Ok(entered) => entered,
             Err(refused) => {
-                login.refused(refused.code, stream.is_tls());
+                login.refused(refused.code, origin.is_tls);
                 self.turn_away(&mut stream, &startup, origin.address, refused).await;
                 return None;
             }
@@ -254,7 +255,7 @@ impl ClientAcceptor {
         let AdmittedClient { gate, served, link, greeting: greeted, profile, room, proven, seat } =
             admitted;
         let RegisteredSession { place, key, at, events } = entered;
-        let tls = stream.is_tls();
+        let tls = origin.is_tls;
         let greeting = greeting(&greeted.parameters, place.process_id, &key);
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
