@@ -21,9 +21,9 @@ from .delegation import counted_table, from_lake, post
 pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 PROGRAMS = pathlib.Path(__file__).parent / "programs"
-# The other scenarios need the suite's own sample tools, or resources, prompts, logging, completion, sampling or
-# elicitation. Writ declares none of those capabilities.
-CONFORMANCE_SCENARIOS = ["server-initialize", "ping", "tools-list", "server-sse-multiple-streams", "dns-rebinding-protection"]
+# The other scenarios need the suite's own sample tools, MCP sessions, or resources, prompts, logging, completion,
+# sampling or elicitation. Writ has none of those.
+CONFORMANCE_SCENARIOS = ["server-initialize", "ping", "tools-list", "dns-rebinding-protection"]
 
 
 @pytest.fixture(scope="module")
@@ -91,7 +91,7 @@ def test_the_conformance_suite_passes(dev, conformance):
     until("the proxy", lambda: socket.create_connection(("127.0.0.1", port)).close() or True, ignore=OSError)
     for scenario in CONFORMANCE_SCENARIOS:
         run = dev.run([conformance / "node", conformance / "conformance", "server", "--url", f"http://127.0.0.1:{port}/mcp", "--scenario", scenario])
-        assert re.search(r"Passed: (\d+)/\1, 0 failed", run.stdout), run.stdout
+        assert re.search(r"Passed: ([1-9]\d*)/\1, 0 failed, 0 warnings", run.stdout), run.stdout
 
 
 def test_a_person_authorizes_confirms_reviews_and_stops_an_agent_in_the_console(dev, python_client, chromium):
