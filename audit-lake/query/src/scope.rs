@@ -1,6 +1,6 @@
 //! Row-level access control: which records a reader may see.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
@@ -42,7 +42,8 @@ pub struct ReadScope(Vec<PrincipalReach>);
 pub struct PrincipalReach {
     /// The environments that it audits.
     environments: BTreeSet<String>,
-    /// The databases that one of its groups owns.
+    /// The databases that one of its groups owns, as `ENVIRONMENT/NAME` or, from an earlier control
+    /// plane, as `NAME`.
     databases: BTreeSet<String>,
     /// The user whose own records it may read, including those of agents that acted for the user.
     person: Option<String>,
@@ -96,8 +97,23 @@ impl PrincipalReach {
 
     /// Returns a predicate for the rows that the principal may read.
     fn has(&self, table: &DFSchema) -> Expr {
-        let owns = is_among("database", &self.databases, table);
-        self.knows(table).or(if says_who(table) { owns } else { lit(false) })
+        self.knows(table).or(if says_who(table) { self.owns(table) } else { lit(false) })
+    }
+
+    /// Returns a predicate for the rows of the principal's databases. Another environment may have a
+    /// database of the same name, with another owner.
+    fn owns(&self, table: &DFSchema) -> Expr {
+        let mut by_environment: BTreeMap<Option<&str>, BTreeSet<String>> = BTreeMap::new();
+        for database in &self.databases {
+            let (environment, name) =
+                database.rsplit_once('/').map_or((None, database.as_str()), |(e, n)| (Some(e), n));
+            by_environment.entry(environment).or_default().insert(name.to_owned());
+        }
+        let in_one = |(environment, names): (Option<&str>, BTreeSet<String>)| {
+            let is_there = |name: &str| is_among("environment", &[name.to_owned()].into(), table);
+            is_among("database", &names, table).and(environment.map_or(lit(true), is_there))
+        };
+        by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
     }
 
     fn words(&self) -> String {

@@ -134,6 +134,7 @@ pub(crate) fn invited(state: &mut ControlState, envelope: &EventEnvelope) {
 
 pub(crate) fn joined(state: &mut ControlState, hash: &EventHash, id: u64) {
     state.log.nodes.invitations.remove(hash);
+    crate::fleet::workloads::token_used(state, hash, Some(id));
     state.log.nodes.last = state.log.nodes.last.max(id);
     key_rotation::membership_changed(state);
 }

@@ -35,6 +35,8 @@ pub enum Command {
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
+    /// Applies all of these commands in one epoch, or none of them.
+    Batch(Vec<Command>),
 }
 
 impl Command {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::{EdgeConfig, EnrolledNode};
-use writ_model::{DatabaseName, EdgeId, EnvironmentName, PrincipalId};
+use writ_model::database_reference::qualified;
+use writ_model::{DatabaseKey, DatabaseName, EdgeId, EnvironmentName, PrincipalId};
 
 use crate::databases::classifications::ClassifiedColumns;
 use crate::event::NodeKind;
@@ -22,7 +23,7 @@ impl ControlState {
         let columns = environment.into_iter().flat_map(|e| self.classifications_of(e));
         EdgeConfig {
             principals: self.principals.to_map(),
-            classifications: columns.map(|(name, of)| (name.clone(), of.effective())).collect(),
+            classifications: columns.map(|(_, name, of)| (name.clone(), of.effective())).collect(),
             ..self.small_config(environment)
         }
     }
@@ -44,17 +45,19 @@ impl ControlState {
             ..EdgeConfig::default()
         };
         let Some(environment) = environment else {
-            for (name, database) in self.databases.iter() {
+            for database in self.databases.values() {
+                let name =
+                    qualified(database.environment.as_str(), database.name.as_str()).parse().ok();
                 if let Some(owner) = config.groups.iter().find(|it| it.as_str() == database.owner) {
-                    config.owners.entry(owner.clone()).or_default().insert(name.clone());
+                    config.owners.entry(owner.clone()).or_default().extend(name);
                 }
             }
             return config;
         };
         config.environment = self.environments.get(environment).cloned();
         config.policies.clone_from(&self.policies);
-        let databases = self.databases.iter().filter(|(_, d)| d.environment == *environment);
-        config.databases = databases.map(|(name, d)| (name.clone(), d.clone())).collect();
+        let databases = self.databases.values().filter(|it| it.environment == *environment);
+        config.databases = databases.map(|it| (it.name.clone(), it.clone())).collect();
         config
     }
 
@@ -62,11 +65,11 @@ impl ControlState {
     pub fn classifications_of(
         &self,
         environment: &EnvironmentName,
-    ) -> impl Iterator<Item = (&DatabaseName, &ClassifiedColumns)> {
-        let here = move |name: &DatabaseName| {
-            self.databases.get(name).is_some_and(|database| database.environment == *environment)
-        };
-        self.classifications.iter().filter(move |(name, _)| here(name))
+    ) -> impl Iterator<Item = (&DatabaseKey, &DatabaseName, &ClassifiedColumns)> {
+        self.classifications.iter().filter_map(move |(key, columns)| {
+            let database = self.databases.get(key).filter(|it| it.environment == *environment)?;
+            Some((key, &database.name, columns))
+        })
     }
 
     /// Returns the principals whose sessions must end because, since the earlier state `before`,

@@ -39,6 +39,10 @@ pub fn decide(
         Command::Approvals(command) => approvals::decide(state, by, command),
         Command::Cluster(command) => cluster::decide(state, by, command),
         Command::Notifications(command) => notifications::decide(state, by, command),
+        Command::Batch(commands) => {
+            let decided = crate::batch::decide_each(state, by, commands, check_policies);
+            decided.map(|events| events.concat()).map_err(|(_, refusal)| refusal)
+        }
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::KeysRotated { .. } => key_rotation::rotated(state, envelope),
         Event::KeysRetired {} => key_rotation::retired(state),
         Event::SessionKilled { .. } | Event::LoggedIn { .. } => {}
+        Event::WorkloadAdmitted { .. } => crate::fleet::workloads::admitted(state, envelope),
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
         Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::disabled(state, at, id),
@@ -53,14 +54,14 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PoliciesApplied { files } => state.policies = files.clone().into(),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
         Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
-        Event::DatabaseSet { database } => databases::was_set(state, database),
+        Event::DatabaseSet { database, key } => databases::was_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::removed(state, name),
         Event::ClassificationDetected { .. } => classify(state, &envelope.event),
         Event::ClassificationOverridden { .. } => classify(state, &envelope.event),
         Event::ClassificationReset { .. } => classify(state, &envelope.event),
 
         Event::JoinTokenIssued { .. } => fleet::join_token_issued(state, envelope),
-        Event::JoinTokenUsed { hash } => _ = state.join_tokens.remove(hash),
+        Event::JoinTokenUsed { hash } => crate::fleet::join_token_used(state, hash),
         Event::NodeEnrolled { .. } => fleet::enrolled(state, envelope),
         Event::NodeRenewed { .. } => fleet::renewed(state, envelope),
         Event::NodeRemoved { name } => fleet::removed(state, envelope.seq, name),

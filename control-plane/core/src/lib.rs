@@ -5,6 +5,7 @@
 //! (C1).
 
 pub mod approvals;
+pub mod batch;
 pub mod cluster;
 pub mod command;
 mod config;

@@ -7,8 +7,8 @@ use writ_model::config::{
     Database, Environment, PolicyFile, PrincipalLookup, TokenKey, resolve_actor,
 };
 use writ_model::{
-    Actor, ApprovalId, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
-    Principal, PrincipalId, Timestamp,
+    Actor, ApprovalId, DatabaseKey, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName, Principal,
+    PrincipalId, Timestamp,
 };
 
 use crate::approvals::approval::Approval;
@@ -88,9 +88,9 @@ pub struct ControlState {
     #[serde(default)]
     pub logins_waiting: PersistentMap<EnvironmentName, PendingLoginChange>,
     /// All databases.
-    pub databases: PersistentMap<DatabaseName, Database>,
+    pub databases: PersistentMap<DatabaseKey, Database>,
     /// The column classifications of each database.
-    pub classifications: PersistentMap<DatabaseName, ClassifiedColumns>,
+    pub classifications: PersistentMap<DatabaseKey, ClassifiedColumns>,
     /// The policy set.
     pub policies: CopyOnWrite<Vec<PolicyFile>>,
     /// Keys that verify tokens.

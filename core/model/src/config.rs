@@ -235,8 +235,8 @@ pub struct EdgeConfig {
     pub principals: BTreeMap<PrincipalId, Principal>,
     /// All groups, the empty ones too.
     pub groups: BTreeSet<GroupName>,
-    /// The databases owned by each group. This is for lakes, which receive no other database
-    /// details.
+    /// The databases owned by each group, as `ENVIRONMENT/NAME`. Earlier control planes sent only the
+    /// name. This is for lakes, which receive no other database details.
     pub owners: BTreeMap<GroupName, BTreeSet<DatabaseName>>,
     /// The databases of the environment.
     pub databases: BTreeMap<DatabaseName, Database>,

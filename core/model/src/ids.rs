@@ -100,6 +100,18 @@ text_id!(
     DatabaseName
 );
 text_id!(
+    /// Identifies a database across environments for as long as it exists. It is the database's name,
+    /// or `ENVIRONMENT/NAME` if another environment already had that name.
+    DatabaseKey
+);
+impl DatabaseKey {
+    /// Returns the key of a database whose name no other environment had.
+    #[must_use]
+    pub fn of_first(name: &DatabaseName) -> Self {
+        Self(name.0.clone())
+    }
+}
+text_id!(
     /// One edge process; also the source name of its audit records.
     EdgeId
 );

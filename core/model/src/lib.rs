@@ -7,6 +7,7 @@ pub mod approval;
 pub mod catalog;
 pub mod config;
 pub mod credential;
+pub mod database_reference;
 pub mod decision;
 pub mod delegation;
 pub mod facts;
@@ -34,9 +35,9 @@ pub use decision::{Decision, Denial, HoldTerms, Verdict};
 pub use delegation::{DelegatedContext, Delegation, DelegationAmounts, SessionChannel};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{
-    ApprovalId, ChannelName, ColumnRef, DatabaseName, DelegationId, EdgeId, EnvironmentName, Epoch,
-    EventSeq, GroupName, PrincipalId, PrincipalKind, ProviderName, RuleId, SessionId, StatementId,
-    Tag, WorkloadName,
+    ApprovalId, ChannelName, ColumnRef, DatabaseKey, DatabaseName, DelegationId, EdgeId,
+    EnvironmentName, Epoch, EventSeq, GroupName, PrincipalId, PrincipalKind, ProviderName, RuleId,
+    SessionId, StatementId, Tag, WorkloadName,
 };
 pub use implicit_code::ImplicitCode;
 pub use limits::{Budget, BudgetWindow, LeakLimit, Limits, Usage, UsageCounter};

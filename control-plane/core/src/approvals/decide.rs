@@ -13,7 +13,6 @@ use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
 use super::{ApprovalCommand, confirmation, join, pre_approval, step_up};
-use crate::databases::known_database;
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event};
 use crate::fleet::FleetNode;
@@ -138,8 +137,8 @@ fn request_approval(
         )));
     }
     check_request(request)?;
-    let database = known_database(state, &request.database)?;
-    if database.environment != request.environment {
+    if state.database_in(&request.environment, &request.database).is_none() {
+        let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
             "database {} is in environment {}",
             database.name, database.environment

@@ -46,6 +46,7 @@ impl ControlState {
                 && approval.expires_at > at
                 && approval.request.principal == request.principal
                 && approval.request.database == request.database
+                && approval.request.environment == request.environment
                 && approval.request.ahead.as_ref() == Some(ahead)
                 && approval.request.step_up == request.step_up
                 && approval.request.confirm == request.confirm

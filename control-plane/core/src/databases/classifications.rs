@@ -8,9 +8,8 @@ use writ_model::delegation::untrusted_text::{
     TRUSTED_TEXT, UNTRUSTED_TEXT, is_marker, is_untrusted,
 };
 use writ_model::ids::DETECTED_TAGS;
-use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
+use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
-use super::known_database;
 use crate::decide::short;
 use crate::event::Event;
 use crate::persistent_map::CopyOnWrite;
@@ -79,7 +78,7 @@ impl ClassifiedColumns {
 
 pub(crate) fn detected(
     state: &mut ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     columns: &[ColumnClassification],
     continued: bool,
 ) {
@@ -88,7 +87,7 @@ pub(crate) fn detected(
 
 pub(crate) fn overridden(
     state: &mut ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     classification: &ColumnClassification,
 ) {
     state.classifications.update(database, |known| {
@@ -98,7 +97,7 @@ pub(crate) fn overridden(
     });
 }
 
-pub(crate) fn was_reset(state: &mut ControlState, database: &DatabaseName, column: &ColumnRef) {
+pub(crate) fn was_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
     if let Some(known) = state.classifications.get_mut(database) {
         known.overrides.retain(|said| said.column != *column);
     }
@@ -110,13 +109,12 @@ pub(crate) fn report(
     name: &DatabaseName,
     columns: &[ColumnClassification],
 ) -> Result<Vec<Event>, Refusal> {
-    let database = known_database(state, name)?;
-    if environment != Some(&database.environment) {
-        return Err(Refusal::Forbidden {
-            actor: "this edge".to_owned(),
-            needs: format!("environment {}", database.environment),
-        });
-    }
+    let Some((key, _)) = environment.and_then(|environment| state.database_in(environment, name))
+    else {
+        let (_, elsewhere) = state.find_database(name)?;
+        let needs = format!("environment {}", elsewhere.environment);
+        return Err(Refusal::Forbidden { actor: "this edge".to_owned(), needs });
+    };
     if columns.len() > CLASSIFIED_COLUMNS_MAX {
         return Err(Refusal::Invalid(format!(
             "a database can have at most {CLASSIFIED_COLUMNS_MAX} classified columns, not {}",
@@ -141,17 +139,17 @@ pub(crate) fn report(
         let mut both = known.detected.iter().zip(&columns);
         known.detected.len() == columns.len() && both.all(|(old, new)| old.means_the_same(new))
     };
-    if state.classifications.get(name).is_some_and(is_known) {
+    if state.classifications.get(&key).is_some_and(is_known) {
         return Ok(Vec::new());
     }
-    Ok(in_parts(name, columns))
+    Ok(in_parts(&key, columns))
 }
 
 /// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
 /// state has a different tag or none. Used after a restore.
 pub(crate) fn learn(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     told: &[ColumnClassification],
 ) -> Vec<Event> {
     let here = state.classifications.get(database).cloned().unwrap_or_default();
@@ -192,7 +190,7 @@ pub(crate) fn learn(
 
 /// Splits a report into several events. A database with 100,000 columns is common, and does not fit
 /// in one.
-fn in_parts(database: &DatabaseName, columns: Vec<ColumnClassification>) -> Vec<Event> {
+fn in_parts(database: &DatabaseKey, columns: Vec<ColumnClassification>) -> Vec<Event> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
@@ -218,7 +216,7 @@ fn in_parts(database: &DatabaseName, columns: Vec<ColumnClassification>) -> Vec<
 /// yet.
 pub(crate) fn say(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     (column, ahead): (&ColumnRef, bool),
     tag: Option<&Tag>,
     reason: &str,
@@ -236,7 +234,7 @@ pub(crate) fn say(
 /// Fails if a marker would replace an override that masks the column. A column has one override.
 fn keeps_mask(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     column: &ColumnRef,
 ) -> Result<(), Refusal> {
     let overrides = state.classifications.get(database).into_iter().flat_map(|it| &*it.overrides);
@@ -250,14 +248,13 @@ fn keeps_mask(
 
 fn set(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     column: &ColumnRef,
     tag: Option<&Tag>,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     short("the reason", reason)?;
     names_are_short(column)?;
-    known_database(state, database)?;
     let classification = ColumnClassification {
         column: column.clone(),
         tag: tag.cloned(),
@@ -280,15 +277,14 @@ fn set(
 /// Removes a column's override, so that the detected classification applies again.
 pub(crate) fn reset(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     column: &ColumnRef,
-) -> Result<Vec<Event>, Refusal> {
-    known_database(state, database)?;
+) -> Vec<Event> {
     let known = state.classifications.get(database);
     if !known.is_some_and(|known| known.overrides.iter().any(|said| said.column == *column)) {
-        return Ok(Vec::new());
+        return Vec::new();
     }
-    Ok(vec![Event::ClassificationReset { database: database.clone(), column: column.clone() }])
+    vec![Event::ClassificationReset { database: database.clone(), column: column.clone() }]
 }
 
 /// Checks the length of the column's names. They are stored in the log and on every node of the
@@ -308,7 +304,7 @@ fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
 /// otherwise leave the intended column unchanged.
 fn is_there(
     state: &ControlState,
-    database: &DatabaseName,
+    database: &DatabaseKey,
     column: &ColumnRef,
 ) -> Result<(), Refusal> {
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {

@@ -4,8 +4,9 @@ use writ_model::config::{
     ColumnClassification, ConnectionPooling, Database, Environment, SHARED_CONNECTIONS_MAX,
     UpstreamTls,
 };
+use writ_model::database_reference::{self, ReferenceError, qualified};
 use writ_model::role::ROLE_RULES_MAX;
-use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
+use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
 use crate::decide::{CommandContext, needs, needs_edge, short};
 use crate::event::Event;
@@ -19,7 +20,8 @@ pub mod login_methods;
 /// The maximum number of databases.
 pub const DATABASES_MAX: usize = 10_000;
 
-/// A command that acts on environments or databases.
+/// A command that acts on environments or databases. A user may give a database's name as
+/// `ENVIRONMENT/NAME`.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "values are few and short-lived")]
@@ -76,8 +78,7 @@ pub(crate) fn decide(
         }
         DatabaseCommand::RemoveDatabase { name } => {
             needs(state, actor, &[GROUP_ADMINS])?;
-            known_database(state, name)?;
-            Ok(vec![Event::DatabaseRemoved { name: name.clone() }])
+            Ok(vec![Event::DatabaseRemoved { name: state.find_database(name)?.0.clone() }])
         }
         DatabaseCommand::ReportClassification { database, columns } => {
             let (_, node) = needs_edge(state, actor)?;
@@ -85,11 +86,12 @@ pub(crate) fn decide(
         }
         DatabaseCommand::OverrideClassification { database, column, tag, reason, ahead } => {
             needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
-            classifications::say(state, database, (column, *ahead), tag.as_ref(), reason)
+            let (key, _) = state.find_database(database)?;
+            classifications::say(state, key, (column, *ahead), tag.as_ref(), reason)
         }
         DatabaseCommand::ResetClassification { database, column } => {
             needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
-            classifications::reset(state, database, column)
+            Ok(classifications::reset(state, state.find_database(database)?.0, column))
         }
     }
 }
@@ -100,11 +102,12 @@ pub(crate) fn environment_set(state: &mut ControlState, environment: &Environmen
     state.logins_waiting.remove(&environment.name);
 }
 
-pub(crate) fn was_set(state: &mut ControlState, database: &Database) {
-    state.databases.insert(database.name.clone(), database.clone());
+pub(crate) fn was_set(state: &mut ControlState, database: &Database, key: Option<&DatabaseKey>) {
+    let key = key.cloned().unwrap_or_else(|| DatabaseKey::of_first(&database.name));
+    state.databases.insert(key, database.clone());
 }
 
-pub(crate) fn removed(state: &mut ControlState, name: &DatabaseName) {
+pub(crate) fn removed(state: &mut ControlState, name: &DatabaseKey) {
     state.databases.remove(name);
     state.classifications.remove(name);
 }
@@ -123,15 +126,38 @@ pub(crate) fn known_environment(
     })
 }
 
-pub(crate) fn known_database<'s>(
-    state: &'s ControlState,
-    name: &DatabaseName,
-) -> Result<&'s Database, Refusal> {
-    state.databases.get(name).ok_or_else(|| Refusal::NotFound {
-        what: "database",
-        name: name.to_string(),
-        list: "writ databases list",
-    })
+impl ControlState {
+    /// Returns the database of `environment` that has this name, with its key.
+    #[must_use]
+    pub fn database_in(
+        &self,
+        environment: &EnvironmentName,
+        name: &DatabaseName,
+    ) -> Option<(DatabaseKey, &Database)> {
+        let later = qualified(environment.as_str(), name.as_str()).parse().ok();
+        [DatabaseKey::of_first(name)].into_iter().chain(later).find_map(|key| {
+            let database = self.databases.get(&key)?;
+            (database.environment == *environment && database.name == *name)
+                .then_some((key, database))
+        })
+    }
+
+    /// Returns the only database that `NAME` or `ENVIRONMENT/NAME` refers to, with its key.
+    pub fn find_database(
+        &self,
+        reference: &DatabaseName,
+    ) -> Result<(&DatabaseKey, &Database), Refusal> {
+        let found =
+            database_reference::resolve(reference.as_str(), self.databases.iter(), |(_, it)| {
+                (it.environment.as_str(), it.name.as_str())
+            });
+        found.map_err(|error| match error {
+            ReferenceError::Unknown(name) => {
+                Refusal::NotFound { what: "database", name, list: "writ databases list" }
+            }
+            ReferenceError::Ambiguous(..) => Refusal::Invalid(error.to_string()),
+        })
+    }
 }
 
 fn check_restricted_login(database: &Database) -> Result<(), Refusal> {
@@ -181,24 +207,37 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         )));
     }
     check_restricted_login(database)?;
-    match state.databases.get(&database.name) {
-        Some(known) if known == database => return Ok(Vec::new()),
-        Some(known) if known.environment != database.environment => {
-            return Err(Refusal::Conflict(format!(
-                "database {} is in environment {}; remove it there first",
-                database.name, known.environment
-            )));
-        }
-        None if state.databases.len() >= DATABASES_MAX => {
-            return Err(Refusal::Conflict(format!(
-                "the limit of {DATABASES_MAX} databases is reached"
-            )));
-        }
-        Some(_) => {}
-        None => {
-            let known = state.databases.keys().map(DatabaseName::as_str);
-            confusable_names::is_distinct(database.name.as_str(), known)?;
-        }
+    let key = match state.database_in(&database.environment, &database.name) {
+        Some((_, known)) if known == database => return Ok(Vec::new()),
+        Some((key, _)) => key,
+        None => new_key(state, database)?,
+    };
+    let key = Some(key).filter(|key| key.as_str() != database.name.as_str());
+    Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
+}
+
+/// Checks that a database may be added, and returns its key.
+fn new_key(state: &ControlState, database: &Database) -> Result<DatabaseKey, Refusal> {
+    let name = database.name.as_str();
+    if state.databases.len() >= DATABASES_MAX {
+        return Err(Refusal::Conflict(format!(
+            "the limit of {DATABASES_MAX} databases is reached"
+        )));
     }
-    Ok(vec![Event::DatabaseSet { database: database.clone() }])
+    let invalid = || {
+        Refusal::Invalid(format!(
+            "invalid database name {name}; use a short name without `/`, and give the environment separately"
+        ))
+    };
+    let later: DatabaseKey =
+        qualified(database.environment.as_str(), name).parse().map_err(|_| invalid())?;
+    if name.contains('/') || state.databases.contains_key(&later) {
+        return Err(invalid());
+    }
+    let names = || state.databases.values().map(|it| it.name.as_str());
+    if names().any(|known| known == name) {
+        return Ok(later);
+    }
+    confusable_names::is_distinct(name, names())?;
+    Ok(DatabaseKey::of_first(&database.name))
 }

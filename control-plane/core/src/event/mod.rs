@@ -17,9 +17,9 @@ use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile
 use writ_model::ids::IdError;
 use writ_model::login::LoginOptions;
 use writ_model::{
-    ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseName, EdgeId,
-    EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId, ProviderName, SessionId,
-    Timestamp,
+    ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseKey,
+    DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId,
+    ProviderName, SessionId, Timestamp,
 };
 
 use crate::approvals::approval::{ApprovalRequest, Vote};
@@ -36,7 +36,10 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
+/// The level that added equal database names in several environments, and enrollment by workload
+/// identity.
+const DEPLOYMENT_LEVEL: u32 = 9;
 /// The level that added delegations and `@confirm`.
 const AGENT_LEVEL: u32 = 8;
 /// The level that added notifications, `@step_up` and the details for summaries of requests.
@@ -154,12 +157,15 @@ pub enum Event {
     },
     DatabaseSet {
         database: Database,
+        /// The database's key, if it differs from the name.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<DatabaseKey>,
     },
     DatabaseRemoved {
-        name: DatabaseName,
+        name: DatabaseKey,
     },
     ClassificationDetected {
-        database: DatabaseName,
+        database: DatabaseKey,
         columns: Vec<ColumnClassification>,
         /// True if `columns` continues the previous event's list. A large database needs several
         /// events.
@@ -167,12 +173,12 @@ pub enum Event {
         continued: bool,
     },
     ClassificationOverridden {
-        database: DatabaseName,
+        database: DatabaseKey,
         classification: ColumnClassification,
     },
     /// A column's override was removed.
     ClassificationReset {
-        database: DatabaseName,
+        database: DatabaseKey,
         column: ColumnRef,
     },
     PoliciesApplied {
@@ -194,6 +200,15 @@ pub enum Event {
     },
     JoinTokenUsed {
         hash: EventHash,
+    },
+    /// A workload proved its identity, and received the join token with this hash.
+    WorkloadAdmitted {
+        hash: EventHash,
+        name: EdgeId,
+        issuer: String,
+        subject: String,
+        /// The JWT's issue time, in seconds by the issuer's clock.
+        issued_at: i64,
     },
     NodeEnrolled {
         name: EdgeId,

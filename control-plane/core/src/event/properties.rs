@@ -2,7 +2,7 @@
 
 use writ_model::ApprovalId;
 
-use super::{AGENT_LEVEL, CONSOLE_LEVEL, Event};
+use super::{AGENT_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event};
 use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
@@ -79,6 +79,7 @@ impl Event {
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
             Self::ClusterBootstrapped { .. }
             | Self::LoginsProposed { .. }
+            | Self::WorkloadAdmitted { .. }
             | Self::JoinTokenIssued { .. }
             | Self::JoinTokenUsed { .. }
             | Self::NodeEnrolled { .. }
@@ -118,6 +119,7 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::DatabaseSet { key: Some(_), .. } => DEPLOYMENT_LEVEL,
             Self::TokenIssued { token } if token.delegation.is_some() => AGENT_LEVEL,
             Self::ApprovalRequested { request, .. }
                 if request.confirm || request.delegation.is_some() =>
@@ -148,7 +150,7 @@ impl Event {
                 CONSOLE_LEVEL
             }
             // The restricted role, and several statements of a change in one query string.
-            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
+            Self::DatabaseSet { database, .. } => 5 * u32::from(database.restricted.is_some()),
             Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
             // Pre-approved changes.
             Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
@@ -223,6 +225,7 @@ impl Event {
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
             notification_events!() => CONSOLE_LEVEL,
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
+            Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
         }
     }
 

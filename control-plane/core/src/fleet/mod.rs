@@ -17,6 +17,7 @@ pub mod enrolment;
 pub mod host_names;
 pub mod operations;
 pub mod reconcile;
+pub mod workloads;
 
 use enrolment::{EnrolmentParams, JoinTokenParams};
 use operations::SessionToEnd;
@@ -85,6 +86,12 @@ pub enum FleetCommand {
         environment: Option<EnvironmentName>,
         expires_at: Timestamp,
         replaces: Option<EdgeId>,
+    },
+    /// Issues a join token to a verified workload. Only the system may submit this.
+    AdmitWorkload {
+        hash: EventHash,
+        workload: workloads::VerifiedWorkload,
+        members: std::collections::BTreeSet<u64>,
     },
     /// Enrols a node. Here and below, `key` is the SHA-256 of the caller's public key. The caller
     /// has already proved possession of the key.
@@ -174,6 +181,9 @@ pub(crate) fn decide(
             };
             enrolment::enroll(state, at, token_hash, &new)
         }
+        FleetCommand::AdmitWorkload { hash, workload, members } => {
+            workloads::admit(state, (actor, at), *hash, workload, members)
+        }
         FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew(state, actor, *certificate_expires_at, *key)
         }
@@ -192,10 +202,7 @@ pub(crate) fn decide(
         }
         FleetCommand::ReportDivergence { reason } => report_divergence(state, actor, reason),
         FleetCommand::ReportLogDiverged { source, reason } => {
-            needs_system(actor)?;
-            // Log each divergence once. It is detected again on every connection to the lake.
-            let event = || Event::RecordsDiverged { name: source.clone(), reason: reason.clone() };
-            Ok((state.log.diverged.as_ref() != Some(reason)).then(event).into_iter().collect())
+            needs_system(actor).map(|()| report_log_diverged(state, source, reason))
         }
         FleetCommand::KillSession { target, reason } => {
             operations::kill(state, actor, target, reason)
@@ -230,6 +237,12 @@ fn pass_epoch(
     }
     events.extend(known.into_iter().flat_map(|known| reconcile::taken_away(state, at, known)));
     events
+}
+
+fn report_log_diverged(state: &ControlState, source: &EdgeId, reason: &str) -> Vec<Event> {
+    // Log each divergence once. It is detected again on every connection to the lake.
+    let event = || Event::RecordsDiverged { name: source.clone(), reason: reason.to_owned() };
+    (state.log.diverged.as_deref() != Some(reason)).then(event).into_iter().collect()
 }
 
 fn report_divergence(
@@ -320,4 +333,9 @@ pub(crate) fn resumed(state: &mut ControlState, name: &EdgeId) {
     if let Some(node) = state.nodes.get_mut(name) {
         node.drain = None;
     }
+}
+
+pub(crate) fn join_token_used(state: &mut ControlState, hash: &EventHash) {
+    state.join_tokens.remove(hash);
+    workloads::token_used(state, hash, None);
 }

@@ -1,5 +1,6 @@
 //! Operator commands: killing a session, and draining or resuming an edge.
 
+use writ_model::config::Database;
 use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Timestamp};
 
 use super::FleetNode;
@@ -27,16 +28,21 @@ pub struct SessionToEnd {
 
 /// Returns the groups that may list and kill a database's sessions: the administrators and the
 /// owner group.
-fn answering_groups<'s>(state: &'s ControlState, database: &DatabaseName) -> Vec<&'s str> {
-    let owner = state.databases.get(database).map(|database| database.owner.as_str());
-    [GROUP_ADMINS].into_iter().chain(owner).collect()
+fn answering_groups(database: Option<&Database>) -> Vec<&str> {
+    [GROUP_ADMINS].into_iter().chain(database.map(|it| it.owner.as_str())).collect()
 }
 
 impl ControlState {
     /// Returns true if the principal is an administrator or is in the group that owns the database.
     #[must_use]
-    pub fn answers_for(&self, id: &PrincipalId, database: &DatabaseName) -> bool {
-        self.is_member(id, &answering_groups(self, database))
+    pub fn answers_for(&self, id: &PrincipalId, database: &Database) -> bool {
+        self.is_member(id, &answering_groups(Some(database)))
+    }
+
+    /// Returns the database that `edge` serves under this name.
+    #[must_use]
+    pub fn database_of_edge(&self, edge: &EdgeId, name: &DatabaseName) -> Option<&Database> {
+        Some(self.database_in(self.nodes.get(edge)?.environment.as_ref()?, name)?.1)
     }
 }
 
@@ -47,7 +53,7 @@ pub(crate) fn kill(
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     said("the reason", reason)?;
-    needs(state, actor, &answering_groups(state, &target.database))?;
+    needs(state, actor, &answering_groups(state.database_of_edge(&target.edge, &target.database)))?;
     let SessionToEnd { session, edge, principal, database } = target.clone();
     Ok(vec![Event::SessionKilled { session, edge, principal, database, reason: reason.to_owned() }])
 }

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::EdgeConfig;
-use writ_model::{DurationMs, EdgeId, Principal, PrincipalId, Timestamp};
+use writ_model::{
+    DatabaseKey, DatabaseName, DurationMs, EdgeId, Principal, PrincipalId, Timestamp,
+};
 
 use crate::GROUP_ADMINS;
 use crate::databases::classifications;
@@ -20,6 +22,11 @@ const REVOKED_FOR: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 fn administers(principal: &Principal) -> bool {
     !principal.disabled && principal.groups.iter().any(|group| group.as_str() == GROUP_ADMINS)
+}
+
+/// Returns the key of the database that has this name in the environment of `known`.
+fn key_of(state: &ControlState, known: &EdgeConfig, name: &DatabaseName) -> Option<DatabaseKey> {
+    Some(state.database_in(&known.environment.as_ref()?.name, name)?.0)
 }
 
 /// Returns events that remove from `state` the access which the newer configuration `known` no
@@ -57,8 +64,10 @@ pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig
     };
     let out = known.departed.iter().filter(is_out);
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
-    let told = known.classifications.iter().filter(|(name, _)| state.databases.contains_key(name));
-    events.extend(told.flat_map(|(name, columns)| classifications::learn(state, name, columns)));
+    for (name, columns) in &known.classifications {
+        let key = key_of(state, known, name);
+        events.extend(key.iter().flat_map(|key| classifications::learn(state, key, columns)));
+    }
     // A lake's configuration has no policies.
     if known.environment.is_some() && *state.policies != known.policies {
         events.push(Event::PoliciesApplied { files: known.policies.clone() });
@@ -71,7 +80,7 @@ pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig
 #[must_use]
 pub fn missing(state: &ControlState, known: &EdgeConfig) -> Vec<String> {
     let people = known.principals.keys().filter(|id| !state.principals.contains_key(id));
-    let databases = known.databases.keys().filter(|name| !state.databases.contains_key(name));
+    let databases = known.databases.keys().filter(|name| key_of(state, known, name).is_none());
     let databases = databases.map(|name| format!("database {name}"));
     people.map(ToString::to_string).chain(databases).collect()
 }

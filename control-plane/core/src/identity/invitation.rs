@@ -78,6 +78,9 @@ pub struct CredentialRegistry {
     /// Identity providers, workload rules and users' external accounts.
     #[serde(default, skip_serializing_if = "Federation::is_empty")]
     pub federation: Federation,
+    /// The enrollments of Kubernetes pods, by node name.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub workloads: PersistentMap<writ_model::EdgeId, crate::fleet::workloads::WorkloadHistory>,
 }
 
 /// Returns an invitation's display name, which reveals nothing about the secret.

@@ -159,7 +159,8 @@ pub(crate) fn decide(
     let event = match command.clone() {
         Command::AddChannel { channel, replace } => {
             check_channel(state, &channel, replace)?;
-            Some(Event::ChannelSet { channel })
+            let is_same = state.channel(&channel.name).is_ok_and(|it| it.channel == channel);
+            (!is_same).then_some(Event::ChannelSet { channel })
         }
         Command::RemoveChannel { name } => {
             state.channel(&name)?;

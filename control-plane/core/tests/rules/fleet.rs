@@ -1,5 +1,7 @@
 //! Tests of environments, databases, classifications and nodes.
 
+mod deployment;
+
 use writ_control_core::{
     ChainError, Command, EVENT_BYTES_MAX, EventHash, NodeKind, Refusal, Submission, databases,
     decide, fleet, seal,
@@ -277,7 +279,7 @@ fn a_removed_edge_reports_nothing() {
 }
 
 #[test]
-fn a_database_needs_its_environment_and_stays_in_it() {
+fn a_database_needs_its_environment_and_only_its_edges_receive_it() {
     let mut world = World::new();
     let mut elsewhere = database("crm");
     elsewhere.environment = "mars".parse().expect("id");
@@ -290,9 +292,6 @@ fn a_database_needs_its_environment_and_stays_in_it() {
             environment: environment("staging"),
         }),
     );
-    let mut moved = database("shop");
-    moved.environment = "staging".parse().expect("id");
-    assert!(matches!(world.refused(person("user:admin"), set(moved)), Refusal::Conflict(_)));
     let mut no_port = database("crm");
     no_port.port = 0;
     assert!(matches!(world.refused(person("user:admin"), set(no_port)), Refusal::Invalid(_)));
@@ -308,7 +307,7 @@ fn a_database_needs_its_environment_and_stays_in_it() {
     let mut owned = database("shop");
     owned.owner = "dba".into();
     world.ok(person("user:admin"), set(owned));
-    let owners = [("dba".parse().expect("id"), ["shop".parse().expect("id")].into())];
+    let owners = [("dba".parse().expect("id"), ["prod/shop".parse().expect("id")].into())];
     assert_eq!(world.state.edge_config(None).owners, owners.into());
     assert!(world.state.edge_config(Some(&prod)).owners.is_empty());
     let remove = Command::Databases(databases::DatabaseCommand::RemoveDatabase {
