@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::future::OptionFuture;
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -18,19 +17,25 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
+pub use writ_control_core::federation::trust::TokenIssuer;
+pub use writ_control_core::fleet::workloads::WorkloadRole;
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, EventSeq, Timestamp};
-use writ_node::{Clock, private_directory};
+use writ_node::{Clock, metrics_port, private_directory};
 
 use crate::approval_expiry::expire;
 pub use crate::bootstrap::FirstLogin;
 use crate::bootstrap::bootstrap;
+pub use crate::config::ControlPlaneConfig;
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
+pub use crate::federation::node_admission::EnrollmentRule;
+use crate::federation::node_admission::NodeAdmission;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
 use crate::grpc::admin_service::AdminHandler;
 use crate::grpc::cluster_service::ClusterHandler;
+use crate::grpc::cluster_status::LocalSettings;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::LeaderForwarder;
 use crate::grpc::listener::ListenerTls;
@@ -39,11 +44,13 @@ use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{console, listener, message_size};
 pub use crate::http::HttpConfig;
 pub use crate::http::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
-use crate::http::{self, CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX, scim};
+use crate::http::{HttpListener, scim};
+pub use crate::kubernetes::KubernetesApi;
 use crate::leader::{LeaderHandle, PolicyPort};
 use crate::membership::clone_detection;
 use crate::membership::member_identity::MemberIdentity;
 use crate::membership::peer_connector::PeerConnector;
+use crate::monitoring::NodeMonitor;
 use crate::notifications::Notifier;
 pub use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
@@ -64,69 +71,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
-
-/// The configuration of a control plane node.
-#[derive(Debug, Clone)]
-pub struct ControlPlaneConfig {
-    /// This node's id in the cluster, starting at 1.
-    pub node_id: u64,
-    /// The directory that holds all persistent data.
-    pub data_dir: PathBuf,
-    /// The address to listen on. Port 0 selects a free port.
-    pub listen: SocketAddr,
-    /// The host names and IP addresses that clients connect to. They are put into the certificate.
-    pub host_names: Vec<String>,
-    /// `host:port` of the lake that events are shipped to. `None` disables shipping.
-    pub lake_ingest: Option<String>,
-    /// Default lifetime of a token, in milliseconds.
-    pub token_valid: DurationMs,
-    /// Lifetime of a token from single sign-on or workload identity, in milliseconds.
-    pub federated_token_valid: DurationMs,
-    /// The identity provider and the first administrator of a new cluster.
-    pub first_login: Option<FirstLogin>,
-    /// The HTTP listener, which serves SCIM. `None` disables it.
-    pub http: Option<HttpConfig>,
-    /// The console. `None` disables it.
-    pub console: Option<ConsoleConfig>,
-}
-
-impl ControlPlaneConfig {
-    /// Returns the address at which other control plane nodes reach this node, given that it
-    /// listens on `bound`.
-    fn address(&self, bound: SocketAddr) -> String {
-        let host = self.host_names.first().map_or("localhost", String::as_str);
-        format!("{host}:{}", bound.port())
-    }
-
-    /// Opens the SCIM listener and the console's listener, if they are configured.
-    async fn bind_http(&self) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
-        let scim = self.http.as_ref().map(|it| http::bind(it, SCIM_CONNECTIONS_MAX));
-        let scim = OptionFuture::from(scim).await.transpose()?;
-        let console = self.console.as_ref().map(|it| http::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
-        Ok((scim, OptionFuture::from(console).await.transpose()?))
-    }
-
-    fn console_url(&self) -> Option<String> {
-        self.console.as_ref().map(|console| console.url.clone())
-    }
-
-    /// Returns the configuration for a single node on loopback with its data under `data_dir`.
-    #[must_use]
-    pub fn loopback(data_dir: PathBuf, port: u16) -> Self {
-        Self {
-            node_id: 1,
-            data_dir,
-            listen: SocketAddr::from(([127, 0, 0, 1], port)),
-            host_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
-            lake_ingest: None,
-            token_valid: TOKEN_VALID,
-            federated_token_valid: FEDERATED_TOKEN_VALID,
-            first_login: None,
-            http: None,
-            console: None,
-        }
-    }
-}
 
 /// The injected dependencies of the control plane.
 #[derive(Clone)]
@@ -272,14 +216,12 @@ pub async fn start(
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
-    let (http, console) = config.bind_http().await?;
+    let ((http, console), metrics) = (config.bind_http().await?, config.bind_metrics().await?);
+    let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
+    let admission = admission.map_err(StartError::Enrollment)?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
-    let now = (ports.clock)();
-    let keys = Arc::new(ControlPlaneKeys::load_or_make(
-        &config.data_dir.join("keys"),
-        now,
-        &ports.random,
-    )?);
+    let keys_dir = config.data_dir.join("keys");
+    let keys = Arc::new(ControlPlaneKeys::load_or_make(&keys_dir, (ports.clock)(), &ports.random)?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
     let own = MemberIdentity::load_or_begin(&config.data_dir, &store, config.node_id, &ids)?;
     let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
@@ -289,8 +231,9 @@ pub async fn start(
     let (raft, unchecked) = (node.raft.clone(), node.unchecked);
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
-    let stop = CancellationToken::new();
     let parts = AppComponents {
+        local: Arc::new(config.local_settings()),
+        fleet: Arc::default(),
         config,
         keys,
         ids,
@@ -298,20 +241,21 @@ pub async fn start(
         leader,
         store,
         clock: ports.clock,
-        stop,
+        stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
         recording: watch::Sender::new(ShippingStatus::default()),
     };
-    let admin_service = parts.serve(listener, http)?;
+    let admin_service = parts.serve(listener, http, admission)?;
     if let Some(console) = console {
         parts.serve_http(console, (ports.console)(parts.console_backend(admin_service, &ca_file)));
     }
     parts.keep_going();
+    parts.publish(metrics);
     parts.follow_rotations(ca_file.clone());
     parts.check_log(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
     let AppComponents { store, stop, tasks, .. } = parts;
-    let closed = store.closed();
+    let (closed, _threads) = (store.closed(), threads);
     Ok(RunningControlPlane {
         address,
         ca_file,
@@ -320,12 +264,14 @@ pub async fn start(
         closed,
         stop,
         tasks,
-        _threads: threads,
+        _threads,
     })
 }
 
 struct AppComponents {
     config: ControlPlaneConfig,
+    local: Arc<LocalSettings>,
+    fleet: Arc<FleetTracker>,
     keys: Arc<ControlPlaneKeys>,
     ids: IdGenerator,
     nodes: PeerConnector,
@@ -367,12 +313,13 @@ impl AppComponents {
         &self,
         listener: TcpListener,
         http: Option<HttpListener>,
+        admission: NodeAdmission,
     ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.nodes.clone(), self.config.host_names.clone())?;
         let strangers = listener::strangers();
         let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
         let edges = self.edges();
-        let (admin, cluster) = (self.admin(&edges), self.cluster(&edges));
+        let (admin, cluster) = (self.admin(&edges), self.cluster(admission));
         let relay = Arc::new(LeaderForwarder {
             nodes: self.nodes.clone(),
             raft: self.leader.raft().clone(),
@@ -440,13 +387,14 @@ impl AppComponents {
             readers: Arc::default(),
             links: console::ConsoleLinks::new(self.config.console_url()),
             notifier,
+            local: Arc::clone(&self.local),
             stop: self.stop.clone(),
         }
     }
 
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
     fn edges(&self) -> EdgeHandler {
-        let fleet = Arc::new(FleetTracker::default());
+        let fleet = Arc::clone(&self.fleet);
         let lines = Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
@@ -458,23 +406,29 @@ impl AppComponents {
             lines,
             publisher,
             store: Arc::clone(&self.store),
-            own_host_names: self.config.host_names.clone(),
+            own_host_names: if self.config.shares_host {
+                Vec::new()
+            } else {
+                self.config.host_names.clone()
+            },
             ids: self.ids.clone(),
             stop: self.stop.clone(),
         }
     }
 
-    fn cluster(&self, edges: &EdgeHandler) -> ClusterHandler {
+    fn cluster(&self, admission: NodeAdmission) -> ClusterHandler {
         ClusterHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             ids: self.ids.clone(),
             own: self.nodes.own.clone(),
-            data_dir: self.config.data_dir.clone(),
+            local: Arc::clone(&self.local),
+            admission,
+            changing: tokio::sync::Mutex::default(),
             rotator: KeyRotator {
                 leader: Arc::clone(&self.leader),
                 nodes: self.nodes.clone(),
-                fleet: Arc::clone(&edges.fleet),
+                fleet: Arc::clone(&self.fleet),
                 token_valid: self.config.token_valid.max(self.config.federated_token_valid),
             },
         }
@@ -490,6 +444,7 @@ impl AppComponents {
             clock: self.clock.clone(),
             keys: Arc::clone(&self.keys),
             process,
+            data_dir: self.config.data_dir.clone(),
         }
     }
 
@@ -504,6 +459,27 @@ impl AppComponents {
             tracing::error!(%address, "another process is running as node {id}; stopping. If this machine runs a copy of that node's disk, join it as a new node");
             stop.cancel();
         });
+    }
+
+    /// Starts the tasks that serve the metrics, and that store the CA certificate in Kubernetes.
+    fn publish(&self, metrics: Option<TcpListener>) {
+        if let Some(listener) = metrics {
+            let monitor = NodeMonitor {
+                leader: Arc::clone(&self.leader),
+                fleet: Arc::clone(&self.fleet),
+                recording: self.recording.subscribe(),
+                local: Arc::clone(&self.local),
+            };
+            self.spawn(async move {
+                let (_running, stopped) = watch::channel(false);
+                metrics_port::serve(listener, monitor.router(), stopped).await;
+            });
+        }
+        if let Some((api, name)) =
+            self.config.kubernetes.clone().zip(self.config.ca_config_map.clone())
+        {
+            self.spawn(api.publish_ca(name, Arc::clone(&self.keys)));
+        }
     }
 
     /// Starts the tasks that apply the steps of key rotations.

@@ -24,11 +24,9 @@ const PROVIDER: &str = "sso";
 /// cluster exists.
 #[derive(Debug, Clone)]
 pub struct FirstLogin {
-    /// The provider's issuer URL.
-    pub issuer: String,
-    /// Writ's client ID at the provider.
-    pub client_id: String,
-    /// The administrator's user name at the provider, such as `ada@example.com`.
+    /// The provider's issuer URL, and Writ's client ID there.
+    pub provider: Option<(String, String)>,
+    /// The administrator's user name, such as `ada@example.com`.
     pub admin: String,
 }
 
@@ -38,8 +36,10 @@ fn first_administrator(
 ) -> Result<(PrincipalId, Option<FederationCommand>), StartError> {
     let name = login.map_or(ADMIN, |login| &login.admin).to_lowercase();
     let admin = PrincipalId::new(PrincipalKind::User, &name)?;
-    let Some(login) = login else { return Ok((admin, None)) };
-    let settings = Box::new(ProviderSettings::new(login.issuer.clone(), login.client_id.clone()));
+    let Some((issuer, client_id)) = login.and_then(|it| it.provider.clone()) else {
+        return Ok((admin, None));
+    };
+    let settings = Box::new(ProviderSettings::new(issuer, client_id));
     // Fail before the cluster exists, while the configuration can still be corrected.
     settings.check().map_err(SubmitError::from)?;
     let name = PROVIDER.parse()?;

@@ -68,6 +68,9 @@ pub enum StartError {
         "the log in {0} is missing, and this node's Raft votes were lost with it; move the directory away, then restore a backup or join the control plane as a new node with `writ cluster join`"
     )]
     Forgetful(PathBuf),
+    /// An enrollment rule is invalid.
+    #[error("invalid enrollment rule: {0}")]
+    Enrollment(String),
     /// A restore was interrupted, so data may be missing.
     #[error("a restore into {0} did not finish; run `writ cluster restore` again before starting")]
     Unrestored(PathBuf),

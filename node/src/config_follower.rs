@@ -340,7 +340,9 @@ impl ConfigFollower {
                 },
                 Some(answer) = self.answers.recv() => tell(&send, answer).await?,
                 _ = beat.tick() => {
-                    tell(&send, ToControl::Heartbeat((self.ports.heartbeat)())).await?;
+                    let now_micros = (self.ports.clock)().0;
+                    let heartbeat = v1::EdgeHeartbeat { now_micros, ..(self.ports.heartbeat)() };
+                    tell(&send, ToControl::Heartbeat(heartbeat)).await?;
                     self.keep(&send).await?;
                     if self.renew_if_due().await || self.is_out() {
                         return Ok(()); // connects again with the new certificate

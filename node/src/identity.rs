@@ -19,6 +19,8 @@ use crate::endpoints::KnownEndpoints;
 use crate::idempotent_retry::RetryingChannel;
 use crate::peer::{self, ExpectedPeer, PeerRole, PeerTlsError};
 
+/// The name of the identity file in the data directory.
+const FILE: &str = "identity.pb";
 /// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The interval between the keepalive pings that detect a dead control plane.
@@ -56,7 +58,13 @@ impl std::fmt::Debug for NodeIdentity {
 /// Returns the path of the identity file. It contains the certificate message, the key, and the
 /// digest of the join token configured at the time, each length-delimited.
 fn path(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join("identity.pb")
+    config.data_dir.join(FILE)
+}
+
+/// Returns true if a node has enrolled with this data directory.
+#[must_use]
+pub fn is_enrolled(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
 }
 
 /// Returns the path of the file with the control plane's last reported addresses.
@@ -259,8 +267,8 @@ fn key_of(identity: &NodeIdentity) -> Result<KeyPair, NodeError> {
 }
 
 async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, NodeError> {
-    let join_token =
-        config.join_token.clone().ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
+    let join_token = config.join_token.as_deref().map(|token| crate::secret_of(token).to_owned());
+    let join_token = join_token.ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
     let channel = connect(

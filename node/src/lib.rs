@@ -31,7 +31,7 @@ pub use backoff::Backoff;
 pub use config_follower::{CommandReplies, FollowPorts, FollowerHandle, NodeCommand, follow};
 pub use directory::private_directory;
 pub use files::{read as read_file, remove as remove_file, write as write_file};
-pub use identity::{NodeIdentity, enroll_or_load};
+pub use identity::{NodeIdentity, enroll_or_load, is_enrolled};
 pub use last_contact::LastContact;
 pub use removal::NodeRemoval;
 use writ_model::{EnvironmentName, Timestamp};
@@ -53,6 +53,13 @@ pub fn error_chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+/// Returns the secret of a join token or an invitation, without the cluster's address that may follow
+/// it.
+#[must_use]
+pub fn secret_of(token: &str) -> &str {
+    token.trim().split('.').next().unwrap_or_default()
 }
 
 /// A node's name and the settings for connecting to its control plane.

@@ -35,7 +35,7 @@ pub(crate) async fn join(
         cluster.invite_node(with_token(&proof, v1::InviteNodeRequest::default())?).await?;
     let joining = PendingJoin::new(dir)?;
     let reply =
-        cluster.join_cluster(joining.request(invited.into_inner().join_token, address)).await?;
+        cluster.join_cluster(joining.request(&invited.into_inner().join_token, address)).await?;
     Ok(joining.finish(&reply.into_inner())?)
 }
 

@@ -21,6 +21,7 @@ use writ_node::error_chain;
 
 use super::LoginError;
 use super::jwt::{self, ExpectedToken, JwtError};
+use crate::kubernetes::KubernetesApi;
 
 /// The timeout of one request to an issuer, including the wait for a turn.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +72,7 @@ impl IssuerClients {
         if clients.len() >= ISSUERS_MAX {
             clients.clear();
         }
-        let client = Arc::new(IssuerClient::new(issuer)?);
+        let client = Arc::new(IssuerClient::new(issuer, None)?);
         clients.insert(issuer.clone(), Arc::clone(&client));
         Ok(client)
     }
@@ -83,6 +84,9 @@ type Download = (Instant, Result<Arc<IssuerMetadata>, LoginError>);
 /// An HTTP client for one issuer.
 pub(crate) struct IssuerClient {
     url: String,
+    /// The API server that has the keys, if the issuer is the local Kubernetes cluster. Its issuer URL
+    /// is often unreachable.
+    kubernetes: Option<KubernetesApi>,
     http: reqwest::Client,
     turns: Semaphore,
     cached: Mutex<Option<Arc<IssuerMetadata>>>,
@@ -91,10 +95,13 @@ pub(crate) struct IssuerClient {
 }
 
 impl IssuerClient {
-    fn new(issuer: &TokenIssuer) -> Result<Self, LoginError> {
+    pub(super) fn new(
+        issuer: &TokenIssuer,
+        kubernetes: Option<KubernetesApi>,
+    ) -> Result<Self, LoginError> {
         let failed = |error: reqwest::Error| unavailable(&issuer.url, &error_chain(&error));
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-        if is_loopback_url(&issuer.url) {
+        if is_loopback_url(&issuer.url) || kubernetes.is_some() {
             builder = builder.no_proxy().tls_built_in_root_certs(false);
         }
         if let Some(pem) = &issuer.ca_pem {
@@ -105,11 +112,17 @@ impl IssuerClient {
         }
         Ok(Self {
             url: issuer.url.clone(),
+            kubernetes,
             http: builder.user_agent("writ").build().map_err(failed)?,
             turns: Semaphore::new(REQUESTS_MAX),
             cached: Mutex::default(),
             last_download: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Returns the issuer URL.
+    pub(super) fn url(&self) -> &str {
+        &self.url
     }
 
     /// Returns the error for an issuer that does not answer as expected.
@@ -191,10 +204,13 @@ impl IssuerClient {
         result
     }
 
-    async fn download(&self) -> Result<IssuerMetadata, LoginError> {
-        #[derive(Deserialize)]
-        struct KeySet {
-            keys: Vec<serde_json::Value>,
+    /// Returns the discovery document, and the bearer token that the download of the keys needs.
+    async fn discover(&self) -> Result<(Discovery, Option<String>), LoginError> {
+        if let Some(api) = &self.kubernetes {
+            let document = serde_json::json!({ "issuer": self.url, "jwks_uri": format!("{}/openid/v1/jwks", api.url) });
+            let discovery =
+                serde_json::from_value(document).map_err(|it| self.unavailable(&it.to_string()))?;
+            return Ok((discovery, Some(api.read("token").map_err(|it| self.unavailable(&it))?)));
         }
         let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
         let discovery: Discovery = self.get(&url, None).await?;
@@ -203,7 +219,16 @@ impl IssuerClient {
                 format!("its issuer URL is {:?}; configure exactly that", discovery.issuer);
             return Err(self.unavailable(&reason));
         }
-        let KeySet { keys } = self.get(discovery.jwks_uri.as_str(), None).await?;
+        Ok((discovery, None))
+    }
+
+    async fn download(&self) -> Result<IssuerMetadata, LoginError> {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<serde_json::Value>,
+        }
+        let (discovery, bearer) = self.discover().await?;
+        let KeySet { keys } = self.get(discovery.jwks_uri.as_str(), bearer.as_deref()).await?;
         // A key of an unknown type must not make the others unusable.
         let keys = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect();
         Ok(IssuerMetadata { discovery, keys, downloaded_at: Instant::now() })

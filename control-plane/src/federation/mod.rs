@@ -7,6 +7,7 @@
 
 mod issuers;
 mod jwt;
+pub(crate) mod node_admission;
 mod oidc;
 mod refresh;
 mod scim;
@@ -112,7 +113,17 @@ impl FederationService {
         settings: &ProviderSettings,
         secret: &str,
     ) -> Result<String, LoginError> {
-        seal_with(&self.keys.get().stored_values, &secret_purpose(settings), &secret)
+        let state = self.leader.state();
+        let federation = &state.credentials.federation;
+        let proposed = federation.proposals.iter().filter_map(|it| match &it.trust {
+            Trust::Provider { settings, .. } => Some(settings),
+            _ => None,
+        });
+        let known = federation.providers.values().map(|it| &it.settings).chain(proposed);
+        let known = known.filter_map(|it| it.sealed_client_secret.as_ref());
+        let sealed =
+            self.keys.get().stored_values.reseal(&secret_purpose(settings), &secret, known);
+        sealed.map_err(|_| LoginError::Internal("could not encrypt a secret".to_owned()))
     }
 
     /// Downloads the metadata of a new trust's issuer, so that a mistyped URL is reported at once.

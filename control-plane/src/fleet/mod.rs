@@ -34,6 +34,12 @@ pub(crate) fn shortened(reason: &str) -> String {
     reason.chars().take(REASON_BYTES_MAX / 4).collect()
 }
 
+/// Returns the `host:port` at which an edge accepts PostgreSQL clients.
+fn client_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
+    let port = Some(heartbeat.port).filter(|port| *port != 0)?;
+    node.host_names.first().map(|host| format!("{host}:{port}"))
+}
+
 /// A process is ignored if it has been silent this much longer than another process of the same
 /// node. It is presumed dead although its connection is still open. The value is three heartbeats,
 /// in milliseconds.
@@ -49,6 +55,7 @@ struct ProcessReport {
     last_seen: Timestamp,
     software_version: String,
     key_version: u64,
+    clock_ahead_ms: i64,
 }
 
 impl ProcessReport {
@@ -68,6 +75,8 @@ impl ProcessReport {
             port,
             last_gap_micros,
             mcp_url,
+            now_micros,
+            audit_lag_ms,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
         Self {
@@ -87,11 +96,14 @@ impl ProcessReport {
                 grounds: Vec::new(),
                 port,
                 mcp_url,
+                now_micros,
+                audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
                 last_gap_micros: this.last_gap_micros.max(last_gap_micros),
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
             key_version: self.key_version.min(newer.key_version),
+            clock_ahead_ms: newer.clock_ahead_ms,
         }
     }
 }
@@ -198,8 +210,7 @@ impl FleetTracker {
     pub(crate) fn edge_addresses(&self, state: &ControlState, environment: &str) -> Vec<String> {
         let address = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == environment)?;
-            let port = Some(heartbeat.port).filter(|port| *port != 0)?;
-            node.host_names.first().map(|host| format!("{host}:{port}"))
+            client_address(node, &heartbeat)
         };
         self.open_edges(state).into_iter().filter_map(address).collect()
     }
@@ -280,6 +291,9 @@ impl FleetTracker {
             let said = live.map(NodeReports::said).unwrap_or_default();
             v1::EdgeStatus {
                 id: name.to_string(),
+                address: client_address(node, &said.heartbeat).unwrap_or_default(),
+                clock_ahead_ms: said.clock_ahead_ms,
+                audit_lag_ms: said.heartbeat.audit_lag_ms,
                 kind: wire_kind(node.kind).into(),
                 environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
                 connected: live.is_some_and(|live| !live.connections.is_empty()),
@@ -358,7 +372,9 @@ impl NodeReporter<'_> {
             names.truncate(UNREACHED_MAX);
             names.iter_mut().for_each(|name| *name = shortened(name));
         }
-        self.says(now, |said| said.heartbeat = heartbeat);
+        let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);
+        let clock_ahead_ms = reported.map_or(0, |at| at.saturating_sub(now.0) / 1_000);
+        self.says(now, |said| (said.heartbeat, said.clock_ahead_ms) = (heartbeat, clock_ahead_ms));
     }
 }
 

@@ -11,11 +11,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, Command, ControlState, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA,
-    PendingLoginChange, databases, fleet, identity,
+    Approval, Command, ControlState, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, PendingLoginChange,
+    databases, identity,
 };
 use writ_model::config::Environment;
-use writ_model::{ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
+use writ_model::{ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId, database_reference};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
@@ -25,6 +25,7 @@ use crate::federation::{FederationService, LoginProgress};
 use crate::fleet::FleetTracker;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::grpc::approvals::is_listed_for;
+use crate::grpc::cluster_status::LocalSettings;
 use crate::grpc::console::ConsoleLinks;
 use crate::grpc::convert::{id, status, wire_logins};
 use crate::grpc::leader_forwarding::NoLeaderMarker;
@@ -39,8 +40,6 @@ use crate::notifications::Notifier;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::RaftStore;
 
-/// Default lifetime of a join token.
-const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
 pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
 pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
 
@@ -59,6 +58,7 @@ pub(crate) struct AdminHandler {
     pub(crate) readers: Arc<EventStreamLimiter>,
     pub(crate) links: ConsoleLinks,
     pub(crate) notifier: Arc<Notifier>,
+    pub(crate) local: Arc<LocalSettings>,
     pub(crate) stop: CancellationToken,
 }
 
@@ -162,6 +162,14 @@ impl AdminService for AdminHandler {
             left_to_do: disabled.map(|id| passwords_left(&state, &id)).unwrap_or_default(),
             ..submit_reply(&outcome)
         }))
+    }
+
+    async fn apply(
+        &self,
+        request: Request<v1::ApplyRequest>,
+    ) -> Result<Response<v1::ApplyReply>, Status> {
+        let caller = self.member(request.metadata(), &[GROUP_ADMINS])?;
+        self.apply_changes(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn who_am_i(
@@ -356,8 +364,8 @@ impl AdminService for AdminHandler {
         let caller = self.caller_or_agent(request.metadata())?;
         let (state, name) = (self.leader.state(), &request.get_ref().database);
         let visible = self.visible.databases(&state, &caller, self.leader.now());
-        let database = visible.iter().find(|database| database.name == *name);
-        let database = database.ok_or_else(|| unknown("database", name, "writ databases list"))?;
+        let database = database_reference::resolve(name, visible, |it| (&it.environment, &it.name));
+        let database = database.map_err(|error| Status::not_found(error.to_string()))?;
         let addresses = self.fleet.edge_addresses(&state, &database.environment);
         Ok(Response::new(v1::FindEdgesReply { addresses }))
     }
@@ -367,22 +375,7 @@ impl AdminService for AdminHandler {
         request: Request<v1::IssueJoinTokenRequest>,
     ) -> Result<Response<v1::IssueJoinTokenReply>, Status> {
         let caller = self.caller(request.metadata())?;
-        let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } =
-            request.into_inner();
-        let replaces = (!replaces.is_empty()).then(|| id("replaces", &replaces)).transpose()?;
-        let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
-        let join_token = self.keys.secret("writ-join", &self.ids);
-        let expires_at = self.leader.log_time().plus(valid);
-        let command = Command::Fleet(fleet::FleetCommand::IssueJoinToken {
-            hash: EventHash::of(join_token.as_bytes()),
-            kind: convert::node_kind(kind)?,
-            environment: convert::environment(&environment)?,
-            expires_at,
-            replaces,
-        });
-        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
-        let expires_at_micros = expires_at.0;
-        Ok(Response::new(v1::IssueJoinTokenReply { join_token, expires_at_micros }))
+        self.new_join_token(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_approvals(
@@ -541,10 +534,8 @@ impl AdminService for AdminHandler {
         self.member(request.metadata(), &APPROVAL_READERS)?;
         let name: DatabaseName = id("database", &request.into_inner().database)?;
         let state = self.leader.state();
-        if !state.databases.contains_key(&name) {
-            return Err(unknown("database", &name, "writ databases list"));
-        }
-        let known = state.classifications.get(&name).map(|c| c.with_trust()).unwrap_or_default();
+        let (key, _) = state.find_database(&name).map_err(|refusal| status(&refusal.into()))?;
+        let known = state.classifications.get(key).map(|c| c.with_trust()).unwrap_or_default();
         let columns = known.iter().map(|(column, untrusted)| v1::ColumnClassification {
             untrusted: *untrusted,
             ..column.into()

@@ -3,7 +3,7 @@
 use tonic::Status;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, ChannelFilter, NotificationCommand};
-use writ_control_core::{Submission, decide};
+use writ_control_core::{Command, Submission, decide};
 use writ_model::ChannelName;
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
@@ -39,11 +39,11 @@ fn filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status> {
 }
 
 impl AdminHandler {
-    pub(crate) async fn set_channel(
+    /// Converts a request to a command. Also returns the channel's decrypted target.
+    pub(crate) fn parse_channel(
         &self,
-        caller: &Caller,
         request: v1::AddChannelRequest,
-    ) -> Result<v1::SubmitReply, Status> {
+    ) -> Result<(Command, ChannelTarget), Status> {
         let v1::AddChannelRequest {
             name,
             target: wire,
@@ -60,11 +60,19 @@ impl AdminHandler {
             filter: filter(wire_filter.unwrap_or_default())?,
             name,
         };
-        let command = NotificationCommand::AddChannel { channel, replace }.into();
+        Ok((NotificationCommand::AddChannel { channel, replace }.into(), target))
+    }
+
+    pub(crate) async fn set_channel(
+        &self,
+        caller: &Caller,
+        request: v1::AddChannelRequest,
+    ) -> Result<v1::SubmitReply, Status> {
+        let (command, target) = self.parse_channel(request)?;
         let submission = Submission { actor: caller.name(), at: self.leader.log_time(), command };
         // Decide first, so that only an administrator can make this node resolve a name.
         if decide(&self.leader.state(), &submission, &|_| Ok(())).is_ok() {
-            target.check_address(allow_private).await.map_err(invalid)?;
+            self.check_remote(&submission.command, Some(&target)).await?;
         }
         let outcome = self.leader.submit(submission.actor, submission.command).await;
         Ok(submit_reply(&outcome.map_err(|error| status(&error))?))

@@ -2,20 +2,21 @@
 //! leadership and leave. It also rotates the keys that they share.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-use writ_control_core::{ActorName, Command, Event, EventHash, GROUP_ADMINS, cluster};
+use writ_control_core::{ActorName, Command, Event, EventHash, GROUP_ADMINS, cluster, fleet};
 use writ_model::DurationMs;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_server::ClusterService;
 
 use crate::app::IdGenerator;
 use crate::backup;
+use crate::federation::node_admission::NodeAdmission;
+use crate::grpc::cluster_status::LocalSettings;
 use crate::grpc::convert::{invalid, status};
 use crate::grpc::login::invites_node;
 use crate::grpc::tokens::Caller;
@@ -38,8 +39,11 @@ pub(crate) struct ClusterHandler {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) ids: IdGenerator,
     pub(crate) own: MemberIdentity,
-    pub(crate) data_dir: PathBuf,
+    pub(crate) local: Arc<LocalSettings>,
+    pub(crate) admission: NodeAdmission,
     pub(crate) rotator: KeyRotator,
+    /// Held during a membership change, because Raft refuses a second change at the same time.
+    pub(crate) changing: tokio::sync::Mutex<()>,
 }
 
 impl From<RotationError> for Status {
@@ -56,18 +60,22 @@ impl From<RotationError> for Status {
 
 type MembershipResult<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
 
-/// Converts the error of a failed membership change to a gRPC status.
-fn changed<T>(changed: MembershipResult<T>) -> Result<(), Status> {
-    changed.map(drop).map_err(|error| match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
-            Status::unavailable("the control plane's leader changed; try again")
-        }
-        RaftError::APIError(error) => Status::failed_precondition(error.to_string()),
-        RaftError::Fatal(error) => Status::unavailable(error.to_string()),
-    })
-}
-
 impl ClusterHandler {
+    /// Runs a membership change after the earlier ones have finished.
+    async fn change<T>(
+        &self,
+        change: impl Future<Output = MembershipResult<T>>,
+    ) -> Result<(), Status> {
+        let _turn = self.changing.lock().await;
+        change.await.map(drop).map_err(|error| match error {
+            RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
+                Status::unavailable("the control plane's leader changed; try again")
+            }
+            RaftError::APIError(error) => Status::failed_precondition(error.to_string()),
+            RaftError::Fatal(error) => Status::unavailable(error.to_string()),
+        })
+    }
+
     /// Returns the caller if it is an administrator. Otherwise records the refusal of `command` in
     /// the log.
     async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
@@ -149,8 +157,37 @@ impl ClusterService for ClusterHandler {
         let hash = EventHash::of(join_token.as_bytes());
         let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
         self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?;
-        let expires_at_micros = expires_at.0;
-        Ok(Response::new(v1::InviteNodeReply { join_token, expires_at_micros }))
+        let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
+        Ok(Response::new(v1::InviteNodeReply {
+            join_token,
+            expires_at_micros: expires_at.0,
+            cluster,
+        }))
+    }
+
+    async fn show_ca(&self, _: Request<v1::Empty>) -> Result<Response<v1::ShowCaReply>, Status> {
+        let urls = self.local.cluster_address(&self.leader, &self.keys).urls;
+        Ok(Response::new(v1::ShowCaReply { ca_pem: self.keys.get().trusted_pem.clone(), urls }))
+    }
+
+    async fn admit_workload(
+        &self,
+        request: Request<v1::AdmitWorkloadRequest>,
+    ) -> Result<Response<v1::AdmitWorkloadReply>, Status> {
+        let verified =
+            self.admission.verify(request.get_ref().token.trim(), self.leader.now()).await;
+        if let Err(error) = &verified {
+            let command = "enroll with workload identity".to_owned();
+            self.leader.note_outside_refusal(command, &error.to_string()).await;
+        }
+        let (workload, join_token) = (verified?, self.keys.secret("writ-join", &self.ids));
+        let hash = EventHash::of(join_token.as_bytes());
+        // A join that is in progress finishes first, so that its node is among the members.
+        let _turn = self.changing.lock().await;
+        let members = self.leader.standing().borrow().nodes.keys().copied().collect();
+        let command = fleet::FleetCommand::AdmitWorkload { hash, workload, members };
+        self.leader.submit(ActorName::System, command.into()).await.map_err(|e| status(&e))?;
+        Ok(Response::new(v1::AdmitWorkloadReply { join_token }))
     }
 
     async fn join_cluster(
@@ -176,7 +213,7 @@ impl ClusterService for ClusterHandler {
             ));
         }
         // Encrypt the keys first, so that a failure here does not consume the token.
-        let keys = backup::sealed_keys(&self.data_dir, &recipient).map_err(invalid)?;
+        let keys = backup::sealed_keys(&self.local.data_dir, &recipient).map_err(invalid)?;
         raft::shorten(self.leader.raft()).await.map_err(Status::unavailable)?;
         let taken = nodes.iter().find(|(_, known)| **known == address);
         if let Some((id, _)) = taken.filter(|_| again.is_none()) {
@@ -191,7 +228,7 @@ impl ClusterService for ClusterHandler {
         let id =
             number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
-        changed(self.leader.raft().add_learner(id, node, false).await)?;
+        self.change(self.leader.raft().add_learner(id, node, false)).await?;
         let (log, recorded_as) = (self.own.log.clone(), self.own.recorded_as);
         Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
     }
@@ -200,13 +237,15 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        self.administrator(request.metadata(), "promote node").await?;
+        if !invites_node(request.metadata(), &self.keys, self.leader.now()) {
+            self.administrator(request.metadata(), "promote node").await?;
+        }
         let id = request.into_inner().id;
         if !self.known(id)? {
             // An unresponsive voter could stall the whole cluster.
             self.has_the_log(id)?;
             let voter = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-            changed(self.leader.raft().change_membership(voter, true).await)?;
+            self.change(self.leader.raft().change_membership(voter, true)).await?;
         }
         Ok(Response::new(v1::Empty {}))
     }
@@ -234,7 +273,7 @@ impl ClusterService for ClusterHandler {
             Err(unknown) => return Err(unknown),
         };
         if let Some(gone) = gone {
-            changed(self.leader.raft().change_membership(gone, false).await)?;
+            self.change(self.leader.raft().change_membership(gone, false)).await?;
         }
         // Last, because the change of membership may need this node's vote.
         let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });

@@ -104,29 +104,16 @@ pub(crate) fn command(
 ) -> Result<Command, Status> {
     use v1::command::Command as Wire;
     Ok(match some("command", wire.command)? {
-        Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
-            Command::Identity(IdentityCommand::AddPrincipal {
-                principal: model(some("principal", principal)?)?,
-            })
-        }
+        wire @ (Wire::AddPrincipal(_)
+        | Wire::SetGroups(_)
+        | Wire::AddEnvironment(_)
+        | Wire::AddDatabase(_)
+        | Wire::RemoveDatabase(_)) => declarative(wire)?,
         Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
             Command::Identity(IdentityCommand::DisablePrincipal { id: id("id", &text)? })
         }
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
             Command::Identity(IdentityCommand::EnablePrincipal { id: id("id", &text)? })
-        }
-        Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
-            let groups: BTreeSet<GroupName> = ids("groups", &groups)?;
-            Command::Identity(IdentityCommand::SetGroups { id: id("id", &text)?, groups })
-        }
-        Wire::AddEnvironment(wire) => set_environment(wire)?,
-        Wire::AddDatabase(v1::AddDatabase { database }) => {
-            Command::Databases(DatabaseCommand::SetDatabase {
-                database: model(some("database", database)?)?,
-            })
-        }
-        Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
-            Command::Databases(DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
         }
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
@@ -163,6 +150,32 @@ pub(crate) fn command(
         Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
             Command::Fleet(FleetCommand::RemoveNode { name: id("id", &text)? })
         }
+    })
+}
+
+/// Converts one of the commands that `Apply` accepts.
+pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status> {
+    use v1::command::Command as Wire;
+    Ok(match wire {
+        Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
+            Command::Identity(IdentityCommand::AddPrincipal {
+                principal: model(some("principal", principal)?)?,
+            })
+        }
+        Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
+            let groups: BTreeSet<GroupName> = ids("groups", &groups)?;
+            Command::Identity(IdentityCommand::SetGroups { id: id("id", &text)?, groups })
+        }
+        Wire::AddEnvironment(wire) => set_environment(wire)?,
+        Wire::AddDatabase(v1::AddDatabase { database }) => {
+            Command::Databases(DatabaseCommand::SetDatabase {
+                database: model(some("database", database)?)?,
+            })
+        }
+        Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
+            Command::Databases(DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
+        }
+        _ => return Err(invalid("this command cannot be combined with others")),
     })
 }
 

@@ -201,7 +201,7 @@ impl EdgeHandler {
         match names.iter().find(|name| self.is_ours(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
-                "{name} is the control plane's own name; choose another host name for the node"
+                "{name} is the control plane's own name; choose another host name for the node or, if both run on one machine, set shares_host = true for the control plane"
             ))),
         }
     }

@@ -95,9 +95,23 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::ChangeTrustRequest,
     ) -> Result<v1::SubmitReply, Status> {
+        let command = self.parse_trust_change(request)?;
+        if let FederationCommand::AddTrust { trust } = command {
+            return self.add_trust(caller, *trust).await;
+        }
+        let outcome = self.leader.submit(caller.name(), command.into()).await;
+        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+    }
+
+    pub(crate) fn parse_trust_change(
+        &self,
+        request: v1::ChangeTrustRequest,
+    ) -> Result<FederationCommand, Status> {
         let remove = |removal| FederationCommand::RemoveTrust { removal };
-        let command = match some("change", request.change)? {
-            Change::Add(trust) => return self.add_trust(caller, self.parse_trust(trust)?).await,
+        Ok(match some("change", request.change)? {
+            Change::Add(trust) => {
+                FederationCommand::AddTrust { trust: Box::new(self.parse_trust(trust)?) }
+            }
             Change::Confirm(number) => {
                 FederationCommand::ConfirmTrust { proposal: EventSeq(number) }
             }
@@ -115,9 +129,7 @@ impl AdminHandler {
                 let (provider, mapping) = parse_mapping(wire)?;
                 remove(TrustRemoval::Mapping { provider, mapping })
             }
-        };
-        let outcome = self.leader.submit(caller.name(), command.into()).await;
-        Ok(submit_reply(&outcome.map_err(|error| status(&error))?))
+        })
     }
 
     async fn add_trust(&self, caller: &Caller, trust: Trust) -> Result<v1::SubmitReply, Status> {

@@ -132,6 +132,7 @@ impl AdminHandler {
             |event: &Event| matches!(event, Event::InvitationIssued { confirmed: true, .. });
         Ok(v1::InviteReply {
             invitation,
+            cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             name: invitation_name(&hash),
             expires_at_micros: expires_at.0,
             // Inviting a privileged or existing user needs a second administrator.

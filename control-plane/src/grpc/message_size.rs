@@ -37,8 +37,8 @@ use crate::raft::ReplicationHandler;
 const STRANGERS_MESSAGE_BYTES_MAX: usize = 128 * 1024;
 /// Maximum message size for administrators, in bytes. It fits a policy set with its file names.
 const ADMINISTRATORS_MESSAGE_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
-/// The only user call that may be large, because it can carry a policy set.
-const SUBMIT: &str = "/writ.v1.AdminService/Submit";
+/// The user calls that may be large, because they can carry a policy set or many changes.
+const LARGE_CALLS: [&str; 2] = ["/writ.v1.AdminService/Submit", "/writ.v1.AdminService/Apply"];
 /// The SCIM call, which can carry a group's members.
 const SCIM: &str = "/writ.v1.AdminService/Scim";
 /// The backup call, which reads the log of the local node.
@@ -144,7 +144,7 @@ pub(crate) fn of_people(
             let is_provider = has_scim_token(&metadata, &leader.state());
             return Ok(if is_provider { MessageSizeClass::Large } else { MessageSizeClass::Small });
         }
-        let submits = path == SUBMIT;
+        let submits = LARGE_CALLS.contains(&path);
         if !submits && path != BACKUP && stranger.is_none() {
             return Ok(MessageSizeClass::Small);
         }

@@ -2,10 +2,11 @@
 //! and leader forwarding.
 
 pub(crate) mod admin_service;
+mod apply;
 mod approvals;
 mod channels;
 pub(crate) mod cluster_service;
-mod cluster_status;
+pub(crate) mod cluster_status;
 pub(crate) mod console;
 pub(crate) mod convert;
 pub(crate) mod convert_approvals;
@@ -13,6 +14,7 @@ mod delegations;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;
 pub(crate) mod federation;
+mod join_tokens;
 pub(crate) mod leader_forwarding;
 pub(crate) mod listener;
 pub(crate) mod login;

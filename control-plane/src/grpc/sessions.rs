@@ -1,10 +1,12 @@
 //! Lists and kills open sessions. Every listing queries the edges. Only kills are recorded in the
 //! log.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use tonic::Status;
 use writ_control_core::{Command, ControlState, NodeKind, SessionToEnd, fleet};
-use writ_model::{EdgeId, PrincipalId};
+use writ_model::{EdgeId, EnvironmentName, PrincipalId};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
@@ -18,13 +20,24 @@ use crate::grpc::tokens::Caller;
 struct SessionVisibility {
     /// True if it may see the sessions of every database.
     all: bool,
-    /// The databases that it is responsible for. It always sees their sessions, including the SQL.
-    own: Vec<String>,
+    /// The databases that it is responsible for, by environment. It always sees their sessions,
+    /// including the SQL.
+    own: BTreeMap<EnvironmentName, Vec<String>>,
+}
+
+impl SessionVisibility {
+    /// Returns the names of the principal's own databases among those that `edge` serves.
+    fn own_at(&self, state: &ControlState, edge: &EdgeId) -> &[String] {
+        let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
+        environment.and_then(|name| self.own.get(name)).map_or(&[], Vec::as_slice)
+    }
 }
 
 fn sight(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
-    let own = state.databases.keys().filter(|name| state.answers_for(who, name));
-    let own = own.map(ToString::to_string).collect();
+    let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for database in state.databases.values().filter(|it| state.answers_for(who, it)) {
+        own.entry(database.environment.clone()).or_default().push(database.name.to_string());
+    }
     SessionVisibility { all: state.is_member(who, &APPROVAL_READERS), own }
 }
 
@@ -42,10 +55,10 @@ fn targets(state: &ControlState, name: &str) -> Result<Vec<EdgeId>, Status> {
 /// Returns true if `edge` could have this session. An edge serves only the databases of its own
 /// environment.
 fn is_possible(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -> bool {
-    let database = session.database.parse().ok().and_then(|name| state.databases.get(&name));
-    let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
+    let Ok(name) = session.database.parse() else { return true };
     // A database that was just removed may still have sessions.
-    database.is_none_or(|database| environment == Some(&database.environment))
+    state.database_of_edge(edge, &name).is_some()
+        || state.databases.values().all(|it| it.name != name)
 }
 
 fn gathered(
@@ -58,7 +71,8 @@ fn gathered(
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
     for answer in answers {
         if let FromEdge::LiveSessions(v1::LiveSessions { number: _, sessions, left_off }) = answer {
-            let seen = |s: &v1::LiveSession| sight.all || sight.own.contains(&s.database);
+            let seen =
+                |s: &v1::LiveSession| sight.all || sight.own_at(state, edge).contains(&s.database);
             let seen = |s: &v1::LiveSession| seen(s) && is_possible(state, edge, s);
             all.sessions.extend(sessions.into_iter().filter(seen));
             all.left_off = all.left_off.saturating_add(left_off);
@@ -74,15 +88,12 @@ impl AdminHandler {
         session: &str,
         sight: &SessionVisibility,
     ) -> Vec<v1::EdgeSessions> {
-        let ask = |number| {
-            ToEdge::ListSessions(v1::ListSessions {
-                number,
-                session: session.to_owned(),
-                texts_of: sight.own.clone(),
-            })
-        };
         let state = &self.leader.state();
         let asked = edges.iter().map(|edge| async move {
+            let ask = |number| {
+                let (session, texts_of) = (session.to_owned(), sight.own_at(state, edge).to_vec());
+                ToEdge::ListSessions(v1::ListSessions { number, session, texts_of })
+            };
             gathered(state, edge, self.lines.ask(edge, ask).await, sight)
         });
         join_all(asked).await

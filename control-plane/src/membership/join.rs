@@ -49,7 +49,8 @@ impl PendingJoin {
     /// Builds the join request. `address` is the `host:port` at which the other nodes reach this
     /// one.
     #[must_use]
-    pub fn request(&self, join_token: String, address: String) -> v1::JoinClusterRequest {
+    pub fn request(&self, join_token: &str, address: String) -> v1::JoinClusterRequest {
+        let join_token = writ_node::secret_of(join_token).to_owned();
         v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().text() }
     }
 

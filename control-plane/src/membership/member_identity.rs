@@ -9,11 +9,19 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::app::{IdGenerator, StartError};
+use crate::backup::{self, ClaimedDataDir};
 use crate::pki::key_files::write_private;
 use crate::raft::RaftStore;
 
 /// The file's name in the data directory.
 const FILE: &str = "member.json";
+
+/// Returns true if `data_dir` holds a node that has created or joined a cluster, or a restored backup.
+#[must_use]
+pub fn has_cluster_data(data_dir: &Path) -> bool {
+    let has_data = [FILE, ClaimedDataDir::LOG].iter().any(|name| data_dir.join(name).exists());
+    has_data && !backup::is_unfinished(data_dir)
+}
 
 /// Removes the identity file that an unfinished join left behind.
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {

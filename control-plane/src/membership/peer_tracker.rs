@@ -21,6 +21,7 @@ struct PeerTrackerState {
     appended: BTreeMap<u64, Instant>,
     greetings: BTreeMap<u64, PeerReport>,
     is_clock_off: bool,
+    last_backup: Timestamp,
 }
 
 /// The feature level and clock offset from a peer's latest reply.
@@ -82,6 +83,17 @@ impl PeerTracker {
 
     pub(crate) fn greeting(&self, id: u64) -> PeerReport {
         self.0.lock().greetings.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Records the time of a peer's newest backup.
+    pub(crate) fn note_backup(&self, at: Timestamp) {
+        let mut state = self.0.lock();
+        state.last_backup = state.last_backup.max(at);
+    }
+
+    /// Returns the time of the newest backup that a peer has reported.
+    pub(crate) fn last_backup(&self) -> Timestamp {
+        self.0.lock().last_backup
     }
 
     /// Records the result of [`is_clock_off`]. Returns true if it changed.

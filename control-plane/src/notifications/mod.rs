@@ -67,7 +67,9 @@ impl Notifier {
         name: &ChannelName,
         target: &ChannelTarget,
     ) -> Result<String, String> {
-        let sealed = self.keys.get().stored_values.seal(&purpose(name), target);
+        let state = self.leader.state();
+        let known = state.channel(name).map(|cursor| &cursor.channel.sealed_target);
+        let sealed = self.keys.get().stored_values.reseal(&purpose(name), target, known);
         sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
     }
 

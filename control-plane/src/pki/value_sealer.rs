@@ -35,6 +35,19 @@ impl ValueSealer {
         Ok(URL_SAFE_NO_PAD.encode(self.keys.seal(purpose.as_bytes(), bytes, &self.random)?))
     }
 
+    /// Like [`Self::seal`], but returns one of `known` if it holds the same value.
+    /// Repeating a setting then changes nothing.
+    pub(crate) fn reseal<'a>(
+        &self,
+        purpose: &str,
+        value: &impl Serialize,
+        known: impl IntoIterator<Item = &'a String>,
+    ) -> Result<String, Unspecified> {
+        let plain = serde_json::to_value(value).map_err(|_| Unspecified)?;
+        let is_same = |text: &&String| self.open(purpose, text).as_ref() == Some(&plain);
+        known.into_iter().find(is_same).cloned().map_or_else(|| self.seal(purpose, value), Ok)
+    }
+
     /// Returns the value, or `None` if `text` was altered, or sealed for another purpose or cluster.
     pub(crate) fn open<T: DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
         let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;

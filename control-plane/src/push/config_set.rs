@@ -289,12 +289,12 @@ fn resources(
     }
     let mut config = state.small_config(environment);
     if let Some(environment) = environment {
-        for (name, columns) in state.classifications_of(environment) {
+        for (database_key, name, columns) in state.classifications_of(environment) {
             let key = format!("classification/{name}");
             all.put_shared(
                 key,
                 columns,
-                |state| state.classifications.get(name),
+                |state| state.classifications.get(database_key),
                 |columns| {
                     let columns = columns.effective().iter().map(Into::into).collect();
                     let database = name.to_string();

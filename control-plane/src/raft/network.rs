@@ -103,12 +103,13 @@ impl PeerNetwork {
     }
 
     /// Opens both connections to a node, and returns its feature level and clock offset.
-    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<PeerReport> {
+    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<(PeerReport, Timestamp)> {
         let asked = (self.nodes.clock)();
         let ask = |load| self.ask((id, address), load, GREETED_WITHIN);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
-        let v1::EventsHeldReply { level, now_micros, .. } = held?.ok()?;
-        Some(PeerReport::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)())))
+        let v1::EventsHeldReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
+        let report = PeerReport::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)()));
+        Some((report, Timestamp(last_backup_micros)))
     }
 
     /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow

@@ -25,8 +25,11 @@ pub(super) async fn exchange(
     loop {
         let standing = ClusterView::of(&raft, &contact);
         let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own);
-        let ask =
-            others().map(async |(id, address)| Some((*id, network.greet(*id, address).await?)));
+        let ask = others().map(async |(id, address)| {
+            let (report, last_backup) = network.greet(*id, address).await?;
+            contact.note_backup(last_backup);
+            Some((*id, report))
+        });
         let mut answers: Vec<(u64, PeerReport)> =
             join_all(ask).await.into_iter().flatten().collect();
         answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));

@@ -33,6 +33,7 @@ pub(crate) struct ReplicationHandler {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     /// A random id of this process, generated at each start.
     pub(crate) process: Vec<u8>,
+    pub(crate) data_dir: std::path::PathBuf,
 }
 
 fn failed(error: impl std::fmt::Display) -> Status {
@@ -176,6 +177,7 @@ impl ReplicationService for ReplicationHandler {
             process: self.process.clone(),
             level: LEVEL,
             now_micros: (self.clock)().0,
+            last_backup_micros: crate::backup::last_backup(&self.data_dir).0,
         }))
     }
 

@@ -92,7 +92,7 @@ impl Clients {
         let invited = machine.invite_node(v1::InviteNodeRequest::default()).await;
         let join_token = invited.expect("invited").into_inner().join_token;
         let joining = PendingJoin::new(dir).expect("an empty directory");
-        let request = joining.request(join_token, format!("localhost:{port}"));
+        let request = joining.request(&join_token, format!("localhost:{port}"));
         let mut stranger = ClusterServiceClient::new(self.channel(first));
         let reply = stranger.join_cluster(named(&request)).await?.into_inner();
         let same = stranger.join_cluster(named(&request)).await.expect("the answer was lost");

@@ -75,10 +75,12 @@ pub(crate) async fn sessions(
         link("/access", &[("search", &query.search), ("page", page)])
     });
     // A user who gets no list of databases sees only the sessions of databases that the user owns.
-    let owner =
-        |name: &str| databases.iter().find(|it| it.name == name).map(|it| it.owner.as_str());
-    let may_end =
-        |name: &str| user.is_in(ADMINS) || owner(name).is_none_or(|group| user.is_in(&[group]));
+    // Several environments may have the name. The control plane checks the exact database.
+    let may_end = |name: &str| {
+        let owners: Vec<&str> =
+            databases.iter().filter(|it| it.name == name).map(|it| it.owner.as_str()).collect();
+        user.is_in(ADMINS) || owners.is_empty() || user.is_in(&owners)
+    };
     let rows = html! { @for (edge, session) in shown { (session_row(edge, session, may_end(&session.database))) } };
     let list = html! {
         @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.left_off > 0) {

@@ -4,6 +4,7 @@ use axum::Extension;
 use axum::extract::Query;
 use maud::{Markup, html};
 use serde::Deserialize;
+use writ_model::database_reference;
 use writ_proto::v1;
 
 use super::audit_filter::{AuditFilter, SENSITIVE_READ};
@@ -31,6 +32,13 @@ fn period_start(user: &SignedInUser) -> String {
     time::iso((user.now() - PERIOD) / time::DAY * time::DAY)
 }
 
+/// Returns the filter for the database `NAME` or `ENVIRONMENT/NAME`, from a given time on.
+fn filter_for(reference: &str, from: String) -> AuditFilter {
+    let (environment, database) = reference.rsplit_once('/').unwrap_or(("", reference));
+    let (environment, database) = (environment.to_owned(), database.to_owned());
+    AuditFilter { environment, database, from, ..AuditFilter::default() }
+}
+
 fn heading() -> Markup {
     view::heading(
         "Data",
@@ -55,7 +63,13 @@ pub(crate) async fn columns(
 ) -> PageResult {
     let databases = user.environments().await?.databases;
     let Some(first) = databases.first() else { return without_databases(&user) };
-    let database = if query.database.is_empty() { first.name.clone() } else { query.database };
+    let reference =
+        |it: &v1::Database| match databases.iter().filter(|other| other.name == it.name).count() {
+            1 => it.name.clone(),
+            _ => database_reference::qualified(&it.environment, &it.name),
+        };
+    let references: Vec<String> = databases.iter().map(reference).collect();
+    let database = if query.database.is_empty() { reference(first) } else { query.database };
     let request = v1::ShowClassificationRequest { database: database.clone() };
     let mut columns = user.client().show_classification(request).await?.into_inner().columns;
     let (examined, search) = (columns.len() as u64, query.search.trim().to_lowercase());
@@ -74,11 +88,7 @@ pub(crate) async fn columns(
         link("/data", &[("database", &database), ("search", &query.search), ("page", page)])
     };
     let (shown, pages) = view::paginate(&columns, query.page, url);
-    let filter = AuditFilter {
-        database: database.clone(),
-        from: period_start(&user),
-        ..AuditFilter::default()
-    };
+    let filter = filter_for(&database, period_start(&user));
     let mut lake = user.lake().await?;
     let reads = format!(
         "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS} \
@@ -96,7 +106,7 @@ pub(crate) async fn columns(
     let content = html! {
         (heading())
         form.filters action="/data" role="search" {
-            (view::select("Database", "database", &database, databases.iter().map(|it| (it.name.as_str(), it.name.as_str()))))
+            (view::select("Database", "database", &database, references.iter().map(|it| (it.as_str(), it.as_str()))))
             (view::input("Table, column or tag", "search", "search", &query.search))
             button.primary { "Search" }
         }
@@ -148,11 +158,12 @@ pub(crate) async fn readers(
     Extension(user): CurrentUser,
     Query(query): Query<AuditFilter>,
 ) -> PageResult {
-    let AuditFilter { database, schema, table, column, .. } = query;
+    let AuditFilter { environment, database, schema, table, column, .. } = query;
     if [&database, &schema, &table, &column].iter().any(|name| name.is_empty()) {
         return Err(PageError::invalid("Choose a column on the Data page."));
     }
     let filter = AuditFilter {
+        environment,
         database,
         schema,
         table,
@@ -178,9 +189,13 @@ pub(crate) async fn readers(
             }
         }
     };
+    let reference = match filter.environment.as_str() {
+        "" => filter.database.clone(),
+        environment => database_reference::qualified(environment, &filter.database),
+    };
     let content = html! {
         header.heading {
-            p.muted { a href=(link("/data", &[("database", &filter.database)])) { "Data" } " / " (Untrusted(&filter.database)) }
+            p.muted { a href=(link("/data", &[("database", &reference)])) { "Data" } " / " (Untrusted(&filter.database)) }
             h1 { "Who read " (column_name(&filter)) }
         }
         (view::scope_notice(lake.scope()))

@@ -194,7 +194,7 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
                         span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
                     } @else { (status_badge(approval)) }
                 }
-                span { (Untrusted(&request.database)) }
+                span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) }
                 (time::moment(approval.requested_at_micros))
             }
         }

@@ -1,0 +1,112 @@
+//! The configuration of a control plane node.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use futures::future::OptionFuture;
+use tokio::net::TcpListener;
+use writ_model::DurationMs;
+
+use crate::app::{
+    ConsoleConfig, EnrollmentRule, FEDERATED_TOKEN_VALID, FirstLogin, HttpConfig, KubernetesApi,
+    StartError, TOKEN_VALID,
+};
+use crate::grpc::cluster_status::LocalSettings;
+use crate::http::{self, CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX};
+
+/// The configuration of a control plane node.
+#[derive(Debug, Clone)]
+pub struct ControlPlaneConfig {
+    /// This node's id in the cluster, starting at 1.
+    pub node_id: u64,
+    /// The directory that holds all persistent data.
+    pub data_dir: PathBuf,
+    /// The address to listen on. Port 0 selects a free port.
+    pub listen: SocketAddr,
+    /// The host names and IP addresses that clients connect to. They are put into the certificate.
+    pub host_names: Vec<String>,
+    /// `host:port` of the lake that events are shipped to. `None` disables shipping.
+    pub lake_ingest: Option<String>,
+    /// Default lifetime of a token, in milliseconds.
+    pub token_valid: DurationMs,
+    /// Lifetime of a token from single sign-on or workload identity, in milliseconds.
+    pub federated_token_valid: DurationMs,
+    /// The identity provider and the first administrator of a new cluster.
+    pub first_login: Option<FirstLogin>,
+    /// The HTTP listener, which serves SCIM. `None` disables it.
+    pub http: Option<HttpConfig>,
+    /// The console. `None` disables it.
+    pub console: Option<ConsoleConfig>,
+    /// `host:port` of the lake's SQL service. Join tokens pass it on to new nodes.
+    pub lake_sql: Option<String>,
+    /// The address for `/metrics`, `/livez` and `/readyz`.
+    pub metrics_listen: Option<SocketAddr>,
+    /// Allows edges and lakes to use this node's host names, because they run on the same machine.
+    pub shares_host: bool,
+    /// The service accounts whose pods may enroll.
+    pub enrollment: Vec<EnrollmentRule>,
+    /// The Kubernetes cluster that this node runs in.
+    pub kubernetes: Option<KubernetesApi>,
+    /// The ConfigMap in that cluster that receives the CA certificate.
+    pub ca_config_map: Option<String>,
+}
+
+impl ControlPlaneConfig {
+    /// Returns the address at which other control plane nodes reach this node, given that it
+    /// listens on `bound`.
+    pub(crate) fn address(&self, bound: SocketAddr) -> String {
+        let host = self.host_names.first().map_or("localhost", String::as_str);
+        format!("{host}:{}", bound.port())
+    }
+
+    /// Opens the SCIM listener and the console's listener, if they are configured.
+    pub(crate) async fn bind_http(
+        &self,
+    ) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
+        let scim = self.http.as_ref().map(|it| http::bind(it, SCIM_CONNECTIONS_MAX));
+        let scim = OptionFuture::from(scim).await.transpose()?;
+        let console = self.console.as_ref().map(|it| http::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
+        Ok((scim, OptionFuture::from(console).await.transpose()?))
+    }
+
+    pub(crate) async fn bind_metrics(&self) -> Result<Option<TcpListener>, StartError> {
+        let bind = async |address| {
+            TcpListener::bind(address)
+                .await
+                .map_err(|source| StartError::Listen { address, source })
+        };
+        OptionFuture::from(self.metrics_listen.map(bind)).await.transpose()
+    }
+
+    pub(crate) fn local_settings(&self) -> LocalSettings {
+        let (lake_ingest, lake_sql) = (self.lake_ingest.clone(), self.lake_sql.clone());
+        LocalSettings { data_dir: self.data_dir.clone(), lake_ingest, lake_sql }
+    }
+
+    pub(crate) fn console_url(&self) -> Option<String> {
+        self.console.as_ref().map(|console| console.url.clone())
+    }
+
+    /// Returns the configuration for a single node on loopback with its data under `data_dir`.
+    #[must_use]
+    pub fn loopback(data_dir: PathBuf, port: u16) -> Self {
+        Self {
+            node_id: 1,
+            data_dir,
+            listen: SocketAddr::from(([127, 0, 0, 1], port)),
+            host_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
+            lake_ingest: None,
+            token_valid: TOKEN_VALID,
+            federated_token_valid: FEDERATED_TOKEN_VALID,
+            first_login: None,
+            http: None,
+            console: None,
+            lake_sql: None,
+            metrics_listen: None,
+            shares_host: false,
+            enrollment: Vec::new(),
+            kubernetes: None,
+            ca_config_map: None,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Verifies the Kubernetes service account tokens with which pods enroll as nodes.
+
+use std::sync::Arc;
+
+use writ_control_core::federation::claims::Claims;
+use writ_control_core::federation::trust::TokenIssuer;
+use writ_control_core::fleet::workloads::{VerifiedWorkload, WorkloadRole};
+use writ_model::Timestamp;
+
+use super::issuers::IssuerClient;
+use super::{LoginError, jwt};
+use crate::kubernetes::KubernetesApi;
+
+/// The audience of the tokens. C6: it differs from every other use, so that a token which a pod shows
+/// to some other service cannot enroll a node.
+const AUDIENCE: &str = "writ-node";
+
+/// A rule that lets the pods of one service account enroll.
+#[derive(Debug, Clone)]
+pub struct EnrollmentRule {
+    /// The token issuer of the pods' cluster. `None` is the cluster that this node runs in.
+    pub issuer: Option<TokenIssuer>,
+    /// The service account, as `NAMESPACE:NAME`.
+    pub service_account: String,
+    /// The kind of node that the pods become.
+    pub role: WorkloadRole,
+    /// A node's name is this prefix followed by its pod's name.
+    pub name_prefix: String,
+}
+
+/// The enrollment rules, each with the client for its issuer.
+pub(crate) struct NodeAdmission(Vec<(EnrollmentRule, Arc<IssuerClient>)>);
+
+/// Returns the client for the cluster that this node runs in. This pod's own token names the issuer.
+fn local_issuer(api: Option<&KubernetesApi>) -> Result<IssuerClient, String> {
+    let api = api.ok_or("a rule without an issuer works only inside Kubernetes")?;
+    let claims = jwt::unverified_claims(&api.read("token")?)
+        .map_err(|it| format!("this pod's token: {it}"))?;
+    let url = claims.text("iss").unwrap_or_default().to_owned();
+    let issuer = TokenIssuer { url, ca_pem: Some(api.read("ca.crt")?) };
+    IssuerClient::new(&issuer, Some(api.clone())).map_err(|error| error.to_string())
+}
+
+fn pod_name(claims: &Claims) -> Option<&str> {
+    claims.0.get("kubernetes.io")?.pointer("/pod/name")?.as_str()
+}
+
+impl NodeAdmission {
+    /// Checks the rules, without contacting an issuer.
+    pub(crate) fn new(
+        rules: &[EnrollmentRule],
+        api: Option<&KubernetesApi>,
+    ) -> Result<Self, String> {
+        let with_client = |rule: &EnrollmentRule| {
+            let client = match &rule.issuer {
+                None => local_issuer(api)?,
+                Some(issuer) => {
+                    issuer.check().map_err(|error| error.to_string())?;
+                    IssuerClient::new(issuer, None).map_err(|error| error.to_string())?
+                }
+            };
+            Ok((rule.clone(), Arc::new(client)))
+        };
+        rules.iter().map(with_client).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Verifies a pod's token against the rule for its service account.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        now: Timestamp,
+    ) -> Result<VerifiedWorkload, LoginError> {
+        let claimed = jwt::unverified_claims(token)?;
+        let (issuer, subject) = (claimed.text("iss").unwrap_or_default(), claimed.subject()?);
+        let account = subject.strip_prefix("system:serviceaccount:");
+        // Only the issuer of a matching rule is contacted, never a URL from the token.
+        let matches = |(rule, client): &&(EnrollmentRule, Arc<IssuerClient>)| {
+            client.url() == issuer && account == Some(&rule.service_account)
+        };
+        let (rule, client) = self.0.iter().find(matches).ok_or_else(|| {
+            LoginError::Refused(format!(
+                "no enrollment rule matches {subject} from {issuer}; add one to the control plane's configuration"
+            ))
+        })?;
+        let claims = client.verify(token, AUDIENCE, now).await?;
+        let name =
+            pod_name(&claims).and_then(|pod| format!("{}{pod}", rule.name_prefix).parse().ok());
+        let name = name.ok_or_else(|| {
+            LoginError::Refused(
+                "the token is not bound to a pod; use a projected service account token".to_owned(),
+            )
+        })?;
+        let (issuer, subject) = (issuer.to_owned(), subject.to_owned());
+        let issued_at = claims.0.get("iat").and_then(serde_json::Value::as_i64);
+        let issued_at = issued_at
+            .ok_or_else(|| LoginError::Refused("the token has no `iat` claim".to_owned()))?;
+        Ok(VerifiedWorkload { role: rule.role.clone(), name, issuer, subject, issued_at })
+    }
+}

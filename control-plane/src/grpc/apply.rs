@@ -1,0 +1,105 @@
+//! The `Apply` call, which makes several changes atomically or reports what they would do.
+
+use tonic::Status;
+use writ_control_core::federation::FederationCommand;
+use writ_control_core::notifications::NotificationCommand;
+use writ_control_core::{Command, Event, batch};
+use writ_proto::v1;
+use writ_proto::v1::change::Change;
+
+use crate::grpc::admin_service::AdminHandler;
+use crate::grpc::convert::{self, id, invalid, some, status};
+use crate::grpc::tokens::Caller;
+use crate::notifications::ChannelTarget;
+
+/// The maximum number of changes in one request.
+const CHANGES_MAX: usize = 5_000;
+
+fn labelled(label: &str, error: &Status) -> Status {
+    Status::new(error.code(), format!("{label}: {}", error.message()))
+}
+
+fn result(events: &[Event]) -> v1::ChangeResult {
+    let is_proposal =
+        |it: &Event| matches!(it, Event::TrustProposed { .. } | Event::LoginsProposed { .. });
+    v1::ChangeResult {
+        has_effect: !events.is_empty(),
+        needs_confirmation: events.iter().any(is_proposal),
+    }
+}
+
+impl AdminHandler {
+    pub(crate) async fn apply_changes(
+        &self,
+        caller: &Caller,
+        request: v1::ApplyRequest,
+    ) -> Result<v1::ApplyReply, Status> {
+        let v1::ApplyRequest { changes, dry_run } = request;
+        if changes.len() > CHANGES_MAX {
+            return Err(invalid(format!("more than {CHANGES_MAX} changes; apply them in parts")));
+        }
+        let (mut commands, mut checks) = (Vec::new(), Vec::new());
+        for v1::Change { label, change } in changes {
+            let parsed = self.parse_change(some("change", change)?);
+            let (command, target) = parsed.map_err(|error| labelled(&label, &error))?;
+            commands.push(command);
+            checks.push((label, target));
+        }
+        let (state, by) = (self.leader.state(), (&caller.name(), self.leader.log_time()));
+        let results = match batch::decide_each(&state, by, &commands, &|_| Ok(())) {
+            Ok(events) => events.iter().map(|events| result(events)).collect(),
+            Err((index, refusal)) if dry_run => {
+                let label = checks.get(index).map_or("", |(label, _)| label);
+                return Err(labelled(label, &status(&refusal.into())));
+            }
+            // This may be the retry of a request that succeeded. Submitting it finds that out.
+            Err(_) => Vec::new(),
+        };
+        for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
+            if result.has_effect {
+                let checked = self.check_remote(command, target.as_ref()).await;
+                checked.map_err(|error| labelled(label, &error))?;
+            }
+        }
+        if dry_run {
+            return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
+        }
+        let outcome = self.leader.submit(caller.name(), Command::Batch(commands)).await;
+        Ok(v1::ApplyReply { results, epoch: outcome.map_err(|error| status(&error))?.epoch.0 })
+    }
+
+    /// Converts a change. For a channel, also returns its decrypted target.
+    fn parse_change(&self, change: Change) -> Result<(Command, Option<ChannelTarget>), Status> {
+        let command = match change {
+            Change::Command(command) => convert::declarative(some("command", command.command)?)?,
+            Change::Trust(request) => self.parse_trust_change(request)?.into(),
+            Change::RemoveChannel(v1::ChannelRequest { name }) => {
+                NotificationCommand::RemoveChannel { name: id("name", &name)? }.into()
+            }
+            Change::AddChannel(request) => {
+                return self
+                    .parse_channel(request)
+                    .map(|(command, target)| (command, Some(target)));
+            }
+        };
+        Ok((command, None))
+    }
+
+    /// Checks the server that an authorized command names, so that a mistyped URL is reported at once.
+    pub(crate) async fn check_remote(
+        &self,
+        command: &Command,
+        target: Option<&ChannelTarget>,
+    ) -> Result<(), Status> {
+        match (command, target) {
+            (Command::Federation(FederationCommand::AddTrust { trust }), _) => {
+                Ok(self.sso.check_issuer(trust).await?)
+            }
+            (
+                Command::Notifications(NotificationCommand::AddChannel { channel, .. }),
+                Some(target),
+            ) => target.check_address(channel.allow_private).await.map_err(invalid),
+            _ => Ok(()),
+        }
+    }
+}

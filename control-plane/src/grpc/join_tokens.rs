@@ -1,0 +1,38 @@
+//! Issues join tokens for edges and lakes.
+
+use tonic::Status;
+use writ_control_core::EventHash;
+use writ_control_core::fleet::FleetCommand;
+use writ_model::DurationMs;
+use writ_proto::v1;
+
+use crate::grpc::admin_service::AdminHandler;
+use crate::grpc::convert::{self, id, status};
+use crate::grpc::tokens::Caller;
+
+/// Default lifetime of a join token.
+const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
+
+impl AdminHandler {
+    pub(crate) async fn new_join_token(
+        &self,
+        caller: &Caller,
+        request: v1::IssueJoinTokenRequest,
+    ) -> Result<v1::IssueJoinTokenReply, Status> {
+        let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } = request;
+        let replaces = (!replaces.is_empty()).then(|| id("replaces", &replaces)).transpose()?;
+        let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
+        let join_token = self.keys.secret("writ-join", &self.ids);
+        let expires_at = self.leader.log_time().plus(valid);
+        let command = FleetCommand::IssueJoinToken {
+            hash: EventHash::of(join_token.as_bytes()),
+            kind: convert::node_kind(kind)?,
+            environment: convert::environment(&environment)?,
+            expires_at,
+            replaces,
+        };
+        self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+        let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
+        Ok(v1::IssueJoinTokenReply { join_token, expires_at_micros: expires_at.0, cluster })
+    }
+}

@@ -1,0 +1,73 @@
+//! The API server of the Kubernetes cluster that this node runs in. It publishes the keys that sign
+//! service account tokens, and it distributes Writ's CA certificate to the other pods.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use writ_node::error_chain;
+
+use crate::pki::keys::ControlPlaneKeys;
+
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which the CA certificate is checked for changes, and failures are retried.
+const PUBLISH_CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// The address of the API server, and this pod's credentials for it.
+#[derive(Debug, Clone)]
+pub struct KubernetesApi {
+    /// The URL, as `https://host:port`.
+    pub url: String,
+    /// The directory with the files `token`, `ca.crt` and `namespace`.
+    pub credentials_dir: PathBuf,
+}
+
+impl KubernetesApi {
+    /// Reads one of the credential files. The kubelet replaces the token regularly, so none is cached.
+    pub(crate) fn read(&self, name: &str) -> Result<String, String> {
+        let path = self.credentials_dir.join(name);
+        let text = std::fs::read_to_string(&path);
+        text.map(|text| text.trim().to_owned())
+            .map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Creates or updates a ConfigMap in this pod's namespace, with server-side apply.
+    async fn store_ca(&self, name: &str, ca_pem: &str) -> Result<(), String> {
+        let failed = |error: reqwest::Error| error_chain(&error);
+        let roots = reqwest::Certificate::from_pem_bundle(self.read("ca.crt")?.as_bytes())
+            .map_err(failed)?;
+        let builder = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false);
+        let builder = roots.into_iter().fold(builder, |it, root| it.add_root_certificate(root));
+        let client = builder.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
+        let (api, namespace) = (&self.url, self.read("namespace")?);
+        let url = format!(
+            "{api}/api/v1/namespaces/{namespace}/configmaps/{name}?fieldManager=writ&force=true"
+        );
+        let body = json!({
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name }, "data": { "ca.pem": ca_pem },
+        });
+        let request = client.patch(url).bearer_auth(self.read("token")?).body(body.to_string());
+        let request = request.header(reqwest::header::CONTENT_TYPE, "application/apply-patch+yaml");
+        request.send().await.and_then(reqwest::Response::error_for_status).map(drop).map_err(failed)
+    }
+
+    /// Keeps the trusted CA certificates in the ConfigMap `name`.
+    pub(crate) async fn publish_ca(self, name: String, keys: Arc<ControlPlaneKeys>) {
+        let mut published = String::new();
+        loop {
+            let current = keys.get().trusted_pem.clone();
+            if current != published {
+                match self.store_ca(&name, &current).await {
+                    Ok(()) => published = current,
+                    Err(error) => tracing::warn!(
+                        error,
+                        "could not store the CA certificate in the ConfigMap {name}; check this pod's role"
+                    ),
+                }
+            }
+            tokio::time::sleep(PUBLISH_CHECK_EVERY).await;
+        }
+    }
+}
