@@ -39,7 +39,7 @@ use crate::session::workers::SessionWorkers;
 use crate::spool::directories::SpoolDirectories;
 use crate::spool::journal::SpoolJournal;
 use crate::spool::shipper::{ShipPorts, ShipStatus};
-use crate::spool::{Spool, directories, shipper};
+use crate::spool::{Spool, backlog, directories, shipper};
 pub use crate::start_error::StartError;
 use crate::takeover::cancel_router::CancelRouter;
 use crate::takeover::control_socket::PendingControlSocket;
@@ -110,6 +110,10 @@ pub struct EdgeProcessConfig {
 pub struct RestartConfig {
     /// Grace period for sessions to finish their work at shutdown.
     pub drain_patience: Duration,
+    /// The time for which sessions stay open after another process has taken over.
+    pub keep_sessions: Duration,
+    /// The longest wait at shutdown for the lake to acknowledge the last records.
+    pub flush: Duration,
     /// Takes over from the process that is serving from this data directory, if there is one.
     pub take_over: bool,
 }
@@ -143,7 +147,7 @@ pub struct RunningEdge {
     stop: watch::Sender<bool>,
     shipping: CancellationToken,
     drain: Arc<DrainController>,
-    drain_patience: Duration,
+    restart: RestartConfig,
     workers: Arc<SessionWorkers>,
     spool: Spool,
     databases: Arc<DatabaseRegistry>,
@@ -157,7 +161,8 @@ impl RunningEdge {
     /// closes the spool.
     pub async fn shutdown(mut self) {
         // The listener stays open during the drain, so that new clients learn why they are refused.
-        self.drain.end(self.drain_patience).await;
+        self.drain.end(self.restart.drain_patience).await;
+        let _ = tokio::time::timeout(self.restart.flush, backlog::shipped(&self.spool)).await;
         self.stop.send_replace(true);
         self.shipping.cancel();
         self.tasks.abort_all();
@@ -393,7 +398,6 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         tasks.spawn(listener.serve(edge, (&door, &workers), stopped.clone()));
     }
     tasks.spawn(accept(listener, Arc::clone(&door), Arc::clone(&workers), stopped));
-    let drain_patience = config.restart.drain_patience;
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         old: Arc::new(TakeoverServer::new(
@@ -406,7 +410,8 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         stop: stop.clone(),
         drain: Arc::clone(&drain),
         door,
-        patience: drain_patience,
+        keep_sessions: config.restart.keep_sessions,
+        patience: config.restart.drain_patience,
         retired,
     };
     tasks.spawn(retiring.run());
@@ -416,7 +421,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         stop,
         shipping,
         drain,
-        drain_patience,
+        restart: config.restart,
         workers,
         spool,
         databases,
@@ -517,6 +522,7 @@ fn follow_ports(
     let sessions = Arc::clone(sessions);
     let (metrics, spool, swept) = (Arc::clone(metrics), spool.clone(), Arc::clone(&sessions));
     let last_gap = last_gap_micros(Arc::clone(&metrics), Arc::clone(&ports.clock));
+    let (lag, clock) = (backlog::LagMeter::default(), Arc::clone(&ports.clock));
     FollowPorts {
         clock: Arc::clone(&ports.clock),
         apply: Arc::new(move |config| {
@@ -527,9 +533,12 @@ fn follow_ports(
         heartbeat: Arc::new(move || {
             let (epoch, mut unreached) = unreached(&served);
             unreached.truncate(UNREACHED_TOLD_MAX);
+            let (stats, now) = (spool.stats(), clock());
             v1::EdgeHeartbeat {
+                now_micros: now.0,
+                audit_lag_ms: lag.measure(stats.acked_seq, stats.last_seq, now).0,
                 sessions: sessions.count() as u64,
-                spool_bytes: spool.stats().bytes_used,
+                spool_bytes: stats.bytes_used,
                 held: metrics.held.get(),
                 draining: drain.reason().is_some(),
                 diverged: shipping.borrow().divergence(),

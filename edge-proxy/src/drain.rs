@@ -145,7 +145,8 @@ impl DrainController {
         }
     }
 
-    async fn empty(&self) {
+    /// Waits until no session is open.
+    pub(crate) async fn empty(&self) {
         while self.sessions.count() > 0 {
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -7,6 +7,7 @@
 //! the sender of [`Spool::durable`] has been dropped, no more records will become durable, and the
 //! statement must be refused.
 
+pub(crate) mod backlog;
 pub mod directories;
 pub(crate) mod facts_dedup;
 pub mod journal;

@@ -33,7 +33,9 @@ pub struct RetirementTask {
     pub drain: Arc<DrainController>,
     /// The client acceptor, which reports logins in progress.
     pub door: Arc<ClientAcceptor>,
-    /// The time that sessions get to finish their work.
+    /// The time for which sessions stay open after the takeover, before they are drained.
+    pub keep_sessions: Duration,
+    /// The time that sessions then get to finish their work.
     pub patience: Duration,
     /// Set to true once another process has taken over and no sessions remain.
     pub retired: watch::Sender<bool>,
@@ -48,10 +50,13 @@ impl RetirementTask {
         };
         let wire = self.old.serve(socket).await;
         self.stop.send_replace(true);
-        tracing::info!("another process has taken over; draining sessions");
+        tracing::info!(
+            "another process has taken over; this one exits when its sessions have ended"
+        );
         let passed_on = Arc::clone(&self.cancels).serve(wire);
         let drained = async {
             settle(&self.door).await;
+            let _ = tokio::time::timeout(self.keep_sessions, self.drain.empty()).await;
             self.drain.end(self.patience).await;
         };
         let cancelled = async {

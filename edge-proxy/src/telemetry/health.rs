@@ -83,10 +83,10 @@ impl HealthSource for EdgeHealth {
             let left = self.sessions.count();
             return Some(format!("draining: {reason}; {left} sessions are left"));
         }
-        if self.databases.config().is_none() {
-            return Some("no configuration yet".into());
-        }
-        let unready = self.position().unready;
-        unready.first().map(|name| format!("the catalog of {name} has not been read yet"))
+        self.databases.config().is_none().then(|| "no configuration yet".into())
+    }
+
+    fn unreached_database(&self) -> Option<String> {
+        self.position().unready.into_iter().next()
     }
 }

@@ -341,6 +341,8 @@ pub trait HealthSource: Send + Sync + 'static {
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)>;
     /// Returns the reason that the edge is not ready, or `None` if it is ready.
     fn not_ready(&self) -> Option<String>;
+    /// Returns the name of a database whose catalog has not been read yet.
+    fn unreached_database(&self) -> Option<String>;
 }
 
 /// Renders the metrics in the OpenMetrics text format.
@@ -372,8 +374,12 @@ pub fn router(metrics: Arc<EdgeMetrics>, health: Arc<dyn HealthSource>) -> Route
         .route("/livez", get(|| async { "ok\n" }))
         .route(
             "/readyz",
-            get(move || {
-                let answer = match ready.not_ready() {
+            get(move |uri: axum::http::Uri| {
+                // A load balancer must not drop every edge because one database is down.
+                let needs_databases = uri.query() != Some("exclude=databases");
+                let database = || ready.unreached_database().filter(|_| needs_databases);
+                let unread = |name| format!("the catalog of {name} has not been read yet");
+                let answer = match ready.not_ready().or_else(|| database().map(unread)) {
                     None => (StatusCode::OK, "ok\n".to_owned()),
                     Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
                 };
@@ -393,6 +399,9 @@ mod tests {
             vec![("epoch", "The configuration's epoch", 7)]
         }
         fn not_ready(&self) -> Option<String> {
+            None
+        }
+        fn unreached_database(&self) -> Option<String> {
             None
         }
     }
