@@ -19,7 +19,7 @@ LANES = {"edge", "control", "lake", "evidence"}
 # records and logs of all earlier tests. The last two modules leave the instance unusable for the others.
 SHARED_ORDER = """
     masking clients default_guardrails approvals policy_changes approval_binding guardrails result_screening indirect_leaks
-    pooling shared_approvals edge_operations protocol_startup hostile_clients authentication install_guide credentials
+    pooling shared_approvals edge_operations protocol_startup hostile_clients authentication credentials
     bad_input outages audit lake_robustness concurrent_ddl edge_takeover tracing disaster_recovery control_plane_failover
 """.split()
 BACKGROUND_NICENESS = 10

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
+use writ_model::database_reference;
 use writ_node::endpoints::KnownEndpoints;
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::{ExpectedPeer, PeerRole};
@@ -15,10 +16,11 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::failure::{Failure, Result, chain, file};
+use crate::known_nodes;
 use crate::settings::ClientSettings;
 
 /// Timeout for one connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval and timeout of HTTP/2 keep-alive pings while a response is pending.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -67,18 +69,20 @@ pub(crate) async fn anonymous(
 }
 
 async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
-    let list = settings.control_plane()?;
+    let list = known_nodes::urls(settings)?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
-    for url in endpoints::urls(list) {
-        reached = connected(url, &endpoint(settings, url)?).await;
+    for url in endpoints::urls(&list) {
+        reached = connected(url, &endpoint(settings, url, &list)?).await;
         if reached.is_ok() {
             break;
         }
     }
     let channel = reached?;
-    let mut urls = endpoints::urls(list);
-    let (Some(first), Some(_)) = (urls.next(), urls.next()) else { return Ok(channel.into()) };
-    let (endpoint, list) = (endpoint(settings, first)?, list.to_owned());
+    known_nodes::refresh(settings, &channel).await;
+    let [first, _, ..] = endpoints::urls(&list).collect::<Vec<_>>()[..] else {
+        return Ok(channel.into());
+    };
+    let endpoint = endpoint(settings, first, &list)?;
     let places = KnownEndpoints::default();
     Ok(RetryingChannel::new(channel, move || {
         places.ask_another();
@@ -86,15 +90,14 @@ async fn channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     }))
 }
 
-/// Builds the endpoint for one control plane URL. Any control plane node may answer at that URL.
-fn endpoint(settings: &ClientSettings, url: &str) -> Result<Endpoint> {
+/// Builds the endpoint for one URL of `list`. Any control plane node may answer at that URL.
+fn endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<Endpoint> {
     let ca_path = settings.ca()?;
     let ca = std::fs::read(ca_path).map_err(|error| file(ca_path, error))?;
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
     // C6: the peer receives our token, so it must prove that it is the control plane.
-    let expected =
-        ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(settings.control_plane()?));
+    let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(list));
     let endpoint = peer::tls(endpoint, &ca, expected, None)
         .map_err(|error| Failure::usage(format!("{}: {}", ca_path.display(), chain(&error))))?;
     Ok(endpoint
@@ -123,11 +126,19 @@ pub(crate) async fn cluster(settings: &ClientSettings) -> Result<ClusterClient> 
 }
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
-#[cfg(feature = "control-plane")]
 pub(crate) async fn joining(
     settings: &ClientSettings,
 ) -> Result<ClusterServiceClient<RetryingChannel>> {
     Ok(ClusterServiceClient::new(channel(settings).await?))
+}
+
+/// Returns the database that `NAME` or `ENVIRONMENT/NAME` refers to, among those that the caller may see.
+pub(crate) async fn find_database(
+    admin: &mut AdminClient,
+    reference: &str,
+) -> Result<v1::Database> {
+    let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    Ok(database_reference::resolve(reference, all, |it| (&it.environment, &it.name))?)
 }
 
 /// Submits one command.

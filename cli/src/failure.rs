@@ -59,6 +59,12 @@ impl From<writ_lake_client::LakeError> for Failure {
     }
 }
 
+impl From<writ_model::database_reference::ReferenceError> for Failure {
+    fn from(error: writ_model::database_reference::ReferenceError) -> Self {
+        Self::no(error.to_string())
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message();
@@ -84,6 +90,28 @@ impl From<tonic::Status> for Failure {
 /// Creates a failure for an operation on the file at `path`.
 pub(crate) fn file(path: &std::path::Path, error: impl fmt::Display) -> Failure {
     Failure::no(format!("{}: {error}", path.display()))
+}
+
+/// Returns the candidate that `word` is probably a misspelling of.
+pub(crate) fn nearest<'a>(
+    word: &str,
+    candidates: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let distance = |candidate: &&str| strsim::damerau_levenshtein(word, candidate);
+    candidates.min_by_key(distance).filter(|best| distance(best) <= (word.len() / 4).min(2))
+}
+
+/// Rewrites serde's message about an unknown field, so that it suggests one key instead of listing all.
+pub(crate) fn with_suggestion(message: &str) -> String {
+    let Some((before, rest)) = message.split_once("unknown field ") else {
+        return message.to_owned();
+    };
+    let mut quoted = rest.split('`').skip(1).step_by(2);
+    let unknown = quoted.next().unwrap_or_default();
+    match nearest(unknown, quoted) {
+        Some(meant) => format!("{before}unknown key `{unknown}`; did you mean `{meant}`?"),
+        None => format!("{before}unknown key {rest}"),
+    }
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ pub(crate) async fn redeem(
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {
     let request = v1::UseInvitationRequest {
-        invitation: invitation.to_owned(),
+        invitation: writ_node::secret_of(invitation).to_owned(),
         public_key: key.pair.public_key().as_ref().to_vec(),
     };
     Ok(client::anonymous(settings).await?.use_invitation(request).await?.into_inner())

@@ -1,18 +1,22 @@
 //! The `writ` binary. It parses the command line and runs a client command or a plane. The planes
 //! are implemented in their own crates.
 
+mod apply;
 mod args;
 mod client;
 mod commands;
 mod dev;
+mod doctor;
 mod failure;
 mod federated_login;
+mod known_nodes;
 mod logging;
 mod login_key;
 mod output;
 mod pg_client;
 mod planes;
 mod settings;
+mod setup;
 mod token_exchange;
 
 use std::process::ExitCode;
@@ -90,10 +94,16 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
     }
     let settings = ClientSettings::resolve(&cli.connection)?;
     match cli.command {
-        Command::ControlPlane(server) => planes::run_control_plane(&server.config).await,
-        Command::Edge(edge) => planes::run_edge(&edge.server.config, edge.take_over).await,
+        Command::ControlPlane(server) => planes::run_control_plane(server.config.as_deref()).await,
+        Command::Edge(edge) => planes::run_edge(&edge).await,
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
         Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
+        Command::Init(init) => setup::init::run(&settings, &init).await,
+        Command::Join(join) => setup::join::run(&settings, join).await,
+        Command::Apply(apply) => apply::run(&settings, &apply).await,
+        Command::Doctor => Ok(doctor::run(&settings).await),
+        Command::Health { address } => doctor::machine::health(address).await,
+        Command::ManPages { directory } => commands::completions::write_man_pages(&directory),
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::auth::login(&settings, &login).await,
         Command::Logout => commands::auth::logout(&settings).await,
@@ -103,7 +113,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Agent(agent) => commands::agents::run(&settings, agent).await,
         Command::Mcp(mcp) => commands::agents::mcp::run(&settings, mcp).await,
         Command::Token(token) => commands::auth::token(&settings, token).await,
-        Command::JoinToken(join) => commands::edges::join_token(&settings, &join).await,
+        Command::JoinToken(join) => setup::token::print_join_tokens(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
         Command::Channels { command } => commands::channels::run(&settings, command).await,
         Command::Policy { command } => commands::policy::run(&settings, command).await,

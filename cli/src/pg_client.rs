@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::ServerName;
+use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use tokio_rustls::TlsConnector;
 use writ_lake_client::RustlsConnector;
 pub(crate) use writ_lake_client::explain;
@@ -161,6 +162,20 @@ fn config(target: &PgTarget) -> tokio_postgres::Config {
         .application_name(APPLICATION)
         .connect_timeout(CONNECT_TIMEOUT);
     config
+}
+
+/// Runs a query with the simple protocol, and returns its rows.
+pub(crate) async fn rows(
+    session: &tokio_postgres::Client,
+    query: &str,
+) -> Result<Vec<SimpleQueryRow>> {
+    let messages =
+        session.simple_query(query).await.map_err(|error| Failure::no(explain(&error)))?;
+    let row = |message| match message {
+        SimpleQueryMessage::Row(row) => Some(row),
+        _ => None,
+    };
+    Ok(messages.into_iter().filter_map(row).collect())
 }
 
 #[cfg(test)]

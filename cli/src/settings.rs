@@ -145,9 +145,26 @@ impl ClientSettings {
         }
     }
 
+    /// Creates settings from a login alone.
+    pub(crate) fn of_login(stored: SavedLogin) -> Self {
+        let (control_plane, ca) = (stored.control_plane.clone(), stored.ca.clone());
+        Self {
+            control_plane,
+            ca,
+            token: None,
+            stored,
+            ..Self::of(String::new(), PathBuf::new(), String::new())
+        }
+    }
+
     /// Returns a copy of the settings with another token.
     pub(crate) fn with_token(&self, token: String) -> Self {
         Self { token: Some(token), token_file: None, ..self.clone() }
+    }
+
+    /// Returns settings for another cluster. They have none of the current credentials.
+    pub(crate) fn for_cluster(&self, control_plane: String, ca: PathBuf) -> Self {
+        Self { token: None, format: self.format, ..Self::of(control_plane, ca, String::new()) }
     }
 
     /// URL of the control plane.
@@ -155,6 +172,11 @@ impl ClientSettings {
         self.control_plane
             .as_deref()
             .ok_or_else(|| missing("control plane URL", "WRIT_CONTROL_PLANE", "--control-plane"))
+    }
+
+    /// Returns true if the control plane is the one in the saved login.
+    pub(crate) fn is_saved_cluster(&self) -> bool {
+        self.control_plane.is_some() && self.control_plane == self.stored.control_plane
     }
 
     /// The CA file.

@@ -14,6 +14,8 @@ pub(crate) struct PgCredentials {
     pub(crate) principal: String,
     /// A token whose audience is that edge or lake.
     pub(crate) token: String,
+    /// The database name to connect to. Empty for the lake.
+    pub(crate) database: String,
 }
 
 /// Returns credentials for the lake.
@@ -21,21 +23,19 @@ pub(crate) async fn for_lake(settings: &ClientSettings) -> Result<PgCredentials>
     exchange(settings, async |_| Ok(Audience::Lake)).await
 }
 
-/// Returns credentials for the edges that serve `database`.
+/// Returns credentials for the edges that serve `database`, which is `NAME` or `ENVIRONMENT/NAME`.
 pub(crate) async fn for_database(
     settings: &ClientSettings,
     database: &str,
 ) -> Result<PgCredentials> {
-    exchange(settings, async |admin| {
-        let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-        let found = known.into_iter().find(|d| d.name == database).ok_or_else(|| {
-            Failure::no(format!(
-                "there is no database `{database}` that you may connect to; see `writ databases list`"
-            ))
-        })?;
+    let mut name = database.rsplit_once('/').map_or(database, |(_, name)| name).to_owned();
+    let credentials = exchange(settings, async |admin| {
+        let found = client::find_database(admin, database).await?;
+        name = found.name;
         format!("edge/{}", found.environment).parse().map_err(Failure::no)
-    })
-    .await
+    });
+    let credentials = credentials.await?;
+    Ok(PgCredentials { database: name, ..credentials })
 }
 
 /// Exchanges the current token for one with `audience`. A token that is not for the control plane
@@ -49,11 +49,11 @@ async fn exchange(
         .ok_or_else(|| Failure::usage("this is not a Writ token; get one with `writ login`"))?;
     let principal = claimed.sub;
     if claimed.aud != Audience::ControlPlane {
-        return Ok(PgCredentials { principal, token });
+        return Ok(PgCredentials { principal, token, database: String::new() });
     }
     let mut admin = client::connect(settings).await?;
     let audience = audience(&mut admin).await?.to_string();
     let request = v1::IssueTokenRequest { audience, ..Default::default() };
     let token = admin.issue_token(request).await?.into_inner().token;
-    Ok(PgCredentials { principal, token })
+    Ok(PgCredentials { principal, token, database: String::new() })
 }

@@ -6,6 +6,7 @@ import pathlib
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
 INSTALL_GUIDE = ROOT / "docs/guides/install.md"
+SAMPLE_SHOP = ROOT / "cli/assets/shop.sql"
 EVIDENCE_GUIDE = ROOT / "docs/guides/evidence.md"
 REGIONS_SCRIPT = ROOT / "deploy/regions"
 VERIFY_EVIDENCE = ROOT / "deploy/verify-evidence.py"

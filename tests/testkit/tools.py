@@ -101,6 +101,32 @@ def npm(name, *packages):
     return _cached(directory, packages, lambda: run("npm", "install", "--prefix", directory, "--no-audit", "--no-fund", "--silent", *packages))
 
 
+def conda(name, *packages):
+    """Installs packages from conda-forge, which needs micromamba, and returns their `bin` directory."""
+    directory = CACHE / f"conda-{name}"
+    command = ["micromamba", "create", "--quiet", "--yes", "--prefix", directory / "env", "--override-channels", "--channel", "conda-forge"]
+    return _cached(directory, packages, lambda: run(*command, *packages)) / "env/bin"
+
+
+def debian_root(*packages):
+    """Creates a minimal Debian 12 root file system with these packages, and returns its path. Needs root."""
+    debian("debootstrap")
+    directory = CACHE / "debian-root"
+    return _cached(directory, packages, lambda: run("debootstrap", "--variant=minbase", f"--include={','.join(packages)}", "bookworm",
+                                                    directory / "root")) / "root"
+
+
+def unpacked(package):
+    """Unpacks a Debian package without installing it, so that no service starts, and returns the directory."""
+    directory = CACHE / f"deb-{package}"
+
+    def install():
+        run("apt-get", "download", package, cwd=directory)
+        run("dpkg-deb", "--extract", next(directory.glob("*.deb")), directory)
+
+    return _cached(directory, [package], install)
+
+
 def postgres(major):
     """Installs another major version of the PostgreSQL server and returns its `bin` directory."""
     nodejs()

@@ -21,7 +21,7 @@ const FIELDS_MAX: usize = 20;
 /// `Analyzer`, which should be split. Do not add to this list.
 const WIDE_TYPES: &[&str] = &[
     "audit-lake/store/src/records/row.rs: RecordRow",
-    "cli/src/planes/mod.rs: EdgeFile",
+    "cli/src/planes/options.rs: EdgeFile",
     "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
     "core/sql/src/analyzer.rs: Analyzer",
     "edge-proxy/src/telemetry/metrics.rs: EdgeMetrics",

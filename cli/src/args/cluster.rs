@@ -12,17 +12,19 @@ pub(crate) enum ClusterCommand {
     Status,
     /// Issue a join token for a new control plane node (run on an existing node)
     Invite {
-        /// Configuration file of this control plane node
+        /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
     },
-    /// Join this machine to a control plane cluster
+    /// Join this machine to a control plane cluster as a learner
+    ///
+    /// Use this instead of `writ join` if you write the configuration file yourself.
     ///
     /// Contacts the cluster at --control-plane. Reads the join token from standard input.
     Join {
-        /// Configuration file of the new node, whose `data_dir` will be initialized
+        /// Configuration file of the new node, whose `data_dir` will be initialized [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
     },
     /// Promote a learner that has caught up to a voter
     Promote {
@@ -66,9 +68,9 @@ pub(crate) enum ClusterCommand {
     ///
     /// The recovery is recorded in the event log.
     Recover {
-        /// Configuration file of this control plane node
+        /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
         /// User to invite
         #[arg(default_value = "user:admin")]
         id: String,
@@ -79,9 +81,9 @@ pub(crate) enum ClusterCommand {
     Backup {
         /// Backup file to create
         file: PathBuf,
-        /// Configuration file of this control plane node
+        /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
         /// Generate a new recovery key for this backup and all later ones
         #[arg(long)]
         new_recovery_key: bool,
@@ -92,9 +94,9 @@ pub(crate) enum ClusterCommand {
     Restore {
         /// Backup file to restore
         file: PathBuf,
-        /// Configuration file of the control plane node, whose `data_dir` will be written
+        /// Configuration file of the control plane node, whose `data_dir` will be written [default: /etc/writ/control-plane.toml]
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
         /// Restore without the lake, losing the events after the backup
         #[arg(long)]
         without_lake: bool,

@@ -21,14 +21,14 @@ pub(crate) enum DatabasesCommand {
     Add(Box<AddDatabase>),
     /// Remove a database from Writ; the PostgreSQL database itself is not changed
     Remove {
-        /// Name of the database
+        /// Name of the database, or ENVIRONMENT/NAME
         name: String,
     },
     /// Print SQL that creates a restricted role, which can read only unmasked columns
     Harden(HardenArgs),
     /// Show or override the classification of columns
     Classify {
-        /// Name of the database
+        /// Name of the database, or ENVIRONMENT/NAME
         name: String,
         /// Column to show or override, as SCHEMA.TABLE.COLUMN
         column: Option<String>,
@@ -58,7 +58,7 @@ pub(crate) enum DatabasesCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct HardenArgs {
-    /// Name of the database
+    /// Name of the database, or ENVIRONMENT/NAME
     pub(crate) name: String,
     /// Check the role's privileges instead of printing the script; exit with 1 if they differ
     #[arg(long)]
@@ -66,9 +66,9 @@ pub(crate) struct HardenArgs {
     /// Name of the role [default: the database's restricted role, or NAME_restricted]
     #[arg(long)]
     pub(crate) role: Option<String>,
-    /// Address of an edge that serves the database
+    /// Address of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
-    pub(crate) edge: String,
+    pub(crate) edge: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -170,7 +170,8 @@ pub(crate) struct RestrictedLogin {
     pub(crate) restricted_password_vault: Option<VaultRef>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum TlsMode {
     /// Do not use TLS
     Disable,
@@ -180,7 +181,8 @@ pub(crate) enum TlsMode {
     VerifyFull,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum PoolingMode {
     /// Each session has its own server connection
     Session,

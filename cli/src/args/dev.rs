@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
+
+use super::Plane;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -17,12 +19,20 @@ pub(crate) struct DevArgs {
 pub(crate) struct DevStartArgs {
     #[command(flatten)]
     pub(crate) dir: DataDir,
-    /// First of nine consecutive ports [default: same as the last run, or 7400]
+    /// First of ten consecutive ports [default: same as the last run, or 7400]
     #[arg(long, value_name = "N")]
     pub(crate) port_base: Option<u16>,
     /// Use this PostgreSQL database instead of the sample database
     #[arg(long, value_name = "URL")]
     pub(crate) database_url: Option<String>,
+    /// Create the sample database on this server, given a superuser's URL, instead of a private one
+    #[arg(long, value_name = "URL", conflicts_with = "database_url")]
+    pub(crate) sample_server: Option<String>,
+    /// Listen on all addresses, so that a container can publish the ports
+    ///
+    /// The console and the MCP server do not use TLS. Publish them only on a loopback address.
+    #[arg(long)]
+    pub(crate) in_container: bool,
     /// Run the control plane, the edge and the lake as separate processes
     #[arg(long)]
     pub(crate) separate: bool,
@@ -54,15 +64,8 @@ pub(crate) enum DevCommand {
     /// Restart a stopped component of `writ dev --separate`
     Start {
         /// Component to restart
-        plane: DevComponent,
+        plane: Plane,
         #[command(flatten)]
         dir: DataDir,
     },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum DevComponent {
-    ControlPlane,
-    Edge,
-    Lake,
 }

@@ -1,8 +1,8 @@
 //! Arguments of `writ edges` and `writ join-token`.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
-use super::duration_ms;
+use super::{Plane, duration_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EdgesCommand {
@@ -59,10 +59,13 @@ pub(crate) enum EdgesCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
-    /// Kind of node to enroll
-    pub(crate) kind: JoinNodeKind,
-    /// Environment that the edge will serve (required for an edge)
-    #[arg(long, required_if_eq("kind", "edge"), default_value = "", hide_default_value = true)]
+    /// Kind of each new node; one token is printed for each
+    ///
+    /// Tokens for control plane nodes can be issued only on a control plane machine.
+    #[arg(required = true, value_name = "KIND")]
+    pub(crate) kinds: Vec<Plane>,
+    /// Environment that the edges will serve (required for an edge)
+    #[arg(long, required_if_eq("kinds", "edge"), default_value = "", hide_default_value = true)]
     pub(crate) environment: String,
     /// How long the token is valid, such as 10m [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -70,10 +73,4 @@ pub(crate) struct JoinTokenArgs {
     /// Re-enroll this existing node with a new key, for example after a disk loss
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) replace: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum JoinNodeKind {
-    Edge,
-    Lake,
 }

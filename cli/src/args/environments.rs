@@ -53,7 +53,8 @@ pub(crate) enum ClientNames {
     UriOrCommonName,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum StaleBehavior {
     /// Refuse all statements
     Refuse,

@@ -9,8 +9,8 @@ use super::ServerArgs;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct LakeArgs {
-    /// Configuration file (TOML); `WRIT_*` environment variables override it
-    #[arg(long, value_name = "FILE", required = true)]
+    /// Configuration file; `WRIT_LAKE_*` variables override it [default: /etc/writ/lake.toml]
+    #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) command: Option<LakeCommand>,
@@ -31,9 +31,9 @@ pub(crate) enum LakeCommand {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").required(true).multiple(true)))]
 pub(crate) struct EraseArgs {
-    /// The lake's configuration file (TOML)
+    /// The lake's configuration file [default: /etc/writ/lake.toml]
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
+    pub(crate) config: Option<PathBuf>,
     /// Erase only the statement with this `statement_id`
     #[arg(long, value_name = "ID", group = "which")]
     pub(crate) statement: Option<String>,

@@ -91,6 +91,8 @@ fn words(line: &str) -> Vec<String> {
 fn problem(line: &str) -> Option<String> {
     let mut cli = Cli::command();
     cli.build();
+    // A message about any service names it with a placeholder.
+    let line = &line.replace("{name} --config", "edge --config");
     let mut command: &Command = &cli;
     let mut words = words(line).into_iter().peekable();
     while let Some(word) = words.next() {
@@ -104,6 +106,10 @@ fn problem(line: &str) -> Option<String> {
             if takes && value.is_none() {
                 words.next_if(|next| !next.starts_with("--"));
             }
+        } else if let ['-', short] = word.chars().collect::<Vec<_>>()[..] {
+            let known = command.get_arguments().find(|arg| arg.get_short() == Some(short));
+            let Some(known) = known else { return Some(format!("no {word}")) };
+            words.next_if(|_| matches!(known.get_action(), ArgAction::Set | ArgAction::Append));
         } else if let Some(next) = command.find_subcommand(word) {
             command = next;
         } else if command.get_positionals().next().is_none() {

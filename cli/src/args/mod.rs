@@ -19,6 +19,7 @@ mod lake;
 #[cfg(test)]
 mod mentions;
 mod policy;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -31,9 +32,11 @@ pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
-pub(crate) use databases::{AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, TlsMode};
-pub(crate) use dev::{DevArgs, DevCommand, DevComponent, DevStartArgs};
-pub(crate) use edges::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
+pub(crate) use databases::{
+    AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, RestrictedLogin, TlsMode,
+};
+pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs};
+pub(crate) use edges::{EdgesCommand, JoinTokenArgs};
 pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
 pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
@@ -42,6 +45,7 @@ pub(crate) use identity_providers::{
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use policy::PolicyCommand;
+pub(crate) use setup::{ApplyArgs, InitArgs, JoinArgs, MachineArgs, Plane};
 pub(crate) use tokens::TokenCommand;
 
 /// The heading under which `--help` lists the global options.
@@ -79,6 +83,33 @@ pub(crate) struct GlobalOptions {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Set up Writ on this machine, and start it
+    ///
+    /// Writes the configuration to /etc/writ and the data to /var/lib/writ. To use other directories,
+    /// set WRIT_ROOT to a prefix for both.
+    ///
+    /// For a control plane, this creates a new cluster and logs you in as its administrator. For only
+    /// an edge or a lake, you must be logged in as an administrator already.
+    Init(InitArgs),
+    /// Add this machine to a cluster, or log in to one for the first time
+    ///
+    /// The token carries the cluster's address, the fingerprint of its CA and a single-use secret. With
+    /// a token for a node, this command also writes the node's configuration and starts it.
+    Join(JoinArgs),
+    /// Make environments, databases, groups, identity providers and channels match a file
+    ///
+    /// Shows the difference first. All changes take effect together, or none does.
+    Apply(ApplyArgs),
+    /// Check the installation, and say how to fix each problem
+    ///
+    /// Exits with 1 if a check fails. Warnings do not change the exit status.
+    Doctor,
+    /// Check that a service on this machine is ready, for example in a container
+    Health {
+        /// The service's `metrics_listen` address
+        #[arg(default_value = "127.0.0.1:7405")]
+        address: std::net::SocketAddr,
+    },
     /// Run a control plane node
     ControlPlane(ServerArgs),
     /// Run an edge, the proxy in front of the databases
@@ -123,7 +154,7 @@ pub(crate) enum Command {
     /// Issue, list and revoke tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Issue a join token to enroll an edge or a lake
+    /// Issue tokens with which new machines run `writ join`
     JoinToken(JoinTokenArgs),
     /// Request, review and decide approvals
     Approvals {
@@ -192,6 +223,12 @@ pub(crate) enum Command {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
+    /// Write the manual pages (internal; used to build packages)
+    #[command(hide = true)]
+    ManPages {
+        /// Directory to write them to
+        directory: PathBuf,
+    },
 }
 
 impl Command {
@@ -211,15 +248,17 @@ impl Command {
                 command: ClusterCommand::Backup { .. } | ClusterCommand::Restore { .. }
             }
         );
-        self.is_server() || restores || matches!(self, Self::Dev(_) | Self::Lake(_))
+        self.is_server()
+            || restores
+            || matches!(self, Self::Dev(_) | Self::Lake(_) | Self::Init(_) | Self::Join(_))
     }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
-    /// Configuration file (TOML); `WRIT_*` environment variables override it
+    /// Configuration file; `WRIT_*` variables override it [default: /etc/writ/SERVICE.toml]
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
+    pub(crate) config: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -240,9 +279,12 @@ pub(crate) struct EdgeServerArgs {
     /// Same as `WRIT_EDGE_TAKE_OVER=true`.
     #[arg(long)]
     pub(crate) take_over: bool,
+    /// Start a process with --take-over, report it to systemd, and exit; for `ExecReload`
+    #[arg(long, conflicts_with = "take_over")]
+    pub(crate) reload: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct LoginArgs {
     /// Redeem an invitation; omit the value to read it from standard input
     #[arg(long, value_name = "INVITATION", num_args = 0..=1, default_missing_value = "")]
@@ -263,7 +305,7 @@ pub(crate) struct LoginArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ConnectArgs {
-    /// Name of the database
+    /// Name of the database, or ENVIRONMENT/NAME
     pub(crate) database: String,
     /// Address of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
@@ -280,7 +322,7 @@ pub(crate) struct ConnectArgs {
 }
 
 /// Parses a duration such as `500ms`, `90s`, `30m`, `8h` or `1d` into milliseconds.
-fn duration_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     let hint =
         || format!("invalid duration `{text}`; use a form such as 500ms, 90s, 30m, 8h or 1d");
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());

@@ -12,6 +12,7 @@ use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::login_key::LoginKey;
 use crate::output::{OutputFormat, distance, moment, note, now_micros, object, rows, sentence};
 use crate::settings::{ClientSettings, SavedLogin, stored_path};
+use crate::setup::token::ClusterToken;
 use crate::{client, federated_login, login_key};
 
 /// Logs in, and saves the result. Without options, uses the first of these that exists: a given
@@ -20,17 +21,21 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     if login.forget {
         return logout(settings).await;
     }
+    let invitation = match login.invitation.as_deref() {
+        Some("") => Some(paste("invitation")?),
+        given => given.map(str::to_owned),
+    };
+    let settings = &match invitation.as_deref().filter(|text| text.contains('.')) {
+        Some(text) => ClusterToken::parse(text)?.settings_for_user(settings).await?,
+        None => settings.clone(),
+    };
     let ca = settings.ca()?;
     let ca = std::path::absolute(ca).map_err(|error| file(ca, error))?;
     let control_plane = settings.control_plane()?.to_owned();
     let place =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
     let is_default = !federated_login::is_requested(login);
-    let (stored, name, ends) = if let Some(invitation) = &login.invitation {
-        let invitation = match invitation.as_str() {
-            "" => paste("invitation")?,
-            text => text.to_owned(),
-        };
+    let (stored, name, ends) = if let Some(invitation) = invitation {
         let key = LoginKey::fresh()?;
         let reply = login_key::redeem(settings, &invitation, &key).await?;
         by_key(place, key.text(), reply)
@@ -52,6 +57,8 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     };
     let _lock = federated_login::lock_saved_login().await?;
     stored.keep()?;
+    // This connection saves the addresses of all nodes.
+    let _ = client::anonymous(&ClientSettings::of_login(stored.clone())).await;
     match stored.refresh_token {
         Some(_) => crate::output::say!("You are {name}."),
         None => crate::output::say!("You are {name}. The token is valid until {}.", moment(ends)),
@@ -191,7 +198,7 @@ pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> 
 }
 
 /// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.
-pub(super) async fn connect_to_edge(
+pub(crate) async fn connect_to_edge(
     settings: &ClientSettings,
     edge: &str,
     database: &str,
@@ -203,7 +210,7 @@ pub(super) async fn connect_to_edge(
         port,
         user: name(&password.principal).to_owned(),
         password: password.token.clone(),
-        dbname: database.to_owned(),
+        dbname: password.database,
         ca: Some(settings.ca()?.into()),
     };
     crate::pg_client::connect(&target, writ_node::peer::PeerRole::Edge).await

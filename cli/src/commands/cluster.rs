@@ -13,6 +13,7 @@ use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, moment, object, rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::ClientSettings;
+use crate::setup;
 
 /// Runs a `writ cluster` subcommand.
 pub(crate) async fn run(
@@ -22,9 +23,11 @@ pub(crate) async fn run(
     match command {
         ClusterCommand::Status => status(settings).await,
         ClusterCommand::Invite { config } => {
-            members::invite(settings, &planes::load(&config)?).await
+            members::invite(settings, &planes::load_or_standard(config.as_deref())?).await
         }
-        ClusterCommand::Join { config } => members::join(settings, &planes::load(&config)?).await,
+        ClusterCommand::Join { config } => {
+            members::join(settings, &planes::load_or_standard(config.as_deref())?).await
+        }
         ClusterCommand::Promote { node: id } => {
             client::cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
             done(settings, id, "is now a voter")
@@ -55,12 +58,24 @@ pub(crate) async fn run(
             crate::output::sentence(settings.format, said, &json!({ "final": true }));
             Ok(CommandOutcome::Done)
         }
-        ClusterCommand::Recover { config, id } => recover(settings, &config, &id).await,
+        ClusterCommand::Recover { config, id } => recover(settings, config.as_deref(), &id).await,
         ClusterCommand::Backup { file, config, new_recovery_key } => {
-            backups::make(settings, &planes::load(&config)?, &file, new_recovery_key).await
+            backups::make(
+                settings,
+                &planes::load_or_standard(config.as_deref())?,
+                &file,
+                new_recovery_key,
+            )
+            .await
         }
         ClusterCommand::Restore { file, config, without_lake } => {
-            backups::restore(settings, &planes::load(&config)?, &file, without_lake).await
+            backups::restore(
+                settings,
+                &planes::load_or_standard(config.as_deref())?,
+                &file,
+                without_lake,
+            )
+            .await
         }
         ClusterCommand::Events { from, follow } => events(settings, from, follow).await,
     }
@@ -75,12 +90,21 @@ fn done(settings: &ClientSettings, node: u64, what: &str) -> Result<CommandOutco
 
 /// Invites a user on the strength of access to the control plane's keys. Anyone who can read the
 /// keys could sign anything anyway; this way, the recovery is recorded in the event log.
-async fn recover(settings: &ClientSettings, config: &Path, id: &str) -> Result<CommandOutcome> {
-    let config: ControlPlaneFile = planes::load(config)?;
+async fn recover(
+    settings: &ClientSettings,
+    config: Option<&Path>,
+    id: &str,
+) -> Result<CommandOutcome> {
+    let config: ControlPlaneFile = planes::load_or_standard(config)?;
     let machine = planes::on_its_machine(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
-    identities::invited(settings, &reply);
+    // `--control-plane` adds a URL to the invitation, for a user who cannot reach the nodes' own names.
+    identities::invited(
+        settings.format,
+        if settings.control_plane().is_ok() { settings } else { &machine },
+        reply,
+    );
     Ok(CommandOutcome::Done)
 }
 
@@ -130,7 +154,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "last_applied": reply.last_applied, "last_event": reply.last_event,
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
         "recorded": reply.recorded, "unrecorded": reply.unrecorded, "diverged": reply.diverged,
-        "level": reply.level, "upgrade": upgrade,
+        "level": reply.level, "upgrade": upgrade, "address": setup::token::cluster_address(settings, reply.cluster.clone()),
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
         "keys_summary": reply.keys.as_ref().map(key_rotation::summary).unwrap_or_default(),
     });
@@ -148,6 +172,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("Replaced log", "diverged"),
         ("Upgrade", "upgrade"),
         ("Keys", "keys_summary"),
+        ("Address", "address"),
     ];
     // Omit problem fields that are empty.
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");

@@ -1,15 +1,23 @@
-//! `writ completions`: prints a shell completion script. It needs no login or configuration.
+//! Shell completion scripts and manual pages. They need no login or configuration.
+
+use std::path::Path;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
 
 use crate::args::Cli;
-use crate::failure::CommandOutcome;
+use crate::failure::{CommandOutcome, Result, file};
 
 /// Prints the completion script for `shell`.
 pub(crate) fn run(shell: Shell) -> CommandOutcome {
     crate::output::line(script(shell).trim_end());
     CommandOutcome::Done
+}
+
+/// Writes one manual page for each command into `directory`.
+pub(crate) fn write_man_pages(directory: &Path) -> Result<CommandOutcome> {
+    clap_mangen::generate_to(Cli::command(), directory).map_err(|error| file(directory, error))?;
+    Ok(CommandOutcome::Done)
 }
 
 /// Generates the script in memory, because `clap_complete` panics if it writes to a closed pipe.

@@ -53,7 +53,7 @@ pub(crate) async fn run(
         DatabasesCommand::List => list(settings).await,
         DatabasesCommand::Add(add) => {
             let (name, environment) = (add.name.clone(), add.environment.clone());
-            let command = database(*add)?;
+            let command = Command::AddDatabase(v1::AddDatabase { database: Some(database(*add)?) });
             let mut admin = client::connect(settings).await?;
             let reply = client::submit(&mut admin, command).await?;
             let reach = reach(&mut admin, &name, &environment, reply.epoch).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn run(
             let text =
                 format!("{name} is added (epoch {}); {}", reply.epoch, reach.say(&environment));
             sentence(settings.format, &text, &value);
-            if let Some(other) = another_entry(&mut admin, &name).await? {
+            if let Some(other) = another_entry(&mut admin, &environment, &name).await? {
                 crate::output::note(&format!(
                     "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
                 ));
@@ -117,10 +117,14 @@ pub(crate) async fn run(
 }
 
 /// Returns the name of another entry with the same host, port and database name.
-async fn another_entry(admin: &mut AdminClient, name: &str) -> Result<Option<String>> {
+async fn another_entry(
+    admin: &mut AdminClient,
+    environment: &str,
+    name: &str,
+) -> Result<Option<String>> {
     let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let place = |d: &v1::Database| (d.host.clone(), d.port, d.dbname.clone());
-    let own = all.iter().find(|database| database.name == name).map(place);
+    let own = all.iter().find(|it| it.name == name && it.environment == environment).map(place);
     let same = |d: &&v1::Database| d.name != name && !d.host.is_empty() && Some(place(d)) == own;
     Ok(all.iter().find(same).map(|database| database.name.clone()))
 }
@@ -281,14 +285,15 @@ fn credential(
     v1::CredentialRef { from: Some(from) }
 }
 
-fn database(add: AddDatabase) -> Result<Command> {
+/// Converts the options of a database to its message.
+pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
     let certificate = add.client_certificate_file.zip(add.client_key_file);
     let tls = match add.tls {
         TlsMode::Disable => v1::UpstreamTls::Disable,
         TlsMode::Require => v1::UpstreamTls::Require,
         TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
-    let database = v1::Database {
+    Ok(v1::Database {
         dbname: add.dbname.unwrap_or_else(|| add.name.clone()),
         name: add.name,
         environment: add.environment,
@@ -318,8 +323,7 @@ fn database(add: AddDatabase) -> Result<Command> {
             certificate_file,
             key_file,
         }),
-    };
-    Ok(Command::AddDatabase(v1::AddDatabase { database: Some(database) }))
+    })
 }
 
 fn tags(texts: &[String]) -> Result<BTreeMap<String, String>> {

@@ -1,4 +1,4 @@
-//! `writ edges` and `writ join-token`: manages edges and lakes.
+//! `writ edges`: manages edges and lakes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::sessions;
-use crate::args::{EdgesCommand, JoinNodeKind, JoinTokenArgs};
+use crate::args::EdgesCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ago, moment, now_micros, rows, sentence};
@@ -202,28 +202,6 @@ fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         "drain_deadline": moment(edge.drain_deadline_micros), "diverged": edge.diverged,
         "unreached": edge.unreached,
     })
-}
-
-/// Prints a join token alone on its line.
-pub(crate) async fn join_token(
-    settings: &ClientSettings,
-    join: &JoinTokenArgs,
-) -> Result<CommandOutcome> {
-    let kind = match join.kind {
-        JoinNodeKind::Edge => v1::NodeKind::Edge,
-        JoinNodeKind::Lake => v1::NodeKind::Lake,
-    };
-    let request = v1::IssueJoinTokenRequest {
-        kind: kind.into(),
-        environment: join.environment.clone(),
-        valid_ms: join.valid.unwrap_or(0),
-        replaces: join.replace.clone(),
-    };
-    let reply = client::connect(settings).await?.issue_join_token(request).await?.into_inner();
-    let value =
-        json!({ "join_token": reply.join_token, "expires_at": moment(reply.expires_at_micros) });
-    sentence(settings.format, &reply.join_token, &value);
-    Ok(CommandOutcome::Done)
 }
 
 #[cfg(test)]

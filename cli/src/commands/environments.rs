@@ -138,6 +138,24 @@ fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificate
     Ok(v1::ClientCertificates { ca_pem, names: names.into() })
 }
 
+impl From<StaleBehavior> for v1::WhenStale {
+    fn from(behavior: StaleBehavior) -> Self {
+        match behavior {
+            StaleBehavior::Refuse => Self::Refuse,
+            StaleBehavior::ReadOnly => Self::ReadOnly,
+            StaleBehavior::GoOn => Self::GoOn,
+        }
+    }
+}
+
+/// The default maximum age of an edge's configuration, in milliseconds.
+pub(crate) const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
+
+/// Builds the command that adds an environment with the default settings.
+pub(crate) fn default_environment(name: &str) -> Command {
+    environment(name.to_owned(), STALENESS_MAX_MS, StaleBehavior::ReadOnly, v1::Logins::default())
+}
+
 /// Builds the command that adds or replaces an environment.
 pub(crate) fn environment(
     name: String,
@@ -145,12 +163,7 @@ pub(crate) fn environment(
     when_stale: StaleBehavior,
     logins: v1::Logins,
 ) -> Command {
-    let when_stale = match when_stale {
-        StaleBehavior::Refuse => v1::WhenStale::Refuse,
-        StaleBehavior::ReadOnly => v1::WhenStale::ReadOnly,
-        StaleBehavior::GoOn => v1::WhenStale::GoOn,
-    };
-    let when_stale = when_stale.into();
+    let when_stale = v1::WhenStale::from(when_stale).into();
     let logins = Some(logins);
     let environment = v1::Environment { name, staleness_max_ms, when_stale, logins };
     Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) })

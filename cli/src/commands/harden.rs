@@ -1,8 +1,7 @@
 //! `writ databases harden`: prints the SQL for a database's restricted role, or checks the role against it.
 
 use serde_json::{Value, json};
-use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
-use writ_proto::v1;
+use tokio_postgres::{Client, SimpleQueryRow};
 
 use super::auth::connect_to_edge;
 use crate::args::HardenArgs;
@@ -15,14 +14,11 @@ use crate::{client, pg_client};
 pub(crate) async fn run(settings: &ClientSettings, harden: HardenArgs) -> Result<CommandOutcome> {
     let HardenArgs { name, check, role, edge } = harden;
     let mut admin = client::connect(settings).await?;
-    let entries = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    let entry = entries.into_iter().find(|entry| entry.name == name);
-    let entry = entry.ok_or_else(|| {
-        Failure::no(format!("there is no database {name}; `writ databases list` shows them"))
-    })?;
+    let entry = client::find_database(&mut admin, &name).await?;
     // Only administrators receive an entry's login roles.
     let in_use = entry.restricted.map(|login| login.username);
-    let role = role.or_else(|| in_use.clone()).unwrap_or_else(|| format!("{name}_restricted"));
+    let role =
+        role.or_else(|| in_use.clone()).unwrap_or_else(|| format!("{}_restricted", entry.name));
     if role == entry.username {
         return Err(Failure::usage(format!(
             "{role} is the edge's main login; choose another --role"
@@ -31,6 +27,10 @@ pub(crate) async fn run(settings: &ClientSettings, harden: HardenArgs) -> Result
     if !role.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
         return Err(Failure::usage("--role may contain only letters, digits and _ - . @"));
     }
+    let edge = match edge {
+        Some(edge) => edge,
+        None => super::connect::nearest_edge(settings, &name).await?,
+    };
     let session = connect_to_edge(settings, &edge, &name).await?;
     let answer = if check {
         report(settings, &session, &name, &role).await?
@@ -82,6 +82,14 @@ async fn report(
     Ok(CommandOutcome::No)
 }
 
+/// Returns a description of each difference between the privileges of `role` and those it should have.
+pub(crate) async fn problems(session: &Client, role: &str) -> Result<Vec<String>> {
+    let text = |row: &SimpleQueryRow| {
+        format!("{}: {}", row.get(1).unwrap_or(role), describe(row.get(0).unwrap_or_default()))
+    };
+    Ok(call(session, "hardening_check", role).await?.iter().map(text).collect())
+}
+
 fn describe(problem: &str) -> &str {
     match problem {
         "no_role" => "the role does not exist, so restricted sessions cannot connect",
@@ -97,11 +105,6 @@ fn describe(problem: &str) -> &str {
 }
 
 async fn call(session: &Client, function: &str, role: &str) -> Result<Vec<SimpleQueryRow>> {
-    let answer = session.simple_query(&format!("SELECT * FROM writ.{function}('{role}')")).await;
-    let messages = answer.map_err(|error| Failure::no(pg_client::explain(&error)))?;
-    let row = |message| match message {
-        SimpleQueryMessage::Row(row) => Some(row),
-        _ => None,
-    };
-    Ok(messages.into_iter().filter_map(row).collect())
+    let role = role.replace('\'', "''");
+    pg_client::rows(session, &format!("SELECT * FROM writ.{function}('{role}')")).await
 }

@@ -9,16 +9,18 @@ use super::{edges, passwords};
 use crate::args::IdentitiesCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{moment, rows, sentence};
+use crate::output::{OutputFormat, rows, sentence};
 use crate::settings::ClientSettings;
+use crate::setup::token::IssuedToken;
 
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
-pub(crate) fn invited(settings: &ClientSettings, reply: &v1::InviteReply) {
-    let v1::InviteReply { invitation, name, expires_at_micros, confirmed } = reply;
-    let ends = moment(*expires_at_micros);
-    let value = json!({ "invitation": invitation, "name": name, "expires_at": ends, "confirmed": confirmed });
-    sentence(settings.format, invitation, &value);
+pub(crate) fn invited(format: OutputFormat, issuer: &ClientSettings, reply: v1::InviteReply) {
+    let (name, confirmed) = (reply.name.clone(), reply.confirmed);
+    let invitation = IssuedToken::invitation(issuer, reply);
+    let ends = invitation.expires_at();
+    let value = json!({ "invitation": invitation.text, "name": name, "expires_at": ends, "confirmed": confirmed });
+    sentence(format, &invitation.text, &value);
     eprintln!(
         "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ login --invitation` and pastes it."
     );
@@ -72,7 +74,7 @@ pub(crate) async fn run(
         IdentitiesCommand::Invite { id, valid } => {
             let request = v1::InviteRequest { principal: id, valid_ms: valid.unwrap_or(0) };
             let reply = admin.invite(request).await?.into_inner();
-            invited(settings, &reply);
+            invited(settings.format, settings, reply);
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Confirm { invitation } => (

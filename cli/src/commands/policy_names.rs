@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use writ_model::database_reference::qualified;
 use writ_proto::v1;
 
 use crate::client::AdminClient;
@@ -69,17 +70,18 @@ pub(super) async fn slips(
     }
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let mut there = KnownTables::new();
-    for database in databases.into_iter().map(|database| database.name) {
+    for v1::Database { name: database, environment, .. } in databases {
         let is_meant = named.iter().any(|(_, parts, name)| {
             *parts > 1 && name.split('/').next() == Some(database.as_str())
         });
-        let mut tables = BTreeSet::new();
+        // A policy names a database in every environment that has it.
+        let tables = there.entry(database.clone()).or_default();
         if is_meant {
-            let request = v1::ShowClassificationRequest { database: database.clone() };
+            let request =
+                v1::ShowClassificationRequest { database: qualified(&environment, &database) };
             let columns = admin.show_classification(request).await?.into_inner().columns;
             tables.extend(columns.into_iter().map(|c| format!("{}/{}", c.schema, c.relation)));
         }
-        there.insert(database, tables);
     }
     Ok(named.iter().filter_map(|one| slip(&there, one)).collect())
 }

@@ -79,12 +79,7 @@ async fn actor(admin: &mut AdminClient, who: &PrincipalId) -> Result<Actor> {
 }
 
 async fn database_of(admin: &mut AdminClient, name: &str) -> Result<Database> {
-    let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    let found = all.into_iter().find(|database| database.name == name);
-    let found = found.ok_or_else(|| {
-        Failure::no(format!("there is no database {name}; see `writ databases list`"))
-    })?;
-    Database::try_from(found).map_err(unread)
+    Database::try_from(client::find_database(admin, name).await?).map_err(unread)
 }
 
 /// Evaluates one principal's read access to one database under a policy set.

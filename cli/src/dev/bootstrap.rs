@@ -9,17 +9,14 @@ use writ_proto::v1::command::Command;
 
 use super::postgres::{PrivatePostgres, RESTRICTED_ROLE};
 use super::state_files::{DevSettings, SECRETS};
-use crate::args::StaleBehavior;
 use crate::client::{AdminClient, submit};
-use crate::commands::environments::environment;
+use crate::commands::environments::default_environment;
 use crate::failure::{Failure, Result};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// The environment of `writ dev`. The default guardrails are strictest in `prod`.
 pub(super) const ENVIRONMENT: &str = "prod";
-/// Maximum age of the edge's configuration, in milliseconds.
-const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 /// Lifetime of a join token, in milliseconds.
 const JOIN_VALID_MS: u64 = 10 * 60 * 1_000;
 
@@ -65,9 +62,7 @@ pub(super) async fn run(
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
-        let logins = v1::Logins::default();
-        let name = ENVIRONMENT.to_owned();
-        ensure(admin, environment(name, STALENESS_MAX_MS, StaleBehavior::ReadOnly, logins)).await?;
+        ensure(admin, default_environment(ENVIRONMENT)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLES {
@@ -76,7 +71,10 @@ pub(super) async fn run(
         }
     }
     // A different --port-base changes the database's address.
-    let wanted = match known.into_iter().find(|known| known.name == name) {
+    let wanted = match known
+        .into_iter()
+        .find(|known| known.name == name && known.environment == ENVIRONMENT)
+    {
         Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
             // A directory created by an older version has no restricted role yet.
             let lacks = known.restricted.is_none() && known.roles.is_empty();

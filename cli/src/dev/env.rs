@@ -3,17 +3,17 @@
 
 use std::path::Path;
 
-use crate::args::DevComponent;
+use crate::args::Plane;
 use crate::failure::{Result, file};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// Returns the name of the variable that holds a plane's process ID.
-pub(super) fn pid_name(plane: DevComponent) -> &'static str {
+pub(super) fn pid_name(plane: Plane) -> &'static str {
     match plane {
-        DevComponent::ControlPlane => "WRIT_PID_CONTROL_PLANE",
-        DevComponent::Edge => "WRIT_PID_EDGE",
-        DevComponent::Lake => "WRIT_PID_LAKE",
+        Plane::ControlPlane => "WRIT_PID_CONTROL_PLANE",
+        Plane::Edge => "WRIT_PID_EDGE",
+        Plane::Lake => "WRIT_PID_LAKE",
     }
 }
 

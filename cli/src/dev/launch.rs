@@ -8,26 +8,17 @@ use std::process::{Child, Command, Stdio};
 use super::postgres::PrivatePostgres;
 use super::state_files::{RunFile, choices};
 use super::{env, process, progress, state_files};
-use crate::args::DevComponent;
+use crate::args::Plane;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::planes::{self, RunningPlane};
 
-/// Returns a plane's name, which is also the name of its subcommand and its files.
-pub(super) fn name(plane: DevComponent) -> &'static str {
-    match plane {
-        DevComponent::ControlPlane => "control-plane",
-        DevComponent::Edge => "edge",
-        DevComponent::Lake => "lake",
-    }
-}
-
 /// A plane's configuration file.
-pub(super) fn config_path(dir: &Path, plane: DevComponent) -> PathBuf {
-    dir.join(format!("{}.toml", name(plane)))
+pub(super) fn config_path(dir: &Path, plane: Plane) -> PathBuf {
+    dir.join(format!("{}.toml", plane.name()))
 }
 
-fn log_path(dir: &Path, plane: DevComponent) -> PathBuf {
-    dir.join("log").join(format!("{}.log", name(plane)))
+fn log_path(dir: &Path, plane: Plane) -> PathBuf {
+    dir.join("log").join(format!("{}.log", plane.name()))
 }
 
 /// The planes that have been started.
@@ -35,7 +26,7 @@ pub(super) enum StartedPlanes {
     /// All planes run in this process, listed in start order.
     InProcess(Vec<RunningPlane>),
     /// Each plane runs in a child process.
-    Separate(Vec<(DevComponent, Child)>),
+    Separate(Vec<(Plane, Child)>),
 }
 
 impl StartedPlanes {
@@ -44,8 +35,8 @@ impl StartedPlanes {
     }
 
     /// Starts a plane from its configuration file.
-    pub(super) async fn start(&mut self, dir: &Path, plane: DevComponent) -> Result<()> {
-        progress(&format!("{}: starting", name(plane)));
+    pub(super) async fn start(&mut self, dir: &Path, plane: Plane) -> Result<()> {
+        progress(&format!("{}: starting", plane.name()));
         match self {
             Self::InProcess(running) => {
                 running.push(planes::start(plane, &config_path(dir, plane)).await?);
@@ -96,14 +87,14 @@ impl StartedPlanes {
 }
 
 /// Starts a plane as a child process that is detached from the terminal.
-fn spawn(dir: &Path, plane: DevComponent) -> Result<Child> {
+fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
-    command.arg(name(plane)).arg("--config").arg(config_path(dir, plane));
+    command.arg(plane.name()).arg("--config").arg(config_path(dir, plane));
     detached(&mut command, &log_path(dir, plane))?;
     command
         .spawn()
-        .map_err(|error| Failure::no(format!("could not start {}: {error}", name(plane))))
+        .map_err(|error| Failure::no(format!("could not start {}: {error}", plane.name())))
 }
 
 /// Detaches a command from the terminal: it gets its own process group, no input, and writes its
@@ -121,10 +112,10 @@ pub(super) fn detached(command: &mut Command, log: &Path) -> Result<()> {
     Ok(())
 }
 
-fn check_child(dir: &Path, plane: DevComponent, child: &mut Child) -> Result<()> {
+fn check_child(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
     match child.try_wait() {
         Ok(None) => Ok(()),
-        _ => Err(ended(name(plane), &log_path(dir, plane))),
+        _ => Err(ended(plane.name(), &log_path(dir, plane))),
     }
 }
 
@@ -154,17 +145,17 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
 }
 
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
-pub(super) async fn restart(dir: &Path, plane: DevComponent) -> Result<CommandOutcome> {
+pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
     let choices = state_files::choices(dir)?;
     let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running(dir))?;
     let Some(old) = *run.plane(plane) else {
         return Err(Failure::usage(format!(
             "{} is not running as a separate process; start with `writ dev --separate`",
-            name(plane)
+            plane.name()
         )));
     };
     if process::alive(old, dir) {
-        println!("{} is already running as process {old}", name(plane));
+        println!("{} is already running as process {old}", plane.name());
         return Ok(CommandOutcome::Done);
     }
     let mut child = spawn(dir, plane)?;
@@ -173,6 +164,6 @@ pub(super) async fn restart(dir: &Path, plane: DevComponent) -> Result<CommandOu
     env::update(dir, env::pid_name(plane), &child.id().to_string())?;
     let check = || check_child(dir, plane, &mut child);
     super::ready::restarted(dir, &choices, plane, check).await?;
-    println!("{} was restarted as process {}", name(plane), child.id());
+    println!("{} was restarted as process {}", plane.name(), child.id());
     Ok(CommandOutcome::Done)
 }

@@ -1,4 +1,5 @@
-//! A private PostgreSQL server with the sample shop, managed with `initdb` and `pg_ctl`.
+//! The PostgreSQL server with the sample shop. It is a private one, managed with `initdb` and
+//! `pg_ctl`, unless `--sample-server` names another.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -164,28 +165,36 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
-        let address = self.choices.postgres();
-        Ok(PgTarget {
-            host: address.ip().to_string(),
-            port: address.port(),
-            user: user.to_owned(),
-            password: password.to_owned(),
-            dbname: dbname.to_owned(),
-            ca: None,
-        })
+        let (user, password) = (user.to_owned(), password.to_owned());
+        Ok(PgTarget { user, password, ..self.superuser(dbname)? })
     }
 
     fn superuser(&self, dbname: &str) -> Result<PgTarget> {
-        self.target(
-            SUPERUSER,
-            &secret_file(&self.dir.join(SECRETS).join("postgres.password"))?,
+        let (address, dbname) = (self.choices.postgres(), dbname.to_owned());
+        if let Some(url) = &self.choices.sample_server {
+            let without_tls =
+                format!("{}?sslmode=disable", url.split('?').next().unwrap_or_default());
+            return Ok(PgTarget { dbname, ..PgTarget::parse(&without_tls)? });
+        }
+        Ok(PgTarget {
+            host: address.ip().to_string(),
+            port: address.port(),
+            user: SUPERUSER.to_owned(),
+            password: secret_file(&self.dir.join(SECRETS).join("postgres.password"))?,
             dbname,
-        )
+            ca: None,
+        })
     }
 
     /// Initializes the server, starts it and loads the sample data, skipping steps that are already
     /// done.
     pub(super) async fn start(&self) -> Result<()> {
+        if self.choices.sample_server.is_some() {
+            let server = self.superuser("postgres")?;
+            super::ready::until("the sample server", || Ok(()), || pg_client::plain(&server))
+                .await?;
+            return self.fill().await;
+        }
         if !self.data().join("PG_VERSION").exists() {
             progress("PostgreSQL: initializing a private server");
             self.init()?;

@@ -9,7 +9,7 @@ use writ_proto::v1;
 
 use super::sample_logins;
 use super::state_files::DevSettings;
-use crate::args::DevComponent;
+use crate::args::Plane;
 use crate::client::AdminClient;
 use crate::failure::{Failure, Result};
 use crate::pg_client;
@@ -96,28 +96,26 @@ pub(super) async fn reads_keys(analyst: &PgTarget) -> Result<()> {
 pub(super) async fn restarted(
     dir: &Path,
     choices: &DevSettings,
-    plane: DevComponent,
+    plane: Plane,
     mut alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let (kind, address) = match plane {
-        DevComponent::ControlPlane => (None, choices.control_plane()),
-        DevComponent::Edge => (Some(v1::NodeKind::Edge), choices.edge()),
-        DevComponent::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql()),
+        Plane::ControlPlane => (None, choices.control_plane()),
+        Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge()),
+        Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql()),
     };
     let listens = || async move {
         let connected = tokio::net::TcpStream::connect(address).await;
         connected.map(drop).map_err(|error| Failure::no(format!("{address}: {error}")))
     };
-    until(super::launch::name(plane), &mut alive, listens).await?;
+    until(plane.name(), &mut alive, listens).await?;
     match kind {
         None => {
             until("the control plane", &mut alive, || sample_logins::admin(dir)).await.map(drop)
         }
         // An edge serves without its control plane, so do not wait if the control plane is down.
         Some(kind) => match sample_logins::admin(dir).await {
-            Ok(admin) => {
-                until(super::launch::name(plane), &mut alive, || node(admin.clone(), kind)).await
-            }
+            Ok(admin) => until(plane.name(), &mut alive, || node(admin.clone(), kind)).await,
             Err(_) => Ok(()),
         },
     }

@@ -9,7 +9,7 @@ use writ_proto::v1;
 
 use super::bootstrap::{ENVIRONMENT, SAMPLES, SamplePrincipal};
 use super::launch::config_path;
-use crate::args::DevComponent;
+use crate::args::Plane;
 use crate::client::{self, AdminClient};
 use crate::failure::{Failure, Result};
 use crate::login_key;
@@ -37,7 +37,7 @@ pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
 
 /// Logs in as `id`, and returns the client and its token.
 pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
-    let config: ControlPlaneFile = planes::load(&config_path(dir, DevComponent::ControlPlane))?;
+    let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
     let machine = planes::on_its_machine(&config, id)?;
     let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();

@@ -13,7 +13,7 @@ use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
 use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS, choose};
 use super::{demo, oidc, process, progress, ready, sample_logins, state_files};
-use crate::args::{DevComponent, DevStartArgs};
+use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::pg_client::PgTarget;
@@ -89,14 +89,16 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     let mut choices = choose(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
+    choices.in_container |= args.in_container;
+    choices.sample_server = args.sample_server.clone().or(choices.sample_server);
     if args.demo && choices.database_url.is_some() {
         return Err(Failure::usage("--demo needs the sample database; use another --data-dir"));
     }
     choices.check_ports()?;
     if choices.oidc {
         oidc::install(dir)?;
-        state_files::write(&dir.join("dev.toml"), &choices)?;
     }
+    state_files::write(&dir.join("dev.toml"), &choices)?;
     Ok(choices)
 }
 
@@ -146,9 +148,9 @@ async fn bring_up(
         oidc::register(dir, choices, provider).await?;
     }
 
-    let lake = lake_file(dir, choices, join(&mut admin, dir, DevComponent::Lake).await?);
-    state_files::write(&config_path(dir, DevComponent::Lake), &lake)?;
-    planes.start(dir, DevComponent::Lake).await?;
+    let lake = lake_file(dir, choices, join(&mut admin, dir, Plane::Lake).await?);
+    state_files::write(&config_path(dir, Plane::Lake), &lake)?;
+    planes.start(dir, Plane::Lake).await?;
     let node = |kind| (admin.clone(), kind);
     let lake_node = node(v1::NodeKind::Lake);
     ready::until(
@@ -158,9 +160,9 @@ async fn bring_up(
     )
     .await?;
 
-    let edge = edge_file(dir, choices, join(&mut admin, dir, DevComponent::Edge).await?);
-    state_files::write(&config_path(dir, DevComponent::Edge), &edge)?;
-    planes.start(dir, DevComponent::Edge).await?;
+    let edge = edge_file(dir, choices, join(&mut admin, dir, Plane::Edge).await?);
+    state_files::write(&config_path(dir, Plane::Edge), &edge)?;
+    planes.start(dir, Plane::Edge).await?;
     progress(&format!("edge: classifying the columns of {database}"));
     ready::until(
         "the edge",
@@ -212,7 +214,7 @@ async fn start_control_plane(
     let config = ControlPlaneFile {
         node_id: 1,
         data_dir: dir.join("control-plane"),
-        listen: choices.control_plane(),
+        listen: choices.published(choices.control_plane()),
         host_names: host_names(),
         lake_ingest: Some(choices.lake_ingest().to_string()),
         token_valid_seconds: 12 * 3_600,
@@ -223,23 +225,26 @@ async fn start_control_plane(
         http_listen: choices.oidc.then(|| choices.http()),
         http_cert_file: None,
         http_key_file: None,
-        http_plaintext: false,
-        console_listen: Some(choices.console()),
-        console_url: None,
+        http_plaintext: choices.in_container,
+        console_listen: Some(choices.published(choices.console())),
+        console_url: choices.in_container.then(|| format!("http://{}", choices.console())),
+        metrics_listen: Some(choices.metrics(Plane::ControlPlane)),
+        shares_host: false,
+        kubernetes: None,
         lake_sql: Some(format!("{HOST}:{}", choices.lake_sql().port())),
     };
-    state_files::write(&config_path(dir, DevComponent::ControlPlane), &config)?;
-    planes.start(dir, DevComponent::ControlPlane).await?;
+    state_files::write(&config_path(dir, Plane::ControlPlane), &config)?;
+    planes.start(dir, Plane::ControlPlane).await?;
     ready::until("the control plane", || planes.check(dir), || sample_logins::admin(dir)).await
 }
 
 /// Returns a join token if the node needs one.
-async fn join(admin: &mut AdminClient, dir: &Path, plane: DevComponent) -> Result<Option<String>> {
+async fn join(admin: &mut AdminClient, dir: &Path, plane: Plane) -> Result<Option<String>> {
     let (kind, name) = match plane {
-        DevComponent::Edge => (v1::NodeKind::Edge, EDGE),
+        Plane::Edge => (v1::NodeKind::Edge, EDGE),
         _ => (v1::NodeKind::Lake, LAKE),
     };
-    let has_certificate = dir.join(launch::name(plane)).join("identity.pb").exists();
+    let has_certificate = writ_node::is_enrolled(&dir.join(plane.name()));
     bootstrap::join_token(admin, kind, name, has_certificate).await
 }
 
@@ -265,8 +270,9 @@ fn lake_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> L
         name: LAKE.to_owned(),
         data_dir: dir.join("lake"),
         ingest_listen: choices.lake_ingest(),
-        sql_listen: choices.lake_sql(),
-        metrics_listen: None,
+        sql_listen: choices.published(choices.lake_sql()),
+        metrics_listen: Some(choices.metrics(Plane::Lake)),
+        workload_token_file: None,
         retention_days: None,
         legal_hold: None,
         legal_hold_lifted: None,
@@ -285,17 +291,20 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         name: EDGE.to_owned(),
         environment: ENVIRONMENT.to_owned(),
         data_dir: dir.join("edge"),
-        listen: choices.edge(),
+        listen: choices.published(choices.edge()),
         host_names: host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),
         join_token,
         lake_ingest: Some(format!("{HOST}:{}", choices.lake_ingest().port())),
         spool_bytes_max: 1024 * 1024 * 1024,
-        metrics_listen: Some(choices.edge_metrics()),
+        metrics_listen: Some(choices.metrics(Plane::Edge)),
         plaintext: false,
         sessions_max: 10_000,
         drain_seconds: 10,
+        flush_seconds: 0,
+        keep_sessions_seconds: 0,
+        workload_token_file: None,
         census_seconds: 5,
         take_over: false,
         sessions_per_principal_max: None,
@@ -311,11 +320,11 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         mask_key_file: None,
         otlp_endpoint: None,
         otlp_people: true,
-        mcp_listen: Some(choices.mcp()),
-        mcp_url: None,
+        mcp_listen: Some(choices.published(choices.mcp())),
+        mcp_url: choices.in_container.then(|| format!("http://{}/mcp", choices.mcp())),
         mcp_cert_file: None,
         mcp_key_file: None,
-        mcp_plaintext: false,
+        mcp_plaintext: choices.in_container,
         console_url: Some(format!("http://{}", choices.console())),
     }
 }
@@ -396,6 +405,10 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE_URL", self.lake("AUDITOR")?.url());
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
+        env.set(
+            "WRIT_METRICS",
+            Plane::ALL.map(|plane| choices.metrics(plane).to_string()).join(","),
+        );
         if let Some(pid) = run.identity_provider {
             env.set("WRIT_OIDC_ISSUER", oidc::issuer(choices));
             env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", choices.http()));
@@ -403,7 +416,7 @@ impl SampleTargets<'_> {
             env.set("WRIT_PID_OIDC", pid);
         }
         let mut run = run;
-        for plane in [DevComponent::ControlPlane, DevComponent::Edge, DevComponent::Lake] {
+        for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
             if let Some(pid) = *run.plane(plane) {
                 env.set(pid_name(plane), pid);
             }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::args::DevComponent;
+use crate::args::Plane;
 use crate::failure::{Failure, Result, file};
 use crate::settings::write_private;
 
@@ -31,6 +31,11 @@ pub(super) struct DevSettings {
     /// True once the directory has been started with `--oidc`.
     #[serde(default)]
     pub(super) oidc: bool,
+    /// A superuser's URL for the server that holds the sample shop, if it is not a private one.
+    pub(super) sample_server: Option<String>,
+    /// True if the planes listen on all addresses.
+    #[serde(default)]
+    pub(super) in_container: bool,
 }
 
 impl DevSettings {
@@ -52,8 +57,18 @@ impl DevSettings {
     pub(super) fn postgres(&self) -> SocketAddr {
         self.port(4)
     }
-    pub(super) fn edge_metrics(&self) -> SocketAddr {
-        self.port(5)
+    /// Returns a plane's address for metrics. All three use one port, on different loopback addresses.
+    pub(super) fn metrics(&self, plane: Plane) -> SocketAddr {
+        let host = match plane {
+            Plane::Edge => 1,
+            Plane::ControlPlane => 2,
+            Plane::Lake => 3,
+        };
+        (Ipv4Addr::new(127, 0, 0, host), self.port(5).port()).into()
+    }
+    /// Returns the listen address for a port that clients use.
+    pub(super) fn published(&self, address: SocketAddr) -> SocketAddr {
+        if self.in_container { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
     }
     pub(super) fn identity_provider(&self) -> SocketAddr {
         self.port(6)
@@ -75,7 +90,7 @@ impl DevSettings {
             self.edge(),
             self.lake_ingest(),
             self.lake_sql(),
-            self.edge_metrics(),
+            self.metrics(Plane::Edge),
         ];
         planes
             .into_iter()
@@ -127,6 +142,8 @@ pub(super) fn choose(
             database_url: database_url.map(str::to_owned),
             postgres_dir: super::postgres::data_dir(dir)?,
             oidc: false,
+            sample_server: None,
+            in_container: false,
         },
     };
     choices.port_base = port_base.unwrap_or(choices.port_base);
@@ -164,11 +181,11 @@ impl RunFile {
     pub(super) fn save(&self, dir: &Path) -> Result<()> {
         write(&dir.join("run.toml"), self)
     }
-    pub(super) fn plane(&mut self, plane: DevComponent) -> &mut Option<u32> {
+    pub(super) fn plane(&mut self, plane: Plane) -> &mut Option<u32> {
         match plane {
-            DevComponent::ControlPlane => &mut self.control_plane,
-            DevComponent::Edge => &mut self.edge,
-            DevComponent::Lake => &mut self.lake,
+            Plane::ControlPlane => &mut self.control_plane,
+            Plane::Edge => &mut self.edge,
+            Plane::Lake => &mut self.lake,
         }
     }
     /// Returns all process IDs in shutdown order, with the edge before the planes that it depends

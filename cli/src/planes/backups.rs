@@ -16,10 +16,11 @@ pub(crate) async fn make(
     file: &Path,
     renewed: bool,
 ) -> Result<CommandOutcome> {
-    use writ_control_plane::backup::{BackupWriter, keep_recovery_key};
+    use writ_control_plane::backup::{BackupWriter, keep_recovery_key, note_backup};
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
+    crate::setup::layout::check_owner(&config.data_dir)?;
     let mut backup =
         BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
     let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());
@@ -48,6 +49,11 @@ pub(crate) async fn make(
     if let Some(key) = key {
         keep_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
+    if let Err(error) = note_backup(&config.data_dir) {
+        crate::output::note(&format!(
+            "The backup is complete, but its time could not be recorded: {error}"
+        ));
+    }
     Ok(CommandOutcome::Done)
 }
 
@@ -65,6 +71,7 @@ pub(crate) async fn restore(
     use crate::failure::Failure;
     use crate::output::moment;
 
+    crate::setup::layout::check_owner(&config.data_dir)?;
     let key = crate::commands::auth::paste("recovery key")?;
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())

@@ -19,11 +19,12 @@ use writ_node::NodeConfig;
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};
-use super::{LakeFile, WorkerFile, asked_to_end, load, sd_notify};
+use super::{LakeFile, WorkerFile, asked_to_end, load_or_standard, sd_notify};
 use crate::args::EraseArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ProgressReporter, sentence};
 use crate::settings::ClientSettings;
+use crate::setup::layout::check_owner;
 
 /// Maximum length of an erasure's reason, in bytes. The reason is stored in each commit of the
 /// erasure and in every later snapshot of the table.
@@ -130,13 +131,15 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
+    let file: LakeFile = load_or_standard(file.as_deref())?;
+    check_owner(&file.data_dir)?;
     let of = ErasureFilter {
         principal: parsed(principal.as_ref())?,
         environment: parsed(environment.as_ref())?,
         statement: parsed(statement.as_ref())?,
         before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
-    let (storage, progress) = (config(load(file)?)?.storage(), ProgressReporter::new());
+    let (storage, progress) = (config(file)?.storage(), ProgressReporter::new());
     let looked = |done, all| progress.say("scanned up to record", done, all);
     let eraser = Eraser::find(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;

@@ -1,75 +1,135 @@
-//! `writ cluster invite` and `writ cluster join`, which add a machine to the control plane.
+//! Adds machines to the control plane: `writ cluster invite`, `writ cluster join`, and the promotion of
+//! a node that joined by itself.
+
+use std::time::Duration;
+
+use writ_proto::v1;
 
 use super::ControlPlaneFile;
-use crate::failure::{CommandOutcome, Result};
+use crate::args::Plane;
+use crate::client;
+use crate::failure::{CommandOutcome, Result, file};
+use crate::output::sentence;
 use crate::settings::ClientSettings;
+use crate::setup::token::IssuedToken;
+
+/// A file in the data directory of a node that asks to become a voter. It contains the node's ID.
+const PROMOTE_FILE: &str = "promote";
+/// The wait between two requests for a promotion.
+const PROMOTE_EVERY: Duration = Duration::from_millis(500);
+
+/// Returns client settings that prove access to this node's keys.
+#[cfg(feature = "control-plane")]
+fn as_member(config: &ControlPlaneFile) -> Result<ClientSettings> {
+    let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
+    Ok(super::with_proof(
+        config,
+        proof.map_err(|error| crate::failure::Failure::no(error.to_string()))?,
+    ))
+}
 
 /// Issues a join token for a new node. Runs on an existing node.
-#[cfg(feature = "control-plane")]
+pub(crate) async fn issue_token(config: &ControlPlaneFile, valid_ms: u64) -> Result<IssuedToken> {
+    let machine = as_member(config)?;
+    let invited =
+        client::cluster(&machine).await?.invite_node(v1::InviteNodeRequest { valid_ms }).await?;
+    let v1::InviteNodeReply { join_token, expires_at_micros, cluster } = invited.into_inner();
+    let details = v1::TokenDetails {
+        cluster,
+        kind: Plane::ControlPlane.name().to_owned(),
+        ..Default::default()
+    };
+    Ok(IssuedToken::new(&machine, &join_token, details, expires_at_micros))
+}
+
+/// Runs `writ cluster invite`.
 pub(crate) async fn invite(
     settings: &ClientSettings,
     config: &ControlPlaneFile,
 ) -> Result<CommandOutcome> {
-    use writ_proto::v1;
-
-    use crate::failure::Failure;
-    use crate::output::moment;
-
-    let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
-    let machine = super::with_proof(config, proof.map_err(|e| Failure::no(e.to_string()))?);
-    let mut cluster = crate::client::cluster(&machine).await?;
-    let invited = cluster.invite_node(v1::InviteNodeRequest::default()).await?.into_inner();
-    let v1::InviteNodeReply { join_token, expires_at_micros } = invited;
-    let ends = moment(expires_at_micros);
-    let value = serde_json::json!({ "join_token": join_token, "expires_at": ends });
+    let token = issue_token(config, 0).await?;
     let text = format!(
-        "{join_token}\nThis token lets one machine join until {ends} and receive all keys. Run `writ cluster join` on that machine"
+        "{}\nThis token lets one machine join until {} and receive all keys. Run `writ join` on that machine",
+        token.text,
+        token.expires_at()
     );
-    crate::output::sentence(settings.format, &text, &value);
+    sentence(settings.format, &text, &token.to_json());
     Ok(CommandOutcome::Done)
 }
 
-/// Joins this machine to the cluster.
+/// Joins the cluster as a learner, and returns the new node's ID.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn join(
-    settings: &ClientSettings,
+async fn join_as_learner(
+    cluster: &ClientSettings,
     config: &ControlPlaneFile,
-) -> Result<CommandOutcome> {
-    use writ_control_plane::PendingJoin;
-
+    token: &str,
+) -> Result<u64> {
     use crate::failure::Failure;
 
     let failed = |error: writ_control_plane::JoinError| Failure::no(error.to_string());
-    let host = config.host_names.first().ok_or_else(|| {
-        Failure::usage("host_names is empty: set the name at which the other nodes reach this node")
-    })?;
-    let joining = PendingJoin::new(&config.data_dir).map_err(failed)?;
-    let token = crate::commands::auth::paste("join token")?;
-    let request = joining.request(token, format!("{host}:{}", config.listen.port()));
-    let reply = crate::client::joining(settings).await?.join_cluster(request).await?.into_inner();
-    let id = joining.finish(&reply).map_err(failed)?;
-    let value = serde_json::json!({ "node": id });
+    if config.host_names.is_empty() {
+        return Err(Failure::usage(
+            "host_names is empty: set the name at which the other nodes reach this node",
+        ));
+    }
+    let joining = writ_control_plane::PendingJoin::new(&config.data_dir).map_err(failed)?;
+    let request = joining.request(token, config.address());
+    let reply = client::joining(cluster).await?.join_cluster(request).await?.into_inner();
+    joining.finish(&reply).map_err(failed)
+}
+
+/// Runs `writ cluster join`.
+pub(crate) async fn join(
+    settings: &ClientSettings,
+    config: &ControlPlaneFile,
+) -> Result<CommandOutcome> {
+    crate::setup::layout::check_owner(&config.data_dir)?;
+    let id =
+        join_as_learner(settings, config, &crate::commands::auth::paste("join token")?).await?;
     let text = format!(
         "this is node {id}. Start its control plane to replicate the log, then run `writ cluster promote {id}` to make it a voter"
     );
-    crate::output::sentence(settings.format, &text, &value);
+    sentence(settings.format, &text, &serde_json::json!({ "node": id }));
     Ok(CommandOutcome::Done)
 }
 
-/// Fails, because this build does not include the control plane.
+/// Joins the cluster, and returns the new node's ID. The node becomes a voter once it runs and has
+/// caught up.
+pub(crate) async fn join_as_voter(
+    cluster: &ClientSettings,
+    config: &ControlPlaneFile,
+    token: &str,
+) -> Result<u64> {
+    let (id, path) =
+        (join_as_learner(cluster, config, token).await?, config.data_dir.join(PROMOTE_FILE));
+    std::fs::write(&path, id.to_string()).map_err(|error| file(&path, error))?;
+    Ok(id)
+}
+
+/// Asks the leader to promote this node until it does, if the node joined with [`join_as_voter`].
+pub(super) async fn become_voter(config: ControlPlaneFile) {
+    let path = config.data_dir.join(PROMOTE_FILE);
+    let Some(id) = std::fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) else {
+        return;
+    };
+    let promote = async || -> Result<()> {
+        client::cluster(&as_member(&config)?).await?.promote_node(v1::NodeRequest { id }).await?;
+        Ok(())
+    };
+    while let Err(failure) = promote().await {
+        tracing::debug!(%failure, "this node is not a voter yet");
+        tokio::time::sleep(PROMOTE_EVERY).await;
+    }
+    tracing::info!("this node is now a voter");
+    let _ = std::fs::remove_file(path);
+}
+
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn invite(
-    _settings: &ClientSettings,
-    _config: &ControlPlaneFile,
-) -> Result<CommandOutcome> {
+fn as_member(_config: &ControlPlaneFile) -> Result<ClientSettings> {
     Err(super::startup::absent("control-plane"))
 }
 
-/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(crate) async fn join(
-    _settings: &ClientSettings,
-    _config: &ControlPlaneFile,
-) -> Result<CommandOutcome> {
+async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str) -> Result<u64> {
     Err(super::startup::absent("control-plane"))
 }

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use super::glue::{Running, absent};
+use super::startup::{RunningPlane, absent};
 use super::{LakeFile, WorkerFile};
-use crate::args::Erase;
-use crate::failure::{Answer, Result};
-use crate::settings::Settings;
+use crate::args::EraseArgs;
+use crate::failure::{CommandOutcome, Result};
+use crate::settings::ClientSettings;
 
-pub(super) async fn start(_file: LakeFile) -> Result<Running> {
+pub(super) async fn start(_file: LakeFile) -> Result<RunningPlane> {
     Err(absent("lake"))
 }
 
@@ -16,14 +16,14 @@ pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::
     runtime
 }
 
-pub(crate) async fn run_sql(_tables: &Path) -> Result<Answer> {
+pub(crate) async fn run_sql(_tables: &Path) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }
 
-pub(super) async fn run_worker(_file: WorkerFile) -> Result<Answer> {
+pub(super) async fn run_worker(_file: WorkerFile) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }
 
-pub(super) async fn erase(_settings: &Settings, _erase: &Erase) -> Result<Answer> {
+pub(super) async fn erase(_settings: &ClientSettings, _erase: &EraseArgs) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }

@@ -23,9 +23,14 @@ pub(crate) enum RunningPlane {
 
 impl RunningPlane {
     /// Waits until another process has replaced this one and no work is left. Fails if the
-    /// replacement was not requested.
+    /// plane stopped for any other reason.
     pub(crate) async fn retired(&mut self) -> Result<()> {
         match self {
+            #[cfg(feature = "control-plane")]
+            Self::ControlPlane(running) => {
+                running.wait().await;
+                Err(Failure::no("the control plane has stopped; the last lines of its log say why"))
+            }
             #[cfg(feature = "edge")]
             Self::Edge(running) => {
                 running.retired().await;
@@ -86,8 +91,9 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     };
     let first_login = match (file.oidc_issuer, file.oidc_client_id, file.first_admin) {
         (Some(issuer), Some(client_id), Some(admin)) => {
-            Some(FirstLogin { issuer, client_id, admin })
+            Some(FirstLogin { provider: Some((issuer, client_id)), admin })
         }
+        (None, None, Some(admin)) => Some(FirstLogin { provider: None, admin }),
         (None, None, None) => None,
         _ => {
             return Err(Failure::usage("set oidc_issuer, oidc_client_id and first_admin together"));
@@ -106,6 +112,17 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
         federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_VALID),
         first_login,
+        lake_sql: file.lake_sql,
+        metrics_listen: file.metrics_listen,
+        shares_host: file.shares_host,
+        enrollment: file
+            .kubernetes
+            .iter()
+            .flat_map(|it| &it.enroll)
+            .map(super::workload::rule)
+            .collect::<Result<_>>()?,
+        kubernetes: file.kubernetes.as_ref().map(super::workload::api).transpose()?,
+        ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
     };
     let running =
         start(config, ports).await.map_err(|e| Failure::no(format!("control plane: {e}")))?;
@@ -134,25 +151,17 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 /// Starts an edge.
 #[cfg(feature = "edge")]
 pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
+    use std::time::Duration;
+
     use writ_edge_proxy::app::{
         CredentialsConfig, EdgePorts, EdgeProcessConfig, RestartConfig, start,
     };
     use writ_edge_proxy::telemetry::TracingSettings;
-    let mcp = mcp_config(&file)?;
+    let (mcp, vault) = (mcp_config(&file)?, vault_config(&file)?);
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
-    let vault = match (file.vault_address, file.vault_token_file) {
-        (None, None) => None,
-        (Some(address), Some(token_file)) => Some(writ_edge_proxy::upstream::VaultConfig {
-            address,
-            token_file,
-            ca_file: file.vault_ca_file,
-            namespace: file.vault_namespace,
-        }),
-        _ => return Err(Failure::usage("vault_address and vault_token_file must be set together")),
-    };
     let config = EdgeProcessConfig {
         traces,
         mcp,
@@ -171,9 +180,11 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         sessions_max: file.sessions_max,
         restart: RestartConfig {
             take_over: file.take_over,
-            drain_patience: std::time::Duration::from_secs(file.drain_seconds),
+            drain_patience: Duration::from_secs(file.drain_seconds),
+            keep_sessions: Duration::from_secs(file.keep_sessions_seconds),
+            flush: Duration::from_secs(file.flush_seconds),
         },
-        census_every: std::time::Duration::from_secs(file.census_seconds),
+        census_every: Duration::from_secs(file.census_seconds),
         credentials: CredentialsConfig { dir: file.credentials_dir, vault },
         limits: writ_edge_proxy::limits::LimitsConfig {
             sessions_per_principal_max: file.sessions_per_principal_max,
@@ -191,6 +202,20 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let running = start(config, ports).await.map_err(|e| Failure::no(format!("edge: {e}")))?;
     Ok(RunningPlane::Edge(Box::new(running)))
+}
+
+#[cfg(feature = "edge")]
+fn vault_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::upstream::VaultConfig>> {
+    match (file.vault_address.clone(), file.vault_token_file.clone()) {
+        (None, None) => Ok(None),
+        (Some(address), Some(token_file)) => Ok(Some(writ_edge_proxy::upstream::VaultConfig {
+            address,
+            token_file,
+            ca_file: file.vault_ca_file.clone(),
+            namespace: file.vault_namespace.clone(),
+        })),
+        _ => Err(Failure::usage("vault_address and vault_token_file must be set together")),
+    }
 }
 
 #[cfg(feature = "edge")]

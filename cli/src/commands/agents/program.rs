@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
+use writ_model::database_reference::qualified;
 use writ_proto::v1;
 
 use super::{find_mcp_url, revoke, start_request};
@@ -79,7 +80,9 @@ async fn variables(
     }
     let edge = match (edge, databases.first()) {
         (Some(edge), _) => edge,
-        (None, Some(database)) => nearest_edge(settings, &database.name).await?,
+        (None, Some(database)) => {
+            nearest_edge(settings, &qualified(&database.environment, &database.name)).await?
+        }
         (None, None) => return Ok(variables),
     };
     let (host, port) = edge_address(&edge)?;

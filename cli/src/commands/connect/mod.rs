@@ -31,7 +31,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         return listen(settings, route, port).await;
     }
     let mut psql = Command::new("psql");
-    psql.env("PGUSER", name(&route.principal)).env("PGDATABASE", &args.database).args(&args.psql);
+    psql.env("PGUSER", name(&route.principal)).env("PGDATABASE", &route.database).args(&args.psql);
     if settings.is_federated() {
         return run_through_local_port(psql, route).await;
     }

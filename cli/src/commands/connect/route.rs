@@ -24,6 +24,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The edge and the credentials for one database.
 pub(super) struct EdgeRoute {
     pub(super) settings: ClientSettings,
+    /// The database as the user named it, possibly with its environment.
+    reference: String,
     pub(super) database: String,
     pub(super) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
@@ -55,7 +57,8 @@ impl EdgeRoute {
         };
         Ok(Self {
             settings: settings.clone(),
-            database: database.to_owned(),
+            reference: database.to_owned(),
+            database: credentials.database,
             principal: credentials.principal,
             is_pinned: edge.is_some(),
             edge: Mutex::new(address),
@@ -72,7 +75,7 @@ impl EdgeRoute {
     pub(super) async fn connect(&self) -> Result<(String, TcpStream)> {
         match reach(self.edge()).await {
             Err(_) if !self.is_pinned => {
-                write(&self.edge, &nearest_edge(&self.settings, &self.database).await?);
+                write(&self.edge, &nearest_edge(&self.settings, &self.reference).await?);
                 reach(self.edge()).await
             }
             connected => connected,
@@ -89,7 +92,7 @@ impl EdgeRoute {
         if claims(&current).as_ref().is_some_and(is_enough) {
             return Ok(current);
         }
-        let renewed = token_exchange::for_database(&self.settings, &self.database).await?.token;
+        let renewed = token_exchange::for_database(&self.settings, &self.reference).await?.token;
         write(&self.token, &renewed);
         Ok(renewed)
     }
@@ -123,7 +126,7 @@ pub(crate) async fn nearest_edge(settings: &ClientSettings, database: &str) -> R
     let mut addresses = reply.into_inner().addresses;
     if addresses.is_empty() {
         return Err(Failure::no(format!(
-            "no edge of {database} is connected to the control plane; pass an address with --edge"
+            "no edge of {database} is connected to the control plane; start an edge in its environment, or pass an address with --edge"
         )));
     }
     // A random sample spreads the clients over a large fleet.

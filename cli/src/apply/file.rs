@@ -1,0 +1,325 @@
+//! The contents of `writ.yaml`, and their conversion to the control plane's messages.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use writ_model::config::{Database, SHARED_CONNECTIONS};
+use writ_proto::v1;
+use writ_proto::v1::add_channel_request::Target;
+
+use crate::args::{AddDatabase, PoolingMode, RestrictedLogin, StaleBehavior, TlsMode};
+use crate::failure::{Failure, Result, file, with_suggestion};
+
+/// The start of the name of every environment variable that the file may read.
+const SECRET_PREFIX: &str = "WRIT_SECRET_";
+
+/// The desired configuration. Writ leaves alone whatever belongs to a section that is absent.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Manifest {
+    pub(super) environments: Option<BTreeMap<String, Option<EnvironmentSpec>>>,
+    /// The members of each group.
+    pub(super) groups: Option<BTreeMap<String, Vec<String>>>,
+    pub(super) identity_providers: Option<BTreeMap<String, ProviderSpec>>,
+    pub(super) channels: Option<BTreeMap<String, ChannelSpec>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct EnvironmentSpec {
+    pub(super) staleness_max: Option<String>,
+    pub(super) when_stale: Option<StaleBehavior>,
+    #[serde(default)]
+    pub(super) databases: BTreeMap<String, DatabaseSpec>,
+}
+
+/// The options of `writ databases add`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DatabaseSpec {
+    pub(super) owner: String,
+    host: String,
+    port: Option<u16>,
+    dbname: Option<String>,
+    username: String,
+    password_file: Option<String>,
+    password_variable: Option<String>,
+    password_vault: Option<String>,
+    restricted: Option<RestrictedSpec>,
+    client_certificate_file: Option<String>,
+    client_key_file: Option<String>,
+    tls: Option<TlsMode>,
+    target_session_attrs: Option<String>,
+    pooling: Option<PoolingMode>,
+    connections_max: Option<std::num::NonZeroU16>,
+    label: Option<String>,
+    #[serde(default)]
+    roles: Vec<String>,
+    #[serde(default)]
+    tags: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RestrictedSpec {
+    username: String,
+    password_file: Option<String>,
+    password_variable: Option<String>,
+    password_vault: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProviderSpec {
+    issuer: String,
+    issuer_ca_file: Option<PathBuf>,
+    client_id: String,
+    /// The environment variable with the client secret.
+    client_secret_env: Option<String>,
+    #[serde(default)]
+    scopes: Vec<String>,
+    name_claim: Option<String>,
+    subject_claim: Option<SubjectClaim>,
+    groups_claim: Option<String>,
+    #[serde(default)]
+    required_claims: BTreeMap<String, String>,
+    /// For each group in Writ, the provider's groups that grant it.
+    #[serde(default)]
+    pub(super) groups: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum SubjectClaim {
+    Sub,
+    Oid,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChannelSpec {
+    webhook: Option<WebhookSpec>,
+    slack: Option<SlackSpec>,
+    email: Option<EmailSpec>,
+    #[serde(default)]
+    environments: Vec<String>,
+    #[serde(default)]
+    groups: Vec<String>,
+    #[serde(default)]
+    events: Vec<String>,
+    #[serde(default)]
+    allow_private: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WebhookSpec {
+    url: String,
+    secret_env: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SlackSpec {
+    url_env: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EmailSpec {
+    smtp: String,
+    password_env: Option<String>,
+    #[serde(default)]
+    no_tls: bool,
+    from: String,
+    to: Vec<String>,
+}
+
+impl Manifest {
+    /// Parses a file's text. An error starts with the line number.
+    pub(super) fn parse(text: &str) -> std::result::Result<Self, String> {
+        let manifest: Self = serde_saphyr::from_str(text).map_err(|error| {
+            let message = error.without_snippet().to_string();
+            let message =
+                message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
+            // This part is advice for programmers.
+            let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or(message);
+            let line =
+                error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
+            format!("{line}{}", with_suggestion(message))
+        })?;
+        match manifest {
+            Self { environments: None, groups: None, identity_providers: None, channels: None } => {
+                Err("the file declares nothing; add environments, groups, identity_providers or channels".to_owned())
+            }
+            manifest => Ok(manifest),
+        }
+    }
+}
+
+/// Returns the secret in an environment variable. Secrets are never in the file, so that it can be in
+/// version control.
+fn secret(variable: &str) -> Result<String> {
+    // C6: the file also says where a secret is sent, so it must not be able to name WRIT_TOKEN.
+    if !variable.starts_with(SECRET_PREFIX) {
+        return Err(Failure::usage(format!(
+            "the file cannot read {variable}; use a variable whose name starts with {SECRET_PREFIX}"
+        )));
+    }
+    let value = std::env::var(variable).ok().filter(|value| !value.is_empty());
+    value.ok_or_else(|| {
+        Failure::usage(format!("set the environment variable {variable} to its secret"))
+    })
+}
+
+fn parsed<T: FromStr<Err: ToString>>(key: &str, text: Option<&String>) -> Result<Option<T>> {
+    let value = text.map(|text| text.parse()).transpose();
+    value.map_err(|error: T::Err| Failure::usage(format!("invalid {key}: {}", error.to_string())))
+}
+
+fn check_one_source(sources: [&Option<String>; 3]) -> Result<()> {
+    match sources.into_iter().flatten().count() {
+        0 | 1 => Ok(()),
+        _ => Err(Failure::usage(
+            "set only one of password_file, password_variable and password_vault",
+        )),
+    }
+}
+
+impl DatabaseSpec {
+    pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
+        let no_role = RestrictedSpec::default();
+        let restricted = self.restricted.as_ref().unwrap_or(&no_role);
+        check_one_source([&self.password_file, &self.password_variable, &self.password_vault])?;
+        check_one_source([
+            &restricted.password_file,
+            &restricted.password_variable,
+            &restricted.password_vault,
+        ])?;
+        if self.client_certificate_file.is_some() != self.client_key_file.is_some() {
+            return Err(Failure::usage("set client_certificate_file and client_key_file together"));
+        }
+        let roles = self.roles.iter().filter_map(|rule| parsed("role", Some(rule)).transpose());
+        let options = AddDatabase {
+            name: name.to_owned(),
+            environment: environment.to_owned(),
+            owner: self.owner.clone(),
+            host: self.host.clone(),
+            port: self.port.unwrap_or(5432),
+            target_session_attrs: parsed(
+                "target_session_attrs",
+                self.target_session_attrs.as_ref(),
+            )?
+            .unwrap_or_default(),
+            dbname: self.dbname.clone(),
+            username: self.username.clone(),
+            password_file: self.password_file.clone(),
+            password_variable: self.password_variable.clone(),
+            password_vault: parsed("password_vault", self.password_vault.as_ref())?,
+            login: RestrictedLogin {
+                restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
+                restricted_password_file: restricted.password_file.clone(),
+                restricted_password_variable: restricted.password_variable.clone(),
+                restricted_password_vault: parsed(
+                    "password_vault",
+                    restricted.password_vault.as_ref(),
+                )?,
+            },
+            client_certificate_file: self.client_certificate_file.clone(),
+            client_key_file: self.client_key_file.clone(),
+            tls: self.tls.unwrap_or(TlsMode::VerifyFull),
+            pooling: self.pooling.unwrap_or(PoolingMode::Session),
+            connections_max: self.connections_max.map_or(SHARED_CONNECTIONS, Into::into),
+            label: parsed("label", self.label.as_ref())?.unwrap_or_default(),
+            roles: roles.collect::<Result<_>>()?,
+            tags: self.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect(),
+        };
+        Database::try_from(crate::commands::databases::database(options)?)
+            .map_err(|error| Failure::usage(error.to_string()))
+    }
+}
+
+impl ProviderSpec {
+    /// Converts the provider. `directory` is the base of a relative file name.
+    pub(super) fn to_message(&self, name: &str, directory: &Path) -> Result<v1::IdentityProvider> {
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(directory.join(path)).map_err(|error| file(path, error))
+        };
+        let ca_pem = self.issuer_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
+        Ok(v1::IdentityProvider {
+            name: name.to_owned(),
+            issuer: Some(v1::TokenIssuer { url: self.issuer.clone(), ca_pem }),
+            client_id: self.client_id.clone(),
+            client_secret: self
+                .client_secret_env
+                .as_deref()
+                .map(secret)
+                .transpose()?
+                .unwrap_or_default(),
+            scopes: self.scopes.clone(),
+            name_claim: self.name_claim.clone().unwrap_or_default(),
+            groups_claim: self.groups_claim.clone().unwrap_or_else(|| "groups".to_owned()),
+            required_claims: self.required_claims.clone(),
+            subject_is_oid: self.subject_claim == Some(SubjectClaim::Oid),
+        })
+    }
+}
+
+impl ChannelSpec {
+    /// Says which secret is used for which server.
+    pub(super) fn destination(&self) -> String {
+        let webhook = self.webhook.iter().map(|it| format!("{}, with ${}", it.url, it.secret_env));
+        let slack = self.slack.iter().map(|it| format!("Slack, at ${}", it.url_env));
+        let email = self.email.iter().map(|it| match &it.password_env {
+            Some(variable) => format!("{}, with ${variable}", it.smtp),
+            None => it.smtp.clone(),
+        });
+        webhook.chain(slack).chain(email).collect()
+    }
+
+    pub(super) fn to_message(&self, name: &str) -> Result<v1::AddChannelRequest> {
+        let target = match (&self.webhook, &self.slack, &self.email) {
+            (Some(WebhookSpec { url, secret_env }), None, None) => {
+                let key = STANDARD.decode(secret(secret_env)?.trim_start_matches("whsec_"));
+                let invalid = |_| {
+                    Failure::usage(format!(
+                        "{secret_env} is not Base64; create a secret with `openssl rand -base64 32`"
+                    ))
+                };
+                Target::Webhook(v1::WebhookTarget {
+                    url: url.clone(),
+                    secret: key.map_err(invalid)?,
+                })
+            }
+            (None, Some(SlackSpec { url_env }), None) => {
+                Target::Slack(v1::SlackTarget { url: secret(url_env)? })
+            }
+            (None, None, Some(email)) => Target::Email(v1::EmailTarget {
+                smtp_url: email.smtp.clone(),
+                password: email
+                    .password_env
+                    .as_deref()
+                    .map(secret)
+                    .transpose()?
+                    .unwrap_or_default(),
+                plaintext: email.no_tls,
+                from: email.from.clone(),
+                to: email.to.clone(),
+            }),
+            _ => return Err(Failure::usage("set exactly one of webhook, slack and email")),
+        };
+        let (environments, groups, events) =
+            (self.environments.clone(), self.groups.clone(), self.events.clone());
+        Ok(v1::AddChannelRequest {
+            name: name.to_owned(),
+            target: Some(target),
+            filter: Some(v1::ChannelFilter { environments, groups, events }),
+            allow_private: self.allow_private,
+            replace: true,
+        })
+    }
+}

@@ -1,0 +1,427 @@
+//! Computes the steps from the current configuration to the one in the file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::{Value, json};
+use writ_model::config::Database;
+use writ_model::database_reference::qualified;
+use writ_proto::v1;
+use writ_proto::v1::change::Change;
+use writ_proto::v1::change_trust_request::Change as TrustChange;
+use writ_proto::v1::command::Command;
+use writ_proto::v1::trust::Kind;
+
+use super::file::{ChannelSpec, EnvironmentSpec, Manifest, ProviderSpec};
+use crate::args::{StaleBehavior, duration_ms};
+use crate::commands::environments::STALENESS_MAX_MS;
+use crate::commands::identity_providers;
+use crate::failure::{Failure, Result};
+use crate::output::span;
+
+/// The configuration that the control plane has now.
+#[derive(Debug, Default)]
+pub(super) struct CurrentState {
+    pub(super) environments: Vec<v1::Environment>,
+    pub(super) databases: Vec<Database>,
+    pub(super) principals: Vec<v1::Principal>,
+    pub(super) providers: Vec<v1::IdentityProvider>,
+    pub(super) mappings: Vec<v1::GroupMapping>,
+    pub(super) channels: Vec<v1::ChannelStatus>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Add,
+    Change,
+    /// Takes something away, and so needs `--prune`.
+    Remove,
+}
+
+/// One change. The control plane reports whether it has an effect, because only it can compare secrets.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) action: Action,
+    pub(super) label: String,
+    /// The settings that the step sets or changes, one per line.
+    pub(super) details: Vec<String>,
+    pub(super) change: Change,
+}
+
+fn command(command: Command) -> Change {
+    Change::Command(v1::Command { command: Some(command) })
+}
+
+fn trust(change: TrustChange) -> Change {
+    Change::Trust(v1::ChangeTrustRequest { change: Some(change) })
+}
+
+impl Step {
+    /// Creates the step that sets an object. `old` and `new` are its settings, as JSON objects.
+    fn set(label: String, old: Option<&Value>, new: &Value, change: Change) -> Self {
+        let keys: BTreeSet<&String> = old
+            .into_iter()
+            .chain([new])
+            .filter_map(Value::as_object)
+            .flat_map(|it| it.keys())
+            .collect();
+        let differences = old.into_iter().flat_map(|old| {
+            keys.iter()
+                .filter(|key| old[**key] != new[**key])
+                .map(|key| format!("{key}: {} → {}", old[*key], new[*key]))
+        });
+        let action = if old.is_some() { Action::Change } else { Action::Add };
+        Self { action, label, details: differences.collect(), change }
+    }
+
+    fn remove(label: String, change: Change) -> Self {
+        Self { action: Action::Remove, label, details: Vec::new(), change }
+    }
+}
+
+fn in_context(label: &str) -> impl Fn(Failure) -> Failure {
+    move |failure| Failure::usage(format!("{label}: {failure}"))
+}
+
+/// Returns the steps, in an order in which each finds what it refers to. `directory` contains the file.
+pub(super) fn steps(
+    manifest: &Manifest,
+    current: &CurrentState,
+    directory: &Path,
+) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    if let Some(environments) = &manifest.environments {
+        for (name, spec) in environments {
+            steps.extend(environment(
+                name,
+                spec.as_ref().unwrap_or(&EnvironmentSpec::default()),
+                current,
+            )?);
+        }
+        let is_listed = |it: &&Database| {
+            let environment = environments.get(it.environment.as_str()).and_then(Option::as_ref);
+            environment.is_some_and(|spec| spec.databases.contains_key(it.name.as_str()))
+        };
+        for database in current.databases.iter().filter(|it| !is_listed(it)) {
+            let name = qualified(database.environment.as_str(), database.name.as_str());
+            steps.push(Step::remove(
+                format!("database {name}"),
+                command(Command::RemoveDatabase(v1::RemoveDatabase { name })),
+            ));
+        }
+    }
+    let (additions, reductions) = manifest
+        .groups
+        .as_ref()
+        .map(|it| memberships(it, current))
+        .transpose()?
+        .unwrap_or_default();
+    steps.extend(additions);
+    if let Some(specs) = &manifest.identity_providers {
+        steps.extend(providers(specs, current, directory)?);
+    }
+    if let Some(specs) = &manifest.channels {
+        steps.extend(channels(specs, current)?);
+    }
+    // These come last, because callers may remove themselves from `admins`.
+    steps.extend(reductions);
+    Ok(steps)
+}
+
+fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Result<Vec<Step>> {
+    let label = format!("environment {name}");
+    let old = current.environments.iter().find(|it| it.name == name);
+    let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), duration_ms);
+    let new = v1::Environment {
+        name: name.to_owned(),
+        staleness_max_ms: staleness.map_err(Failure::usage).map_err(in_context(&label))?,
+        when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
+        // `writ environments add` manages client authentication.
+        logins: old.and_then(|old| old.logins.clone()),
+    };
+    let settings = |it: &v1::Environment| {
+        let when_stale = it
+            .when_stale()
+            .as_str_name()
+            .trim_start_matches("WHEN_STALE_")
+            .to_lowercase()
+            .replace('_', "-");
+        json!({ "staleness_max": span(it.staleness_max_ms), "when_stale": when_stale })
+    };
+    let mut steps = Vec::new();
+    if old != Some(&new) {
+        let change =
+            command(Command::AddEnvironment(v1::AddEnvironment { environment: Some(new.clone()) }));
+        steps.push(Step::set(label, old.map(settings).as_ref(), &settings(&new), change));
+    }
+    for (database, spec) in &spec.databases {
+        let label = format!("database {}", qualified(name, database));
+        let new = spec.to_model(name, database).map_err(in_context(&label))?;
+        let old = current
+            .databases
+            .iter()
+            .find(|it| it.environment == new.environment && it.name == new.name);
+        if old != Some(&new) {
+            let change =
+                command(Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) }));
+            steps.push(Step::set(label, old.map(|old| json!(old)).as_ref(), &json!(new), change));
+        }
+    }
+    Ok(steps)
+}
+
+/// Returns a note about each name that may be a mistake: a new group that resembles an existing one, or an
+/// owner that is no group.
+pub(super) fn doubts(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
+    let granted = current.mappings.iter().map(|it| &it.group);
+    let existing: BTreeSet<&String> =
+        current.principals.iter().flat_map(|it| &it.groups).chain(granted).collect();
+    let mapped = manifest.identity_providers.iter().flatten().flat_map(|(_, it)| it.groups.keys());
+    let listed: BTreeSet<&String> = manifest
+        .groups
+        .iter()
+        .flatten()
+        .filter(|(_, members)| !members.is_empty())
+        .map(|(name, _)| name)
+        .chain(mapped)
+        .collect();
+    let is_near = |new: &str, old: &str| new.trim_end_matches('s') == old.trim_end_matches('s');
+    let new = listed.difference(&existing).filter_map(|new| {
+        let old = existing.iter().find(|old| is_near(new, old))?;
+        Some(format!("{new} is a new group, and differs from the existing group {old}."))
+    });
+    let environments = manifest.environments.iter().flatten().filter_map(|(_, it)| it.as_ref());
+    let owners =
+        environments.flat_map(|it| &it.databases).filter(|(_, it)| !it.owner.contains(':'));
+    let empty =
+        owners.filter(|(_, it)| !existing.contains(&it.owner) && !listed.contains(&it.owner));
+    new.chain(
+        empty.map(|(name, it)| format!("nobody is in the group {}, which owns {name}.", it.owner)),
+    )
+    .collect()
+}
+
+/// Returns the steps that add principals and memberships, and those that end memberships.
+fn memberships(
+    groups: &BTreeMap<String, Vec<String>>,
+    current: &CurrentState,
+) -> Result<(Vec<Step>, Vec<Step>)> {
+    let mut wanted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (group, member) in
+        groups.iter().flat_map(|(group, members)| members.iter().map(move |it| (group, it)))
+    {
+        let id = if member.contains(':') { member.clone() } else { format!("user:{member}") };
+        wanted.entry(id).or_default().insert(group.clone());
+    }
+    // A provider decides who is in a group that it grants.
+    let is_managed = |group: &String| {
+        groups.contains_key(group) && current.mappings.iter().all(|it| it.group != *group)
+    };
+    let list = |groups: &[String]| groups.join(", ");
+    let set = |id: &String, groups: Vec<String>| {
+        command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
+    };
+    let (mut additions, mut reductions) = (Vec::new(), Vec::new());
+    for v1::Principal { id, groups: old, .. } in &current.principals {
+        let listed = wanted.remove(id).unwrap_or_default();
+        let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();
+        let all = [old.clone(), gained.clone()].concat();
+        let (lost, kept): (Vec<_>, Vec<_>) =
+            all.iter().cloned().partition(|it| is_managed(it) && !listed.contains(it));
+        if !gained.is_empty() {
+            let label = format!("{id} to {}", list(&gained));
+            additions.push(Step {
+                action: Action::Add,
+                label,
+                details: Vec::new(),
+                change: set(id, all),
+            });
+        }
+        if !lost.is_empty() {
+            reductions.push(Step::remove(format!("{id} from {}", list(&lost)), set(id, kept)));
+        }
+    }
+    for (id, groups) in wanted {
+        if id.starts_with("agent:") {
+            return Err(Failure::usage(format!(
+                "{id} does not exist; create it with `writ identities add {id} --on-behalf-of USER`"
+            )));
+        }
+        let groups: Vec<String> = groups.into_iter().collect();
+        let label = format!("{id}, in {}", list(&groups));
+        let principal =
+            v1::Principal { display_name: id.clone(), id, groups, ..Default::default() };
+        let change =
+            command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }));
+        additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
+    }
+    Ok((additions, reductions))
+}
+
+fn providers(
+    specs: &BTreeMap<String, ProviderSpec>,
+    current: &CurrentState,
+    directory: &Path,
+) -> Result<Vec<Step>> {
+    let settings = |it: &v1::IdentityProvider| {
+        let v1::TokenIssuer { url, ca_pem } = it.issuer.clone().unwrap_or_default();
+        json!({
+            "issuer": url, "issuer_ca_file": format!("{} bytes", ca_pem.len()), "client_id": it.client_id,
+            "scopes": it.scopes, "name_claim": it.name_claim, "groups_claim": it.groups_claim,
+            "subject_claim": if it.subject_is_oid { "oid" } else { "sub" }, "required_claims": it.required_claims,
+        })
+    };
+    let describe = |it: &v1::GroupMapping| {
+        format!("mapping of {} group {:?} to {}", it.provider, it.provider_group, it.group)
+    };
+    let mut steps = Vec::new();
+    // Removals come first, because a renamed provider has the same issuer.
+    for name in
+        current.providers.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
+    {
+        steps.push(Step::remove(
+            format!("identity provider {name}"),
+            trust(TrustChange::RemoveProvider(name.clone())),
+        ));
+    }
+    for (name, spec) in specs {
+        let label = format!("identity provider {name}");
+        let new = spec.to_message(name, directory).map_err(in_context(&label))?;
+        let old = current.providers.iter().find(|it| it.name == *name).map(settings);
+        steps.push(Step::set(
+            label,
+            old.as_ref(),
+            &settings(&new),
+            trust(identity_providers::add(Kind::Provider(new))),
+        ));
+        let pairs = spec
+            .groups
+            .iter()
+            .flat_map(|(group, theirs)| theirs.iter().map(move |it| (group.clone(), it.clone())));
+        let wanted: Vec<_> = pairs
+            .map(|(group, provider_group)| v1::GroupMapping {
+                provider: name.clone(),
+                provider_group,
+                group,
+            })
+            .collect();
+        for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
+            steps.push(Step::set(
+                describe(mapping),
+                None,
+                &Value::Null,
+                trust(identity_providers::add(Kind::Mapping(mapping.clone()))),
+            ));
+        }
+        for mapping in
+            current.mappings.iter().filter(|it| it.provider == *name && !wanted.contains(it))
+        {
+            steps.push(Step::remove(
+                describe(mapping),
+                trust(TrustChange::RemoveMapping(mapping.clone())),
+            ));
+        }
+    }
+    Ok(steps)
+}
+
+fn channels(specs: &BTreeMap<String, ChannelSpec>, current: &CurrentState) -> Result<Vec<Step>> {
+    let settings = |filter: &Option<v1::ChannelFilter>| {
+        let v1::ChannelFilter { environments, groups, events } = filter.clone().unwrap_or_default();
+        let [environments, groups, events] =
+            [environments, groups, events].map(BTreeSet::from_iter);
+        json!({ "environments": environments, "groups": groups, "events": events })
+    };
+    let mut steps = Vec::new();
+    for (name, spec) in specs {
+        let label = format!("channel {name}");
+        let new = spec.to_message(name).map_err(in_context(&label))?;
+        let old =
+            current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
+        let mut step =
+            Step::set(label, old.as_ref(), &settings(&new.filter), Change::AddChannel(new));
+        step.details.push(format!("sends to {}", spec.destination()));
+        steps.push(step);
+    }
+    for name in current.channels.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
+    {
+        steps.push(Step::remove(
+            format!("channel {name}"),
+            Change::RemoveChannel(v1::ChannelRequest { name: name.clone() }),
+        ));
+    }
+    Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(text: &str, current: &CurrentState) -> Vec<(Action, String)> {
+        let steps =
+            steps(&Manifest::parse(text).expect("valid"), current, Path::new(".")).expect("a plan");
+        steps.into_iter().map(|step| (step.action, step.label)).collect()
+    }
+
+    #[test]
+    fn only_the_members_of_listed_local_groups_are_removed() {
+        let member = |id: &str, groups: &[&str]| v1::Principal {
+            id: id.into(),
+            groups: groups.iter().map(|it| (*it).into()).collect(),
+            ..Default::default()
+        };
+        let current = CurrentState {
+            principals: vec![
+                member("user:ada", &["admins", "dba"]),
+                member("user:sam", &["developers"]),
+            ],
+            mappings: vec![v1::GroupMapping { group: "developers".into(), ..Default::default() }],
+            ..CurrentState::default()
+        };
+        assert_eq!(
+            plan("groups: {dba: [dora], developers: [ada]}", &current),
+            [
+                (Action::Add, "user:ada to developers".to_owned()),
+                (Action::Add, "user:dora, in dba".to_owned()),
+                (Action::Remove, "user:ada from dba".to_owned()),
+            ]
+        );
+        assert_eq!(plan("channels: {}", &current), []);
+    }
+
+    #[test]
+    fn a_file_reads_only_the_variables_that_are_meant_for_it() {
+        let manifest =
+            Manifest::parse("channels: {chat: {slack: {url_env: PATH}}}").expect("valid");
+        let failure =
+            steps(&manifest, &CurrentState::default(), Path::new(".")).expect_err("refused");
+        assert!(failure.to_string().contains("the file cannot read PATH"), "{failure}");
+    }
+
+    #[test]
+    fn a_mistyped_group_gets_a_note() {
+        let principal = v1::Principal { groups: vec!["dba".into()], ..Default::default() };
+        let current = CurrentState { principals: vec![principal], ..CurrentState::default() };
+        let count = |owner: &str, group: &str| {
+            let text = format!(
+                "environments: {{prod: {{databases: {{shop: {{owner: {owner}, host: h, username: u}}}}}}}}\ngroups: {{{group}: [a]}}"
+            );
+            doubts(&Manifest::parse(&text).expect("valid"), &current).len()
+        };
+        assert_eq!(
+            [count("dba", "new"), count("new", "new"), count("dbz", "new"), count("dba", "dbas")],
+            [0, 0, 1, 1]
+        );
+    }
+
+    #[test]
+    fn a_mistake_in_the_file_is_named_with_its_line() {
+        let problem = |text| Manifest::parse(text).expect_err("a mistake");
+        assert_eq!(
+            problem("environments:\n  prod:\n    databses: {}"),
+            "line 3: unknown key `databses`; did you mean `databases`?"
+        );
+        assert!(problem("groups:\n  dba: [a]\n  dba: [b]").starts_with("line 3: "));
+        assert!(Manifest::parse("# nothing").is_err());
+    }
+}

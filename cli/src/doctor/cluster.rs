@@ -1,0 +1,292 @@
+//! The checks that need only the control plane's view of the cluster.
+
+use writ_proto::v1;
+
+use super::Report;
+use crate::output::{ago, distance, span};
+
+const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
+/// A clock that is off by more gets a warning, in milliseconds.
+const SKEW_WARNING_MS: u64 = 5_000;
+/// A clock that is off by more fails, because tokens are then about to be refused.
+const SKEW_FAILURE_MS: u64 = 30_000;
+/// The longest acceptable wait of an audit record, in milliseconds.
+const LAG_MS_MAX: u64 = 30_000;
+
+pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply) {
+    const CHECK: &str = "control plane";
+    if status.leader == 0 {
+        return report.fail(
+            CHECK,
+            "there is no leader",
+            "Start the stopped nodes; `writ cluster status` lists all nodes.",
+        );
+    }
+    for v1::Member { id, address, voter, silent, .. } in &status.members {
+        if *silent {
+            let fix = format!(
+                "Start it, and check that the leader can reach it. If it is gone, run `writ cluster remove {id}`."
+            );
+            report.fail(CHECK, format!("node {id} at {address} does not answer the leader"), fix);
+        } else if !voter {
+            report.warn(
+                CHECK,
+                format!("node {id} is not a voter yet"),
+                format!("If this lasts, run `writ cluster promote {id}`."),
+            );
+        }
+    }
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    if voters < 3 && status.members.len() < 3 {
+        report.warn(
+            CHECK,
+            "with fewer than 3 nodes, it cannot survive the loss of one",
+            "For production, add nodes with `writ join-token control-plane`.",
+        );
+    }
+    if status.members.len() > 1 && status.members.iter().all(|member| member.level > status.level) {
+        report.warn(
+            CHECK,
+            "all nodes are upgraded, but the new features are off",
+            "When you no longer need to roll back, run `writ cluster finalize`.",
+        );
+    }
+    report.otherwise_ok(CHECK, format!("{voters} voters; node {} is the leader", status.leader));
+}
+
+pub(super) fn check_nodes(report: &mut Report, reply: &v1::ListEdgesReply) {
+    const CHECK: &str = "edges and lakes";
+    for (kind, name) in
+        [(v1::NodeKind::Lake, "lake"), (v1::NodeKind::Edge, "edge --environment NAME")]
+    {
+        if reply.edges.iter().all(|node| node.kind() != kind) {
+            let word = name.split(' ').next().unwrap_or_default();
+            report.fail(
+                CHECK,
+                format!("there is no {word}"),
+                format!("Add one with `writ join-token {name}`."),
+            );
+        }
+    }
+    for node in &reply.edges {
+        let id = &node.id;
+        if !node.connected {
+            let fix = format!(
+                "Start it, and check that it can reach the control plane. Only if its machine and data are gone for good, run `writ edges remove {id}`."
+            );
+            report.fail(CHECK, format!("{id} is not connected"), fix);
+        } else if node.epoch_rejected > 0 {
+            report.fail(
+                CHECK,
+                format!("{id} rejected the configuration: {}", node.reject_reason),
+                "Upgrade that node, or undo the last change.",
+            );
+        } else if !node.drained_by.is_empty() {
+            report.warn(
+                CHECK,
+                format!("{id} is drained"),
+                format!("After the maintenance, run `writ edges resume {id}`."),
+            );
+        }
+    }
+    report.otherwise_ok(CHECK, format!("all {} are connected", reply.edges.len()));
+}
+
+/// Checks the nodes' certificates, and the client's copy of the CA, which expires at `ca_expiry`.
+pub(super) fn check_certificates(
+    report: &mut Report,
+    status: &v1::ClusterStatusReply,
+    nodes: &[v1::EdgeStatus],
+    ca_expiry: Option<i64>,
+) {
+    const CHECK: &str = "certificates";
+    let now = status.now_micros;
+    // A node renews its certificate while more than two days are left.
+    for node in
+        nodes.iter().filter(|node| node.certificate_expires_at_micros < now + 2 * DAY_MICROS)
+    {
+        let message = format!(
+            "the certificate of {} was not renewed; its expiry is {}",
+            node.id,
+            distance(node.certificate_expires_at_micros, now)
+        );
+        report.fail(CHECK, message, "Start the node, and look for renewal errors in its log.");
+    }
+    if let Some(expiry) = ca_expiry.filter(|expiry| *expiry < now + 90 * DAY_MICROS) {
+        report.warn(
+            CHECK,
+            format!("the expiry of the CA is {}", distance(expiry, now)),
+            "Run `writ cluster rotate-keys`, and distribute the new ca.pem.",
+        );
+    }
+    if status.keys.as_ref().is_some_and(|keys| !keys.exposed_to.is_empty()) {
+        report.warn(
+            CHECK,
+            "the disk of a removed node holds the current keys",
+            "Unless you have erased that disk, run `writ cluster rotate-keys`.",
+        );
+    }
+    report.otherwise_ok(CHECK, "all are valid and are being renewed");
+}
+
+pub(super) fn check_clocks(
+    report: &mut Report,
+    status: &v1::ClusterStatusReply,
+    nodes: &[v1::EdgeStatus],
+    local_now: i64,
+) {
+    const CHECK: &str = "clocks";
+    let local = ("this machine".to_owned(), (local_now - status.now_micros) / 1_000);
+    let members = status.members.iter().map(|it| (format!("node {}", it.id), it.clock_ahead_ms));
+    let nodes = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), it.clock_ahead_ms));
+    for (name, ahead_ms) in
+        members.chain(nodes).chain([local]).filter(|(_, ms)| ms.unsigned_abs() > SKEW_WARNING_MS)
+    {
+        let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+        let message = format!(
+            "the clock of {name} is {} {direction} the leader's",
+            span(ahead_ms.unsigned_abs())
+        );
+        let severity = if ahead_ms.unsigned_abs() > SKEW_FAILURE_MS {
+            super::Severity::Failure
+        } else {
+            super::Severity::Warning
+        };
+        report.add(
+            severity,
+            CHECK,
+            message,
+            "Enable time synchronization on both machines: `timedatectl set-ntp true`.",
+        );
+    }
+    report.otherwise_ok(CHECK, "all agree with the leader's");
+}
+
+pub(super) fn check_audit(
+    report: &mut Report,
+    status: &v1::ClusterStatusReply,
+    nodes: &[v1::EdgeStatus],
+) {
+    const CHECK: &str = "audit lag";
+    let lake = status.cluster.as_ref().map_or("", |cluster| &cluster.lake_ingest);
+    if lake.is_empty() {
+        report.fail(
+            CHECK,
+            "the control plane sends its events to no lake",
+            "Set lake_ingest on every control plane node, and restart it.",
+        );
+    } else if !status.unrecorded.is_empty() {
+        let message =
+            format!("the control plane's events do not reach the lake: {}", status.unrecorded);
+        report.fail(
+            CHECK,
+            message,
+            format!("Check that the lake runs, and that the leader can reach {lake}."),
+        );
+    }
+    for node in nodes.iter().filter(|node| node.connected) {
+        if !node.diverged.is_empty() {
+            let message = format!("the lake refuses the records of {}: {}", node.id, node.diverged);
+            report.fail(
+                CHECK,
+                message,
+                "See \"If an edge and the lake disagree\" in the operations guide.",
+            );
+        } else if node.audit_lag_ms > LAG_MS_MAX {
+            let message = format!(
+                "records of {} have waited {} for the lake",
+                node.id,
+                span(node.audit_lag_ms)
+            );
+            report.fail(
+                CHECK,
+                message,
+                "Check that the lake runs, and that the edge can reach its lake_ingest address.",
+            );
+        }
+    }
+    report.otherwise_ok(CHECK, format!("no record has waited longer than {}", span(LAG_MS_MAX)));
+}
+
+pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply) {
+    const CHECK: &str = "backup";
+    let fix = "On a control plane machine, run `sudo -u writ writ cluster backup /var/backups/writ/$(date +%F)` every day.";
+    let last =
+        format!("the last one was made {}", ago(status.last_backup_micros, status.now_micros));
+    match status.last_backup_micros {
+        0 => report.warn(CHECK, "the control plane has never been backed up", fix),
+        at if at < status.now_micros - 2 * DAY_MICROS => report.warn(CHECK, last, fix),
+        _ => report.otherwise_ok(CHECK, last),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Severity;
+    use super::*;
+
+    const NOW: i64 = 1_000 * DAY_MICROS;
+
+    /// Returns the checks that do not pass after `damage` was done to a healthy cluster.
+    fn problems(
+        damage: impl FnOnce(&mut v1::ClusterStatusReply, &mut v1::EdgeStatus),
+    ) -> Vec<(&'static str, Severity)> {
+        let mut status = v1::ClusterStatusReply {
+            leader: 1,
+            members: (1..=3)
+                .map(|id| v1::Member { id, voter: true, ..Default::default() })
+                .collect(),
+            now_micros: NOW,
+            last_backup_micros: NOW - DAY_MICROS,
+            cluster: Some(v1::ClusterAddress {
+                lake_ingest: "lake:7402".into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let node = |kind: v1::NodeKind| v1::EdgeStatus {
+            kind: kind.into(),
+            connected: true,
+            certificate_expires_at_micros: NOW + 3 * DAY_MICROS,
+            ..Default::default()
+        };
+        let mut edge = node(v1::NodeKind::Edge);
+        damage(&mut status, &mut edge);
+        let (edges, mut report) = (vec![edge, node(v1::NodeKind::Lake)], Report::default());
+        check_members(&mut report, &status);
+        check_certificates(&mut report, &status, &edges, None);
+        check_clocks(&mut report, &status, &edges, NOW);
+        check_audit(&mut report, &status, &edges);
+        check_backup(&mut report, &status);
+        check_nodes(&mut report, &v1::ListEdgesReply { edges, epoch: 0 });
+        report
+            .0
+            .iter()
+            .filter(|it| it.severity != Severity::Ok)
+            .map(|it| (it.check, it.severity))
+            .collect()
+    }
+
+    #[test]
+    fn each_problem_is_found_by_its_check_alone() {
+        use Severity::{Failure, Warning};
+        assert_eq!(problems(|_, _| {}), []);
+        assert_eq!(
+            problems(|status, _| status.members[2].silent = true),
+            [("control plane", Failure)]
+        );
+        assert_eq!(problems(|status, _| status.members.truncate(1)), [("control plane", Warning)]);
+        assert_eq!(
+            problems(|status, _| status.last_backup_micros -= 2 * DAY_MICROS),
+            [("backup", Warning)]
+        );
+        assert_eq!(problems(|status, _| status.now_micros += 60_000_000), [("clocks", Failure)]);
+        assert_eq!(problems(|_, edge| edge.clock_ahead_ms = -9_000), [("clocks", Warning)]);
+        assert_eq!(problems(|_, edge| edge.connected = false), [("edges and lakes", Failure)]);
+        assert_eq!(problems(|_, edge| edge.audit_lag_ms = 60_000), [("audit lag", Failure)]);
+        assert_eq!(
+            problems(|_, edge| edge.certificate_expires_at_micros = NOW),
+            [("certificates", Failure)]
+        );
+    }
+}

@@ -1,0 +1,160 @@
+//! The checks that query each database through an edge, as the caller. The lake records them.
+
+use tokio_postgres::Client;
+use writ_model::config::BEHIND_POOLER;
+use writ_model::database_reference::qualified;
+use writ_proto::v1;
+
+use super::Report;
+use crate::commands::auth::connect_to_edge;
+use crate::commands::harden;
+use crate::failure::Result;
+use crate::pg_client;
+use crate::settings::ClientSettings;
+
+const REACHED: &str = "databases";
+const ROLE: &str = "database role";
+const RESTRICTED: &str = "restricted role";
+/// The maximum number of tables or privileges that one finding names.
+const NAMED_MAX: usize = 3;
+
+/// The attributes of the edge's login role that let a statement escape PostgreSQL's own checks.
+const ATTRIBUTES: &str = "SELECT rolsuper, rolcreaterole, rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
+/// The tables that the role cannot read, and so cannot sample for classification.
+const UNREADABLE: &str = "\
+    SELECT n.nspname || '.' || c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
+    AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')) ORDER BY 1";
+
+/// Lists the first few items, and counts the rest.
+fn some_of(items: &[String], separator: &str) -> String {
+    let named =
+        items.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(separator);
+    match items.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+pub(super) async fn check(
+    report: &mut Report,
+    settings: &ClientSettings,
+    databases: &[v1::Database],
+    nodes: &[v1::EdgeStatus],
+) {
+    if databases.is_empty() {
+        return report.warn(
+            REACHED,
+            "there is no database",
+            "Add one with `writ apply -f writ.yaml`.",
+        );
+    }
+    let served: Vec<_> =
+        databases.iter().filter_map(|it| Some((it, serving_edge(report, it, nodes)?))).collect();
+    report.otherwise_ok(REACHED, "every edge reaches the databases of its environment");
+    let mut is_complete = served.len() == databases.len();
+    for (database, edge) in &served {
+        let name = qualified(&database.environment, &database.name);
+        if let Err(failure) = check_roles(report, settings, database, edge).await {
+            is_complete = false;
+            let fix = format!("Check that `writ connect {name}` works from this machine.");
+            report.warn(ROLE, format!("{name} was not checked: {failure}"), fix);
+        }
+    }
+    if is_complete {
+        report.otherwise_ok(ROLE, "can read every table, and has no dangerous attribute");
+        report.otherwise_ok(RESTRICTED, "can read the unmasked columns and nothing else");
+    }
+}
+
+/// Reports the edges that have not reached `database`, and returns the address of one that has.
+fn serving_edge<'a>(
+    report: &mut Report,
+    database: &v1::Database,
+    nodes: &'a [v1::EdgeStatus],
+) -> Option<&'a str> {
+    let (name, environment) =
+        (qualified(&database.environment, &database.name), &database.environment);
+    let edges = || nodes.iter().filter(|it| it.connected && it.environment == *environment);
+    if edges().next().is_none() {
+        let fix = format!(
+            "Start an edge, or add one with `writ join-token edge --environment {environment}`."
+        );
+        report.fail(REACHED, format!("no edge serves {name}"), fix);
+    }
+    for edge in edges().filter(|it| it.unreached.contains(&database.name)) {
+        let fix = match edge.behind_pooler.contains(&database.name) {
+            true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER}."),
+            false => "Check the host, the password file, `tls` and pg_hba.conf. On the edge, `journalctl -u writ-edge` has the error.".to_owned(),
+        };
+        report.fail(REACHED, format!("{} has not reached {name}", edge.id), fix);
+    }
+    edges()
+        .find(|it| !it.draining && !it.unreached.contains(&database.name))
+        .map(|it| it.address.as_str())
+}
+
+async fn check_roles(
+    report: &mut Report,
+    settings: &ClientSettings,
+    database: &v1::Database,
+    edge: &str,
+) -> Result<()> {
+    let name = qualified(&database.environment, &database.name);
+    let session = connect_to_edge(settings, edge, &name).await?;
+    check_login_role(report, &session, &name, &database.username).await?;
+    let Some(restricted) = &database.restricted else {
+        if database.roles.is_empty() {
+            let fix = format!(
+                "Let PostgreSQL protect masked columns too: `writ databases harden {name}`."
+            );
+            report.warn(RESTRICTED, format!("{name} has none"), fix);
+        }
+        return Ok(());
+    };
+    let problems = harden::problems(&session, &restricted.username).await?;
+    if !problems.is_empty() {
+        let fix = format!(
+            "Apply the output of `writ databases harden {name}`, then check it with --check."
+        );
+        report.fail(
+            RESTRICTED,
+            format!("{} on {name}: {}", restricted.username, some_of(&problems, "; ")),
+            fix,
+        );
+    }
+    Ok(())
+}
+
+async fn check_login_role(
+    report: &mut Report,
+    session: &Client,
+    name: &str,
+    role: &str,
+) -> Result<()> {
+    let quoted = format!("\"{}\"", role.replace('"', "\"\""));
+    for row in pg_client::rows(session, ATTRIBUTES).await? {
+        let attributes =
+            ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"].into_iter().enumerate();
+        for (index, attribute) in attributes.filter(|(index, _)| row.get(*index) == Some("t")) {
+            let severity =
+                if index == 0 { super::Severity::Failure } else { super::Severity::Warning };
+            let fix = format!(
+                "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted} NO{attribute};"
+            );
+            report.add(severity, ROLE, format!("{role} on {name} has {attribute}"), fix);
+        }
+    }
+    let tables: Vec<String> = pg_client::rows(session, UNREADABLE)
+        .await?
+        .iter()
+        .filter_map(|row| row.get(0).map(str::to_owned))
+        .collect();
+    if !tables.is_empty() {
+        let fix = format!(
+            "If people need these tables, grant {quoted} USAGE on the schema and SELECT on them."
+        );
+        report.warn(ROLE, format!("{role} on {name} cannot read {}", some_of(&tables, ", ")), fix);
+    }
+    Ok(())
+}

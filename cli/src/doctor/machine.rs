@@ -1,0 +1,138 @@
+//! The checks that look at this machine: its services, its disks, and what it can reach.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use writ_proto::v1;
+
+use super::Report;
+use crate::args::Plane;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
+use crate::setup::layout::{self, FREE_BYTES_MIN};
+
+/// The timeout of one probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum size of a health check's response, in bytes.
+const RESPONSE_BYTES_MAX: u64 = 4_096;
+
+/// Returns the reason why the service at `address` is not ready.
+async fn not_ready(address: SocketAddr, path: &str) -> Option<String> {
+    let get = async {
+        let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
+    };
+    match tokio::time::timeout(PROBE_TIMEOUT, get).await.unwrap_or_else(|late| Err(late.into())) {
+        Ok(response) if response.split(' ').nth(1) == Some("200") => None,
+        Ok(response) => Some(response.lines().last().unwrap_or_default().to_owned()),
+        Err(error) => Some(format!("{address} does not answer: {error}")),
+    }
+}
+
+/// Runs `writ health`. An edge counts as healthy while one of its databases is down.
+pub(crate) async fn health(address: SocketAddr) -> Result<CommandOutcome> {
+    not_ready(address, "/readyz?exclude=databases")
+        .await
+        .map_or(Ok(CommandOutcome::Done), |reason| Err(Failure::no(format!("not ready: {reason}"))))
+}
+
+/// Returns a plane's data directory and its address for health checks.
+fn local_options(plane: Plane, path: &Path) -> Result<(PathBuf, Option<SocketAddr>)> {
+    match plane {
+        Plane::ControlPlane => {
+            planes::load(path).map(|it: ControlPlaneFile| (it.data_dir, it.metrics_listen))
+        }
+        Plane::Edge => planes::load(path).map(|it: EdgeFile| (it.data_dir, it.metrics_listen)),
+        Plane::Lake => planes::load(path).map(|it: LakeFile| (it.data_dir, it.metrics_listen)),
+    }
+}
+
+/// Checks the services that are configured on this machine. Returns true if there is one.
+pub(super) async fn check(report: &mut Report) -> bool {
+    const CHECK: &str = "this machine";
+    let planes: Vec<Plane> =
+        Plane::ALL.into_iter().filter(|it| layout::config_file(it.name()).exists()).collect();
+    for plane in &planes {
+        let name = plane.name();
+        let (data_dir, metrics) = match local_options(*plane, &layout::config_file(name)) {
+            Ok(options) => options,
+            Err(failure) => {
+                report.fail(
+                    CHECK,
+                    failure.to_string(),
+                    "Correct the file. The service cannot start with it.",
+                );
+                continue;
+            }
+        };
+        if let Some(free) =
+            layout::free_bytes(&data_dir).ok().filter(|free| *free < 4 * FREE_BYTES_MIN)
+        {
+            report.fail(
+                CHECK,
+                format!("{} has {} MiB free", data_dir.display(), free >> 20),
+                "Free some space, or enlarge the disk.",
+            );
+        }
+        if let Some(address) = metrics
+            && let Some(reason) = not_ready(address, "/readyz").await
+        {
+            report.fail(
+                CHECK,
+                format!("the {name} is not ready: {reason}"),
+                format!("For the cause, see `journalctl -u writ-{name}`."),
+            );
+        }
+    }
+    if !planes.is_empty() {
+        let names: Vec<&str> = planes.iter().map(|plane| plane.name()).collect();
+        report.otherwise_ok(CHECK, format!("ready: {}", names.join(", ")));
+    }
+    !planes.is_empty()
+}
+
+/// Checks that this machine can open a connection to every port that clients use.
+pub(super) async fn check_reachability(
+    report: &mut Report,
+    status: &v1::ClusterStatusReply,
+    nodes: &[v1::EdgeStatus],
+) {
+    const CHECK: &str = "reachability";
+    let members = status
+        .members
+        .iter()
+        .filter(|it| !it.silent)
+        .map(|it| (format!("node {}", it.id), &it.address));
+    let edges = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), &it.address));
+    let lake = status.cluster.iter().map(|it| ("the lake's SQL port".to_owned(), &it.lake_sql));
+    let probe = async |(name, address): (String, &String)| {
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+        let error = connected.unwrap_or_else(|late| Err(late.into())).err()?;
+        Some(format!("this machine cannot reach {name} at {address}: {error}"))
+    };
+    let results = join_all(
+        members.chain(edges).chain(lake).filter(|(_, address)| !address.is_empty()).map(probe),
+    )
+    .await;
+    for message in results.iter().flatten() {
+        report.warn(CHECK, message, "If clients here need it, check that the name resolves and that the firewall allows the port.");
+    }
+    report.otherwise_ok(CHECK, format!("this machine reaches all {} addresses", results.len()));
+}
+
+/// Returns the latest expiry of the certificates in a PEM file, in microseconds since the Unix epoch.
+pub(super) fn ca_expiry(path: &Path) -> Option<i64> {
+    let bytes = std::fs::read(path).ok()?;
+    let expiry =
+        |pem: x509_parser::pem::Pem| Some(pem.parse_x509().ok()?.validity().not_after.timestamp());
+    x509_parser::pem::Pem::iter_from_buffer(&bytes)
+        .flatten()
+        .filter_map(expiry)
+        .max()?
+        .checked_mul(1_000_000)
+}

@@ -1,0 +1,218 @@
+//! Reads a plane's configuration from a TOML file and from `WRIT_*` variables.
+
+use std::path::Path;
+
+use serde::de::value::Error as ValueError;
+use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
+use toml::Value;
+
+use super::{ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
+use crate::failure::{Failure, Result, file, nearest, with_suggestion};
+use crate::setup::layout;
+
+/// A configuration file whose options can be overridden by environment variables.
+pub(crate) trait ConfigFile: DeserializeOwned {
+    /// The file's name without `.toml`. For `edge`, `WRIT_EDGE_LISTEN` overrides the option `listen`.
+    const NAME: &'static str;
+}
+
+impl ConfigFile for ControlPlaneFile {
+    const NAME: &'static str = "control-plane";
+}
+
+impl ConfigFile for EdgeFile {
+    const NAME: &'static str = "edge";
+}
+
+impl ConfigFile for LakeFile {
+    const NAME: &'static str = "lake";
+}
+
+impl ConfigFile for WorkerFile {
+    const NAME: &'static str = "worker";
+}
+
+/// Reads a configuration file and applies the overrides from environment variables.
+pub(crate) fn load<T: ConfigFile>(path: &Path) -> Result<T> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| Failure::usage(file(path, error).to_string()))?;
+    parse(&text, variables())
+        .map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))
+}
+
+/// Like [`load`], but `None` selects the standard file. Without that file, variables set all options.
+pub(crate) fn load_or_standard<T: ConfigFile>(path: Option<&Path>) -> Result<T> {
+    let standard = layout::config_file(T::NAME);
+    if path.is_some() || standard.try_exists().unwrap_or(true) {
+        return load(path.unwrap_or(&standard));
+    }
+    parse("", variables()).map_err(|problem| {
+        let path = standard.display();
+        Failure::usage(format!("{path} does not exist, and the environment is not enough ({problem}); run `writ init` or `writ join`, or pass --config"))
+    })
+}
+
+fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+}
+
+fn parse<T: ConfigFile>(
+    text: &str,
+    variables: impl Iterator<Item = (String, String)>,
+) -> std::result::Result<T, String> {
+    let mut table: toml::Table = toml::from_str(text).map_err(|error| {
+        let line = error
+            .span()
+            .map_or(0, |at| text.bytes().take(at.start).filter(|it| *it == b'\n').count());
+        format!("line {}: {}", line + 1, error.message())
+    })?;
+    let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
+    let mut other_readings = Vec::new();
+    for (variable, value) in variables {
+        let Some(option) = variable.strip_prefix(&prefix).map(str::to_lowercase) else { continue };
+        let options = option_names::<T>();
+        if options.contains(&option.as_str()) {
+            let mut readings = readings(&value);
+            table.extend(readings.next().map(|first| (option.clone(), first)));
+            other_readings.push((option, readings));
+        } else if let Some(meant) = nearest(&option, options.iter().copied()) {
+            // Other variables share the prefix, such as those that Kubernetes sets for a service.
+            return Err(format!(
+                "unknown variable {variable}; did you mean {prefix}{}?",
+                meant.to_uppercase()
+            ));
+        }
+    }
+    loop {
+        let problem = match table.clone().try_into() {
+            Ok(config) => return Ok(config),
+            Err(error) => error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
+        };
+        let culprit = other_readings
+            .iter_mut()
+            .find(|(option, _)| problem.ends_with(&format!("in `{option}`")));
+        match culprit
+            .filter(|_| problem.starts_with("invalid type"))
+            .and_then(|(option, rest)| Some((option.clone(), rest.next()?)))
+        {
+            Some((option, value)) => table.insert(option, value),
+            None => return Err(with_suggestion(&problem)),
+        };
+    }
+}
+
+/// Returns the values that a variable's text can mean, in order: TOML, a string, and a list that is
+/// separated by commas. The option's type decides.
+fn readings(text: &str) -> impl Iterator<Item = Value> + use<> {
+    let as_toml = toml::from_str::<toml::Table>(&format!("value = {text}")).ok();
+    let as_list: Vec<&str> = text.split(',').map(str::trim).collect();
+    as_toml
+        .and_then(|mut table| table.remove("value"))
+        .into_iter()
+        .chain([text.into(), as_list.into()])
+}
+
+/// Returns the field names of the struct `T`.
+fn option_names<T: DeserializeOwned>() -> &'static [&'static str] {
+    struct FieldRecorder<'a>(&'a mut &'static [&'static str]);
+    impl<'de> Deserializer<'de> for FieldRecorder<'_> {
+        type Error = ValueError;
+        fn deserialize_any<V: Visitor<'de>>(
+            self,
+            _: V,
+        ) -> std::result::Result<V::Value, ValueError> {
+            Err(ValueError::custom("only the field names are read"))
+        }
+        fn deserialize_struct<V: Visitor<'de>>(
+            self,
+            _: &'static str,
+            fields: &'static [&'static str],
+            visitor: V,
+        ) -> std::result::Result<V::Value, ValueError> {
+            *self.0 = fields;
+            self.deserialize_any(visitor)
+        }
+        serde::forward_to_deserialize_any! {
+            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+            unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+        }
+    }
+    let mut names: &[&str] = &[];
+    let _ = T::deserialize(FieldRecorder(&mut names));
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LAKE: &str = r#"
+        name = "lake-1"
+        data_dir = "/d"
+        ingest_listen = "127.0.0.1:1"
+        sql_listen = "127.0.0.1:2"
+        host_names = ["localhost"]
+        control_plane = "https://127.0.0.1:3"
+        ca_file = "/ca.pem"
+    "#;
+
+    fn lake(text: &str, variables: &[(&str, &str)]) -> std::result::Result<LakeFile, String> {
+        parse(text, variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
+    }
+
+    #[test]
+    fn variables_override_the_file_and_take_the_type_of_their_option() {
+        let variables = [
+            ("WRIT_LAKE_SQL_LISTEN", "127.0.0.1:9"),
+            ("WRIT_LAKE_HOST_NAMES", r#"["a", "b"]"#),
+            ("WRIT_LAKE_WORKERS", "w1:1, w2:2"),
+            ("WRIT_LAKE_NAME", "2024"),
+            ("WRIT_LAKE_RETENTION_DAYS", "30"),
+            // Clients and Kubernetes use these.
+            ("WRIT_LAKE_URL", "postgresql://…"),
+            ("WRIT_LAKE_DIR", "/d"),
+            ("WRIT_LAKE_PORT", "tcp://10.0.0.1:7402"),
+        ];
+        let lake = lake(LAKE, &variables).expect("a configuration");
+        assert_eq!((lake.sql_listen.port(), lake.ingest_listen.port()), (9, 1));
+        assert_eq!(
+            (lake.host_names, lake.workers),
+            (vec!["a".into(), "b".into()], vec!["w1:1".into(), "w2:2".into()])
+        );
+        assert_eq!((lake.name.as_str(), lake.retention_days), ("2024", Some(30)));
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_its_fix() {
+        let problem = |text: &str, variables| {
+            lake(&format!("{LAKE}{text}"), variables).expect_err("a mistake")
+        };
+        assert_eq!(
+            problem("sql_lisen = 1", &[]),
+            "unknown key `sql_lisen`; did you mean `sql_listen`?"
+        );
+        assert_eq!(
+            problem("", &[("WRIT_LAKE_BUCKT", "s3://b")]),
+            "unknown variable WRIT_LAKE_BUCKT; did you mean WRIT_LAKE_BUCKET?"
+        );
+        assert!(
+            problem("", &[("WRIT_LAKE_RETENTION_DAYS", "many")]).ends_with("in `retention_days`")
+        );
+        assert!(problem("bucket = s3", &[]).starts_with("line 9: "));
+    }
+
+    #[test]
+    fn every_option_is_documented() {
+        let reference = include_str!("../../../docs/reference/configuration.md");
+        let all = [
+            option_names::<ControlPlaneFile>(),
+            option_names::<EdgeFile>(),
+            option_names::<LakeFile>(),
+        ]
+        .concat();
+        let missing: Vec<_> =
+            all.iter().filter(|name| !reference.contains(&format!("`{name}`"))).collect();
+        assert!(all.len() > 70 && missing.is_empty(), "{missing:?}");
+    }
+}

@@ -1,0 +1,146 @@
+//! Enrolls a pod with its Kubernetes service account token, so that nobody copies a join token.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use writ_proto::v1;
+
+use super::ControlPlaneFile;
+use crate::client;
+use crate::failure::{Failure, Result, file};
+use crate::settings::ClientSettings;
+
+/// The time after which a pod gives up. Kubernetes then restarts it and shows the error.
+const ENROLL_WITHIN: Duration = Duration::from_secs(5 * 60);
+/// The wait between two attempts.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// Repeats `attempt` until it succeeds, because the pods of a new installation start in any order.
+async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let (deadline, mut logged) = (Instant::now() + ENROLL_WITHIN, None);
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Err(failure) if Instant::now() < deadline => {
+                    if logged.as_ref() != Some(&failure) {
+                        tracing::warn!("could not enroll yet, and will try again: {failure}");
+                    }
+                    logged = Some(failure);
+                }
+                result => return result,
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    };
+    tokio::select! {
+        result = attempts => result,
+        ended = super::asked_to_end() => ended.and(Err(Failure::no("stopped before this node had enrolled"))),
+    }
+}
+
+async fn exchange(cluster: &ClientSettings, token_file: &Path) -> Result<String> {
+    let token = std::fs::read_to_string(token_file).map_err(|error| file(token_file, error))?;
+    let reply =
+        client::joining(cluster).await?.admit_workload(v1::AdmitWorkloadRequest { token }).await?;
+    Ok(reply.into_inner().join_token)
+}
+
+/// Exchanges the service account token in `token_file` for a join token.
+pub(super) async fn join_token(urls: &str, ca_file: &Path, token_file: &Path) -> Result<String> {
+    let cluster = ClientSettings::of(urls.to_owned(), ca_file.to_owned(), String::new());
+    with_retries(async || exchange(&cluster, token_file).await).await
+}
+
+/// Joins the cluster if this control plane node is a new pod, unless it is the one that creates the
+/// cluster.
+#[cfg(feature = "control-plane")]
+pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
+    let Some(options) = &config.kubernetes else { return Ok(()) };
+    // C3: if the CA exists, so does the cluster. A first node that lost its disk must not create a
+    // second one.
+    let is_first =
+        options.first_node.is_some() && options.first_node.as_ref() == config.host_names.first();
+    let creates = is_first && options.ca_file.try_exists().is_ok_and(|exists| !exists);
+    if creates || writ_control_plane::has_cluster_data(&config.data_dir) {
+        return Ok(());
+    }
+    let cluster =
+        ClientSettings::of(options.control_plane.clone(), options.ca_file.clone(), String::new());
+    let join = async || {
+        let token = exchange(&cluster, &options.workload_token_file).await?;
+        super::members::join_as_voter(&cluster, config, &token).await
+    };
+    with_retries(join).await.map(drop).map_err(|failure| match is_first {
+        true => Failure::no(format!(
+            "{failure}. This node has no data, and {} shows that a cluster exists. If the whole cluster is lost, restore a backup, or delete the CA's ConfigMap to create an empty one",
+            options.ca_file.display()
+        )),
+        false => failure,
+    })
+}
+
+/// Does nothing, because this build does not include the control plane.
+#[cfg(not(feature = "control-plane"))]
+pub(super) async fn join_cluster(_config: &ControlPlaneFile) -> Result<()> {
+    Ok(())
+}
+
+/// Converts an enrollment rule.
+#[cfg(feature = "control-plane")]
+pub(super) fn rule(
+    options: &super::options::EnrollOptions,
+) -> Result<writ_control_plane::app::EnrollmentRule> {
+    use writ_control_plane::app::{EnrollmentRule, TokenIssuer, WorkloadRole};
+
+    use crate::args::Plane;
+    let service_account = options.service_account.clone();
+    let invalid = |problem: &str| {
+        Failure::usage(format!("the enrollment rule for {service_account} {problem}"))
+    };
+    let role = match (options.kind, &options.environment) {
+        (Plane::ControlPlane, None) => {
+            let first = options
+                .first_pod
+                .as_ref()
+                .map(|pod| format!("{}{pod}", options.name_prefix).parse());
+            WorkloadRole::ControlPlane {
+                first: first.transpose().map_err(|_| invalid("has an invalid first_pod"))?,
+            }
+        }
+        (Plane::Lake, None) => WorkloadRole::Lake,
+        (Plane::Edge, Some(name)) => {
+            WorkloadRole::Edge(name.parse().map_err(|_| invalid("has an invalid environment"))?)
+        }
+        _ => return Err(invalid("must have an environment if, and only if, its kind is edge")),
+    };
+    if service_account.split(':').count() != 2 {
+        return Err(invalid("must name the service account as NAMESPACE:NAME"));
+    }
+    let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| file(path, error));
+    let ca_pem = options.issuer_ca_file.as_deref().map(read).transpose()?;
+    let issuer = options.issuer.clone().map(|url| TokenIssuer { url, ca_pem });
+    Ok(EnrollmentRule { issuer, service_account, role, name_prefix: options.name_prefix.clone() })
+}
+
+/// Returns the API server, from the variables that Kubernetes sets in every pod.
+#[cfg(feature = "control-plane")]
+pub(super) fn api(
+    options: &super::options::KubernetesOptions,
+) -> Result<writ_control_plane::app::KubernetesApi> {
+    let variable = |name: &str| {
+        std::env::var(name).map_err(|_| {
+            Failure::usage(format!("{name} is not set; use [kubernetes] only in a pod"))
+        })
+    };
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let url = if host.contains(':') {
+        format!("https://[{host}]:{port}")
+    } else {
+        format!("https://{host}:{port}")
+    };
+    Ok(writ_control_plane::app::KubernetesApi {
+        url,
+        credentials_dir: options.credentials_dir.clone(),
+    })
+}

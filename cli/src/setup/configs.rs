@@ -1,0 +1,95 @@
+//! The configuration files that `writ init` and `writ join` write.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use super::layout;
+use super::token::ClusterToken;
+use crate::args::Plane;
+
+const CONTROL_PLANE_PORT: u16 = 7400;
+const EDGE_PORT: u16 = 7401;
+pub(super) const LAKE_INGEST_PORT: u16 = 7402;
+pub(super) const LAKE_SQL_PORT: u16 = 7403;
+const CONSOLE_PORT: u16 = 7408;
+
+/// A configuration file under construction, with the addresses that it listens on.
+pub(super) struct NewConfig {
+    pub(super) plane: Plane,
+    pub(super) text: String,
+    pub(super) listeners: Vec<SocketAddr>,
+    /// The loopback address that the host names, if it names one.
+    loopback: Option<IpAddr>,
+}
+
+impl NewConfig {
+    /// Starts a file with the options that do not depend on the cluster.
+    pub(super) fn new(plane: Plane, host: &str) -> Self {
+        let address =
+            if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
+        let name = plane.name();
+        let text = format!(
+            "# All options are described in /usr/share/doc/writ/configuration.md.\n# After a change, run: systemctl {} writ-{name}\n\n",
+            if plane == Plane::Edge { "reload" } else { "restart" }
+        );
+        let mut config = Self {
+            plane,
+            text,
+            listeners: Vec::new(),
+            loopback: address.filter(IpAddr::is_loopback),
+        };
+        config.set("data_dir", layout::data_dir(name).display().to_string());
+        config.set("host_names", vec![host]);
+        let metrics_port = match plane {
+            Plane::Edge => {
+                config.listen("listen", EDGE_PORT, Ipv4Addr::UNSPECIFIED);
+                config.set("credentials_dir", layout::credentials_dir().display().to_string());
+                config.set("flush_seconds", 5);
+                7405
+            }
+            Plane::ControlPlane => {
+                config.listen("listen", CONTROL_PLANE_PORT, Ipv4Addr::UNSPECIFIED);
+                config.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
+                config.listen("console_listen", CONSOLE_PORT, Ipv4Addr::LOCALHOST);
+                7406
+            }
+            Plane::Lake => {
+                config.listen("ingest_listen", LAKE_INGEST_PORT, Ipv4Addr::UNSPECIFIED);
+                config.listen("sql_listen", LAKE_SQL_PORT, Ipv4Addr::UNSPECIFIED);
+                7407
+            }
+        };
+        config.text +=
+            "# For Prometheus on another machine, use 0.0.0.0. This port has no authentication.\n";
+        config.listen("metrics_listen", metrics_port, Ipv4Addr::LOCALHOST);
+        config
+    }
+
+    pub(super) fn set(&mut self, option: &str, value: impl Into<toml::Value>) {
+        self.text += &format!("{option} = {}\n", value.into());
+    }
+
+    fn listen(&mut self, option: &str, port: u16, usual: Ipv4Addr) {
+        let address = SocketAddr::new(self.loopback.unwrap_or(usual.into()), port);
+        self.listeners.push(address);
+        self.set(option, address.to_string());
+    }
+
+    /// Adds the options that a joining node takes from its token.
+    pub(super) fn set_cluster(&mut self, token: &ClusterToken, name: &str) {
+        let mut options = vec![("lake_ingest", token.cluster.lake_ingest.clone())];
+        let ca_file = layout::data_dir(self.plane.name()).join("ca.pem").display().to_string();
+        let node =
+            [("name", name.to_owned()), ("control_plane", token.urls()), ("ca_file", ca_file)];
+        match self.plane {
+            Plane::ControlPlane => options.push(("lake_sql", token.cluster.lake_sql.clone())),
+            Plane::Edge => {
+                options.extend(node.into_iter().chain([("environment", token.environment.clone())]))
+            }
+            Plane::Lake => options = node.into(),
+        }
+        options
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .for_each(|(option, value)| self.set(option, value));
+    }
+}

@@ -1,0 +1,150 @@
+//! `writ init`: creates a cluster on this machine, or adds an edge or a lake to the current one.
+
+use std::path::Path;
+
+use serde_json::json;
+use writ_proto::v1;
+
+use super::configs::{LAKE_INGEST_PORT, LAKE_SQL_PORT, NewConfig};
+use super::join;
+use super::machine::{self, PendingSetup};
+use super::token::{ClusterToken, IssuedToken};
+use crate::args::{InitArgs, JoinTokenArgs, MachineArgs, Plane};
+use crate::client;
+use crate::commands::environments::default_environment;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::login_key::{self, LoginKey};
+use crate::output::{note, now_micros, sentence};
+use crate::planes::{self, ControlPlaneFile};
+use crate::settings::{ClientSettings, SavedLogin, private_path};
+
+/// Runs `writ init`.
+pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<CommandOutcome> {
+    let others: &[Plane] = match args.plane {
+        None => &[Plane::Lake, Plane::Edge],
+        Some(Plane::ControlPlane) => &[],
+        Some(plane) => {
+            let token = token_for(settings, plane, &args.environment).await?;
+            return join::set_up_node(settings, plane, &token, &args.machine).await;
+        }
+    };
+    if args.machine.name.is_some() {
+        return Err(Failure::usage("--name is only for `writ init edge` and `writ init lake`"));
+    }
+    let host = machine::host(&args.machine)?;
+    let credentials = machine::ask_for_credentials(&args.machine, args.plane.is_none())?;
+    let (mut config, shares_host) = control_plane_config(&host, args)?;
+    let (mut setup, without_sharing) = (PendingSetup::default(), config.text.clone());
+    if shares_host {
+        config.set("shares_host", true);
+    }
+    let others: Vec<NewConfig> = others.iter().map(|plane| NewConfig::new(*plane, &host)).collect();
+    std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim(config))?;
+    if args.plane.is_none() {
+        setup.store_credentials(&credentials)?;
+    }
+    // The control plane runs in this process until the other planes have enrolled.
+    let path = setup.write_config(&config)?;
+    let running = planes::start(Plane::ControlPlane, &path).await?;
+    let populated =
+        machine::interruptible(populate(&mut setup, &path, others, (&host, args))).await;
+    running.shutdown().await;
+    let login = populated?;
+    if args.plane.is_none() {
+        // C6: this machine's edge and lake have enrolled. No later node may take its name.
+        std::fs::write(&path, without_sharing).map_err(|error| file(&path, error))?;
+    }
+    keep_earlier_login()?;
+    login.keep()?;
+    setup.finish(&args.machine)?;
+    let (url, admin) =
+        (login.control_plane.unwrap_or_default(), login.principal.unwrap_or_default());
+    let next = match args.plane {
+        None => "add a database with `writ apply -f writ.yaml` or `writ databases add`",
+        Some(_) => "add the other machines with `writ join-token`",
+    };
+    let text = format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next}.");
+    sentence(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
+    Ok(CommandOutcome::Done)
+}
+
+/// Copies the saved login if it has a key, which may be the only way into another cluster.
+fn keep_earlier_login() -> Result<()> {
+    if SavedLogin::load()?.key.is_some() {
+        let copy = private_path(&format!("login-{}.toml", now_micros() / 1_000_000))?;
+        std::fs::copy(private_path("login.toml")?, &copy).map_err(|error| file(&copy, error))?;
+        note(&format!("Your earlier login is now in {}.", copy.display()));
+    }
+    Ok(())
+}
+
+/// Returns the configuration, and whether an edge or a lake will run on this machine.
+fn control_plane_config(host: &str, args: &InitArgs) -> Result<(NewConfig, bool)> {
+    let lake = args.lake.clone().unwrap_or_else(|| host.to_owned());
+    let lake = machine::host(&MachineArgs { host: Some(lake), ..args.machine.clone() })?;
+    let mut config = NewConfig::new(Plane::ControlPlane, host);
+    config.set("lake_ingest", format!("{lake}:{LAKE_INGEST_PORT}"));
+    config.set("lake_sql", format!("{lake}:{LAKE_SQL_PORT}"));
+    config.set("first_admin", args.admin.strip_prefix("user:").unwrap_or(&args.admin));
+    Ok((config, lake == host || args.plane.is_none()))
+}
+
+/// Gives the first administrator a login key, and enrolls the other planes. Returns the login.
+async fn populate(
+    setup: &mut PendingSetup,
+    config_file: &Path,
+    others: Vec<NewConfig>,
+    (host, args): (&str, &InitArgs),
+) -> Result<SavedLogin> {
+    let config: ControlPlaneFile = planes::load(config_file)?;
+    let (url, ca) = (format!("https://{}", config.address()), config.data_dir.join("ca.pem"));
+    let token_file = config.data_dir.join("admin.token");
+    let token = std::fs::read_to_string(&token_file).map_err(|error| file(&token_file, error))?;
+    let settings = ClientSettings::of(url.clone(), ca.clone(), token);
+    let mut admin = client::connect(&settings).await.map_err(|_| {
+        Failure::no(format!(
+            "this machine cannot reach itself at {url}; pass --host with a name that resolves to it"
+        ))
+    })?;
+    let principal =
+        admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
+    let invitation =
+        admin.invite(v1::InviteRequest { principal: principal.clone(), valid_ms: 0 }).await?;
+    let key = LoginKey::fresh()?;
+    let token =
+        login_key::redeem(&settings, &invitation.into_inner().invitation, &key).await?.token;
+    for config in others {
+        let token = token_for(&settings, config.plane, &args.environment).await?;
+        join::enroll(setup, config, &token, (host, None)).await?;
+    }
+    // The login key replaces this token.
+    std::fs::remove_file(&token_file).map_err(|error| file(&token_file, error))?;
+    Ok(SavedLogin {
+        control_plane: Some(url),
+        ca: Some(ca),
+        token: Some(token),
+        principal: Some(principal),
+        key: Some(key.text()),
+        refresh_token: None,
+    })
+}
+
+/// Issues a join token. For an edge, creates its environment first if needed.
+async fn token_for(
+    settings: &ClientSettings,
+    plane: Plane,
+    environment: &str,
+) -> Result<ClusterToken> {
+    let mut admin = client::connect(settings).await?;
+    let known = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
+    if plane == Plane::Edge && known.iter().all(|it| it.name != environment) {
+        client::submit(&mut admin, default_environment(environment)).await?;
+    }
+    let args = JoinTokenArgs {
+        kinds: vec![plane],
+        environment: environment.to_owned(),
+        valid: None,
+        replace: String::new(),
+    };
+    ClusterToken::parse(&IssuedToken::for_node(settings, plane, &args).await?.text)
+}

@@ -1,0 +1,129 @@
+//! `writ join`: adds this machine to a cluster, or logs a user in to one.
+
+use serde_json::json;
+use writ_node::NodeConfig;
+use writ_proto::v1;
+
+use super::configs::NewConfig;
+use super::layout;
+use super::machine::{self, PendingSetup};
+use super::token::ClusterToken;
+use crate::args::{JoinArgs, LoginArgs, MachineArgs, Plane};
+use crate::commands::auth;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::sentence;
+use crate::planes::{self, members};
+use crate::settings::ClientSettings;
+
+/// Runs `writ join`.
+pub(crate) async fn run(settings: &ClientSettings, args: JoinArgs) -> Result<CommandOutcome> {
+    let text = args.token.map_or_else(|| auth::paste("token"), Ok)?;
+    let token = ClusterToken::parse(&text)?;
+    match token.plane {
+        Some(plane) => set_up_node(settings, plane, &token, &args.machine).await,
+        None if token.is_address() => {
+            auth::login(&token.settings_for_user(settings).await?, &LoginArgs::default()).await
+        }
+        None => {
+            auth::login(settings, &LoginArgs { invitation: Some(text), ..LoginArgs::default() })
+                .await
+        }
+    }
+}
+
+/// Configures, enrolls and starts one node.
+pub(super) async fn set_up_node(
+    settings: &ClientSettings,
+    plane: Plane,
+    token: &ClusterToken,
+    args: &MachineArgs,
+) -> Result<CommandOutcome> {
+    // The other nodes already expect the lake under one name.
+    let expected = token.cluster.lake_ingest.rsplit_once(':').filter(|_| plane == Plane::Lake);
+    let host = args.host.clone().or(expected.map(|(host, _)| host.to_owned()));
+    let host = machine::host(&MachineArgs { host, ..args.clone() })?;
+    if plane == Plane::ControlPlane && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
+        return Err(Failure::usage(format!(
+            "{host} does not resolve; give --host a name at which all nodes, including this one, reach this machine"
+        )));
+    }
+    let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
+    let (config, mut setup) = (NewConfig::new(plane, &host), PendingSetup::default());
+    setup.claim(&config)?;
+    if plane == Plane::Edge {
+        setup.store_credentials(&credentials)?;
+    }
+    let name =
+        machine::interruptible(enroll(&mut setup, config, token, (&host, args.name.as_deref())))
+            .await?;
+    setup.finish(args)?;
+    let text = match plane {
+        Plane::ControlPlane => format!(
+            "{host} has joined the control plane as node {name}. It becomes a voter when it has caught up."
+        ),
+        Plane::Edge => format!(
+            "{host} has joined as the edge {name} of {}.\nTo check that it reaches its databases, run `writ doctor`.",
+            token.environment
+        ),
+        Plane::Lake => format!("{host} has joined as the lake {name}."),
+    };
+    sentence(settings.format, &text, &json!({ "kind": plane.name(), "node": name, "host": host }));
+    Ok(CommandOutcome::Done)
+}
+
+/// Returns the default name of an edge or a lake, such as `edge-db1` on `db1.example.org`.
+fn default_name(plane: Plane, host: &str) -> String {
+    let is_address = host.parse::<std::net::IpAddr>().is_ok();
+    let label = host.split('.').next().filter(|_| !is_address).unwrap_or(host);
+    if label.contains(plane.name()) {
+        label.to_owned()
+    } else {
+        format!("{}-{label}", plane.name())
+    }
+}
+
+/// Writes a claimed plane's configuration and enrolls it. Returns the node's name or number.
+///
+/// Using the token is the last step, so that it stays valid if an earlier one fails.
+pub(super) async fn enroll(
+    setup: &mut PendingSetup,
+    mut config: NewConfig,
+    token: &ClusterToken,
+    (host, name): (&str, Option<&str>),
+) -> Result<String> {
+    let plane = config.plane;
+    let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));
+    let name = name.map_or_else(|| default_name(plane, host), str::to_owned);
+    let ca_pem = token.download_ca().await?;
+    config.set_cluster(token, &name);
+    let path = setup.write_config(&config)?;
+    let kind = match plane {
+        Plane::Edge => v1::NodeKind::Edge,
+        Plane::Lake => v1::NodeKind::Lake,
+        Plane::ControlPlane => {
+            // The data directory must be empty.
+            let ca_file = tempfile::NamedTempFile::new()
+                .and_then(|it| std::fs::write(&it, &ca_pem).map(|()| it));
+            let ca_file = ca_file.map_err(|error| file(&std::env::temp_dir(), error))?;
+            let cluster =
+                ClientSettings::of(token.urls(), ca_file.path().to_owned(), String::new());
+            return Ok(members::join_as_voter(&cluster, &planes::load(&path)?, &token.secret)
+                .await?
+                .to_string());
+        }
+    };
+    let data_dir = layout::data_dir(plane.name());
+    let node = NodeConfig {
+        kind,
+        name,
+        environment: token.environment.parse().ok(),
+        host_names: vec![host.to_owned()],
+        control_plane: token.urls(),
+        ca_file: data_dir.join("ca.pem"),
+        join_token: Some(token.secret.clone()),
+        data_dir,
+    };
+    setup.write(&node.ca_file, &ca_pem, 0o644)?;
+    writ_node::enroll_or_load(&node).await.map_err(|error| Failure::no(error.to_string()))?;
+    Ok(node.name)
+}

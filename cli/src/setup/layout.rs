@@ -1,0 +1,52 @@
+//! The standard directories of an installation. `WRIT_ROOT` is a prefix for all of them.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::failure::{Failure, Result};
+
+/// The free space below which a data directory counts as full, in bytes.
+pub(crate) const FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
+
+/// Returns the value of `WRIT_ROOT` as an absolute path, if it is set.
+pub(super) fn custom_root() -> Option<PathBuf> {
+    std::path::absolute(std::env::var_os("WRIT_ROOT")?).ok()
+}
+
+fn under_root(path: &str) -> PathBuf {
+    custom_root().unwrap_or_else(|| "/".into()).join(path)
+}
+
+/// Returns the path of the configuration file of the service `name`.
+pub(crate) fn config_file(name: &str) -> PathBuf {
+    under_root(&format!("etc/writ/{name}.toml"))
+}
+
+/// Returns the data directory of the service `name`.
+pub(super) fn data_dir(name: &str) -> PathBuf {
+    under_root("var/lib/writ").join(name)
+}
+
+/// Returns the directory with the edge's database passwords.
+pub(super) fn credentials_dir() -> PathBuf {
+    under_root("etc/writ/credentials")
+}
+
+/// Returns the free space on the file system of `path`, in bytes.
+pub(crate) fn free_bytes(path: &Path) -> std::io::Result<u64> {
+    let status = rustix::fs::statvfs(path)?;
+    Ok(status.f_bavail.saturating_mul(status.f_frsize))
+}
+
+/// Fails if root is about to write into another user's data directory. The service could not read the
+/// new files.
+pub(crate) fn check_owner(data_dir: &Path) -> Result<()> {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root || !std::fs::metadata(data_dir).is_ok_and(|directory| directory.uid() != 0) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "{} belongs to the service's user; run this command as that user, with `sudo -u writ`",
+        data_dir.display()
+    )))
+}

@@ -1,0 +1,218 @@
+//! The changes that setting up makes to this machine. They are undone unless the setup finishes.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind, IsTerminal};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use super::configs::NewConfig;
+use super::layout::{self, FREE_BYTES_MIN};
+use crate::args::{MachineArgs, Plane};
+use crate::commands::auth::paste;
+use crate::failure::{Failure, Result};
+use crate::output::note;
+
+/// A setup in progress. Dropping it removes what it has created.
+#[derive(Default)]
+pub(super) struct PendingSetup {
+    created: Vec<PathBuf>,
+    /// The data directories, which were empty. They may be mount points, so they are only emptied.
+    claimed: Vec<PathBuf>,
+    planes: Vec<Plane>,
+}
+
+/// Returns the name at which others reach this machine.
+pub(super) fn host(args: &MachineArgs) -> Result<String> {
+    let own = || fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = args.host.clone().unwrap_or_else(own).trim().to_lowercase();
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if host.is_empty() || !host.chars().all(is_valid) {
+        return Err(Failure::usage(format!(
+            "invalid host `{host}`; give --host a host name or an IPv4 address, without a port"
+        )));
+    }
+    Ok(host)
+}
+
+/// Asks for the passwords of `--credential`, and returns each with its file. Call this before anything
+/// is created, because the user may press Ctrl-C.
+pub(super) fn ask_for_credentials(
+    args: &MachineArgs,
+    has_edge: bool,
+) -> Result<Vec<(PathBuf, String)>> {
+    let ask = |name: &String| {
+        let path = layout::credentials_dir().join(name);
+        if !has_edge || name.contains('/') || name.starts_with('.') {
+            return Err(Failure::usage(
+                "--credential is only for an edge, and takes a name without a directory",
+            ));
+        }
+        if path.exists() {
+            return Err(Failure::no(format!(
+                "{} already exists; omit --credential {name} to keep it",
+                path.display()
+            )));
+        }
+        Ok((path, read_hidden(&format!("database password for {name}"))?))
+    };
+    args.credentials.iter().map(ask).collect()
+}
+
+/// Runs `work` unless a signal interrupts it. Its [`PendingSetup`] is then dropped.
+pub(super) async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        result = work => result,
+        ended = crate::planes::asked_to_end() => ended.and(Err(Failure::no("interrupted; nothing was set up"))),
+    }
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    let fix = match error.kind() {
+        ErrorKind::PermissionDenied => {
+            "run this command as root, or set WRIT_ROOT to a directory of your own"
+        }
+        ErrorKind::ReadOnlyFilesystem => {
+            "mount it read-write, or set WRIT_ROOT to another directory"
+        }
+        ErrorKind::StorageFull => "free some space",
+        _ => "check that path",
+    };
+    Failure::no(format!("cannot write {}: {error}; {fix}", path.display()))
+}
+
+/// Returns the entries of a directory, except the one that a new file system has.
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let all = fs::read_dir(directory).into_iter().flatten().flatten();
+    all.filter(|entry| entry.file_name() != "lost+found").map(|entry| entry.path()).collect()
+}
+
+impl PendingSetup {
+    /// Checks that the plane can run here, and reserves its data directory.
+    pub(super) fn claim(&mut self, config: &NewConfig) -> Result<()> {
+        let name = config.plane.name();
+        let (file, data_dir) = (layout::config_file(name), layout::data_dir(name));
+        if file.exists() || !entries(&data_dir).is_empty() {
+            return Err(Failure::no(format!(
+                "the {name} is already set up on this machine; to start again, stop it, and move {} and {} away",
+                file.display(),
+                data_dir.display()
+            )));
+        }
+        for address in &config.listeners {
+            TcpListener::bind(address).map_err(|error| {
+                let port = address.port();
+                Failure::no(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it)"))
+            })?;
+        }
+        self.create_directory(&data_dir, 0o700)?;
+        tempfile::tempfile_in(&data_dir).map_err(|error| cannot_write(&data_dir, &error))?;
+        if layout::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+            return Err(Failure::no(format!(
+                "{} has less than {} MiB free; free some space",
+                data_dir.display(),
+                FREE_BYTES_MIN >> 20
+            )));
+        }
+        self.claimed.push(data_dir);
+        self.planes.push(config.plane);
+        Ok(())
+    }
+
+    fn create_directory(&mut self, path: &Path, mode: u32) -> Result<()> {
+        if path.is_dir() {
+            return Ok(());
+        }
+        path.parent().map_or(Ok(()), |parent| self.create_directory(parent, 0o755))?;
+        fs::create_dir(path).map_err(|error| cannot_write(path, &error))?;
+        self.created.push(path.to_owned());
+        fs::set_permissions(path, Permissions::from_mode(mode))
+            .map_err(|error| cannot_write(path, &error))
+    }
+
+    /// Creates a file that does not exist yet.
+    pub(super) fn write(&mut self, path: &Path, text: &str, mode: u32) -> Result<()> {
+        path.parent().map_or(Ok(()), |parent| self.create_directory(parent, 0o755))?;
+        let mut file = fs::File::create_new(path).map_err(|error| cannot_write(path, &error))?;
+        self.created.push(path.to_owned());
+        let written =
+            io::Write::write_all(&mut file, text.as_bytes()).and_then(|()| file.sync_all());
+        written
+            .and_then(|()| file.set_permissions(Permissions::from_mode(mode)))
+            .map_err(|error| cannot_write(path, &error))
+    }
+
+    /// Writes a configuration file, which has no secrets, and returns its path.
+    pub(super) fn write_config(&mut self, config: &NewConfig) -> Result<PathBuf> {
+        let path = layout::config_file(config.plane.name());
+        self.write(&path, &config.text, 0o644).map(|()| path)
+    }
+
+    /// Stores database passwords. In the package's directory, a new file gets the service's group.
+    pub(super) fn store_credentials(&mut self, credentials: &[(PathBuf, String)]) -> Result<()> {
+        self.create_directory(&layout::credentials_dir(), 0o750)?;
+        credentials.iter().try_for_each(|(path, password)| self.write(path, password, 0o640))
+    }
+
+    /// Keeps all changes, and starts the services if systemd manages them.
+    pub(super) fn finish(mut self, args: &MachineArgs) -> Result<()> {
+        (self.created, self.claimed) = Default::default();
+        let has_units = layout::custom_root().is_none() && systemctl(&["cat", "writ-edge.service"]);
+        for name in self.planes.iter().map(|plane| plane.name()) {
+            let (unit, config) = (format!("writ-{name}"), layout::config_file(name));
+            match (has_units, args.no_start) {
+                (false, _) => note(&format!(
+                    "To start the {name}, run: writ {name} --config {}",
+                    config.display()
+                )),
+                (true, true) => {
+                    note(&format!("To start the {name}, run: systemctl enable --now {unit}"))
+                }
+                (true, false) if systemctl(&["enable", "--now", &unit]) => {
+                    note(&format!("Started {unit}, configured in {}.", config.display()))
+                }
+                (true, false) => {
+                    return Err(Failure::no(format!(
+                        "the setup is complete, but {unit} did not start; see `journalctl -u {unit}`"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PendingSetup {
+    fn drop(&mut self) {
+        for path in self.claimed.iter().flat_map(|directory| entries(directory)) {
+            let _ = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
+        }
+        for path in self.created.iter().rev() {
+            let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
+        }
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> bool {
+    let mut command = Command::new("systemctl");
+    command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
+    Path::new("/run/systemd/system").exists()
+        && command.status().is_ok_and(|status| status.success())
+}
+
+/// Reads a line from standard input. A terminal does not show it.
+fn read_hidden(what: &str) -> Result<String> {
+    let input = io::stdin();
+    let Some(visible) = tcgetattr(&input).ok().filter(|_| input.is_terminal()) else {
+        return paste(what);
+    };
+    let mut hidden = visible.clone();
+    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    let _ = tcsetattr(&input, OptionalActions::Now, &hidden);
+    let line = paste(what);
+    let _ = tcsetattr(&input, OptionalActions::Now, &visible);
+    line
+}

@@ -1,0 +1,358 @@
+//! Tokens that also say where the cluster is and how to recognize it.
+//!
+//! The form is `SECRET.DETAILS`. `DETAILS` is a `TokenDetails` message and a checksum, in Base64. Only
+//! the secret is sent to the control plane, and only after its CA has matched the fingerprint.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::ValueEnum;
+use prost::Message;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::{DigitallySignedStruct, SignatureScheme};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use serde_json::{Value, json};
+use tonic::transport::{ClientTlsConfig, Endpoint};
+use writ_proto::v1;
+use writ_proto::v1::cluster_service_client::ClusterServiceClient;
+
+use crate::args::{JoinTokenArgs, Plane};
+use crate::failure::{CommandOutcome, Failure, Result, chain};
+use crate::output::{moment, note, sentence};
+use crate::settings::{ClientSettings, private_path, write_private};
+use crate::{client, planes};
+
+/// The text before the details in a cluster's address, which has no secret.
+const ADDRESS_PREFIX: &str = "writ-cluster";
+/// The length of the checksum, in bytes. It detects a token that was truncated or mistyped.
+const CHECKSUM_BYTES: usize = 4;
+/// The end of a certificate in a PEM file.
+const PEM_END: &str = "-----END CERTIFICATE-----";
+
+fn checksum(secret: &str, details: &[u8]) -> Vec<u8> {
+    let hash = digest(&SHA256, &[secret.as_bytes(), details].concat());
+    hash.as_ref().iter().copied().take(CHECKSUM_BYTES).collect()
+}
+
+/// Appends `details` to `secret`. The URLs that the issuer used follow the nodes' own, because they may
+/// be those of a load balancer.
+fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) -> String {
+    // An earlier control plane reports no address.
+    let Some(cluster) = &mut details.cluster else { return secret.to_owned() };
+    for url in writ_node::endpoints::urls(issuer.control_plane().unwrap_or_default()) {
+        if !cluster.urls.iter().any(|known| known == url) {
+            cluster.urls.push(url.to_owned());
+        }
+    }
+    let bytes = details.encode_to_vec();
+    format!(
+        "{secret}.{}",
+        URL_SAFE_NO_PAD.encode([bytes.clone(), checksum(secret, &bytes)].concat())
+    )
+}
+
+/// Returns the text with which a user of single sign-on finds the cluster.
+pub(crate) fn cluster_address(
+    issuer: &ClientSettings,
+    cluster: Option<v1::ClusterAddress>,
+) -> String {
+    let Some(v1::ClusterAddress { urls, ca_sha256, .. }) = cluster else { return String::new() };
+    let cluster = Some(v1::ClusterAddress { urls, ca_sha256, ..Default::default() });
+    encode(issuer, ADDRESS_PREFIX, v1::TokenDetails { cluster, ..Default::default() })
+}
+
+/// A new token, for display.
+pub(crate) struct IssuedToken {
+    pub(crate) text: String,
+    expires_at_micros: i64,
+}
+
+impl IssuedToken {
+    pub(crate) fn new(
+        issuer: &ClientSettings,
+        secret: &str,
+        details: v1::TokenDetails,
+        expires_at_micros: i64,
+    ) -> Self {
+        Self { text: encode(issuer, secret, details), expires_at_micros }
+    }
+
+    pub(crate) fn invitation(issuer: &ClientSettings, reply: v1::InviteReply) -> Self {
+        let cluster = reply.cluster.map(|it| v1::ClusterAddress {
+            urls: it.urls,
+            ca_sha256: it.ca_sha256,
+            ..Default::default()
+        });
+        Self::new(
+            issuer,
+            &reply.invitation,
+            v1::TokenDetails { cluster, ..Default::default() },
+            reply.expires_at_micros,
+        )
+    }
+
+    /// Issues a token for one new node.
+    pub(super) async fn for_node(
+        settings: &ClientSettings,
+        plane: Plane,
+        args: &JoinTokenArgs,
+    ) -> Result<Self> {
+        let (valid_ms, replaces) = (args.valid.unwrap_or(0), args.replace.clone());
+        let (kind, environment) = match plane {
+            Plane::ControlPlane => {
+                return planes::members::issue_token(&planes::load_or_standard(None)?, valid_ms)
+                    .await;
+            }
+            Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),
+            Plane::Lake => (v1::NodeKind::Lake, String::new()),
+        };
+        let request = v1::IssueJoinTokenRequest {
+            kind: kind.into(),
+            environment: environment.clone(),
+            valid_ms,
+            replaces: replaces.clone(),
+        };
+        let reply = client::connect(settings).await?.issue_join_token(request).await?.into_inner();
+        let details = v1::TokenDetails {
+            cluster: reply.cluster,
+            kind: plane.name().to_owned(),
+            environment,
+            replaces,
+        };
+        Ok(Self::new(settings, &reply.join_token, details, reply.expires_at_micros))
+    }
+
+    pub(crate) fn expires_at(&self) -> String {
+        moment(self.expires_at_micros)
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        json!({ "join_token": self.text, "expires_at": self.expires_at() })
+    }
+}
+
+/// Runs `writ join-token`. A single token is printed alone, so that a script can capture it.
+pub(crate) async fn print_join_tokens(
+    settings: &ClientSettings,
+    args: &JoinTokenArgs,
+) -> Result<CommandOutcome> {
+    if !args.replace.is_empty() && !matches!(args.kinds[..], [Plane::Edge | Plane::Lake]) {
+        return Err(Failure::usage("--replace needs exactly one kind, edge or lake"));
+    }
+    let mut tokens = Vec::new();
+    for plane in &args.kinds {
+        tokens.push((plane.name(), IssuedToken::for_node(settings, *plane, args).await?));
+    }
+    if let [(_, only)] = &tokens[..] {
+        sentence(settings.format, &only.text, &only.to_json());
+    } else {
+        let lines: Vec<String> =
+            tokens.iter().map(|(kind, token)| format!("# {kind}\n{}\n", token.text)).collect();
+        sentence(
+            settings.format,
+            &lines.join("\n"),
+            &tokens.iter().map(|(_, token)| token.to_json()).collect(),
+        );
+    }
+    let until = tokens.first().map(|(_, token)| token.expires_at()).unwrap_or_default();
+    note(&format!("Run `writ join TOKEN` on the new machine. A token works once, until {until}."));
+    Ok(CommandOutcome::Done)
+}
+
+/// A token whose checksum is correct.
+#[derive(Clone, PartialEq)]
+pub(crate) struct ClusterToken {
+    pub(super) secret: String,
+    pub(super) cluster: v1::ClusterAddress,
+    /// The kind of node. `None` for a user.
+    pub(super) plane: Option<Plane>,
+    pub(super) environment: String,
+    pub(super) replaces: String,
+}
+
+impl ClusterToken {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let decode = || {
+            let (secret, rest) = text.trim().split_once('.')?;
+            let bytes = URL_SAFE_NO_PAD.decode(rest).ok()?;
+            let (details, sum) =
+                bytes.split_at_checked(bytes.len().checked_sub(CHECKSUM_BYTES)?)?;
+            let details = v1::TokenDetails::decode(details)
+                .ok()
+                .filter(|_| checksum(secret, details) == sum)?;
+            let v1::TokenDetails { cluster, kind, environment, replaces } = details;
+            let plane =
+                (!kind.is_empty()).then(|| Plane::from_str(&kind, false)).transpose().ok()?;
+            Some(Self {
+                secret: secret.to_owned(),
+                cluster: cluster?,
+                plane,
+                environment,
+                replaces,
+            })
+        };
+        decode().ok_or_else(|| {
+            Failure::usage("the token is truncated or mistyped; copy all of it, as one line")
+        })
+    }
+
+    /// Returns true if the token only says where the cluster is.
+    pub(super) fn is_address(&self) -> bool {
+        self.secret == ADDRESS_PREFIX
+    }
+
+    /// Returns the control plane's URLs, separated by commas.
+    pub(super) fn urls(&self) -> String {
+        self.cluster.urls.join(",")
+    }
+
+    /// Returns the certificate in `pem` that has the token's fingerprint. C6: the other certificates
+    /// are dropped, because anyone on the network could have added them.
+    fn pinned(&self, pem: &str) -> Option<String> {
+        let is_pinned = |block: &&str| {
+            let certificates: Vec<_> = CertificateDer::pem_slice_iter(block.as_bytes()).collect();
+            matches!(&certificates[..], [Ok(der)] if digest(&SHA256, der).as_ref() == self.cluster.ca_sha256)
+        };
+        pem.split_inclusive(PEM_END).find(is_pinned).map(|block| format!("{}\n", block.trim()))
+    }
+
+    /// Downloads the cluster's CA certificate, and checks its fingerprint.
+    pub(super) async fn download_ca(&self) -> Result<String> {
+        let mut problems = Vec::new();
+        for url in &self.cluster.urls {
+            match show_ca(url).await.map(|pem| self.pinned(&pem)) {
+                Ok(Some(pem)) => return Ok(pem),
+                Ok(None) => problems
+                    .push(format!("the server at {url} is not the cluster that issued this token")),
+                Err(reason) => problems.push(format!("{url} cannot be reached: {reason}")),
+            }
+        }
+        Err(Failure::no(format!(
+            "{}; check the name resolution and the firewall, or get a new token",
+            problems.join("; ")
+        )))
+    }
+
+    /// Returns the settings with which a user reaches the token's cluster. `current` is kept if it is
+    /// already for that cluster.
+    pub(crate) async fn settings_for_user(
+        &self,
+        current: &ClientSettings,
+    ) -> Result<ClientSettings> {
+        let read = |path: &Path| std::fs::read_to_string(path).ok();
+        let is_same =
+            current.ca().ok().and_then(read).is_some_and(|pem| self.pinned(&pem).is_some());
+        if is_same && current.control_plane().is_ok() {
+            return Ok(current.clone());
+        }
+        // A saved login for another cluster keeps its own CA file, in case this login fails.
+        let path = private_path(&format!("ca-{}.pem", hex::encode(&self.cluster.ca_sha256)))?;
+        write_private(&path, &self.download_ca().await?)?;
+        Ok(current.for_cluster(self.urls(), path))
+    }
+}
+
+async fn show_ca(url: &str) -> std::result::Result<String, String> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| chain(&error))?;
+    let tls = ClientTlsConfig::new().timeout(client::CONNECT_TIMEOUT);
+    let endpoint = endpoint
+        .tls_config_with_verifier(tls, Arc::new(AnyServer))
+        .map_err(|error| chain(&error))?;
+    let endpoint =
+        endpoint.connect_timeout(client::CONNECT_TIMEOUT).timeout(3 * client::CONNECT_TIMEOUT);
+    let channel = endpoint.connect().await.map_err(|error| chain(&error))?;
+    let reply = ClusterServiceClient::new(channel).show_ca(v1::Empty {}).await;
+    Ok(reply.map_err(|status| status.message().to_owned())?.into_inner().ca_pem)
+}
+
+/// A verifier that accepts every server. Only [`show_ca`] may use it: that call sends no secret, and
+/// its reply is checked against the fingerprint.
+#[derive(Debug)]
+struct AnyServer;
+
+type Verified<T> = std::result::Result<T, rustls::Error>;
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Verified<ServerCertVerified> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        rustls::crypto::aws_lc_rs::default_provider()
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(ca_sha256: Vec<u8>) -> String {
+        let issuer = ClientSettings::of(
+            "https://lb:7400,https://a:7400".into(),
+            "ca.pem".into(),
+            String::new(),
+        );
+        let cluster = v1::ClusterAddress {
+            urls: vec!["https://a:7400".into()],
+            ca_sha256,
+            ..Default::default()
+        };
+        let details =
+            v1::TokenDetails { cluster: Some(cluster), kind: "edge".into(), ..Default::default() };
+        encode(&issuer, "writ-join-00ff", details)
+    }
+
+    #[test]
+    fn only_a_complete_token_is_accepted() {
+        let text = token(vec![7; 32]);
+        let parsed = ClusterToken::parse(&format!("{text}\n")).expect("complete");
+        assert_eq!((parsed.secret.as_str(), parsed.plane), ("writ-join-00ff", Some(Plane::Edge)));
+        assert_eq!(parsed.urls(), "https://a:7400,https://lb:7400");
+        assert_eq!(writ_node::secret_of(&text), parsed.secret);
+        for length in 0..text.len() {
+            assert!(ClusterToken::parse(&text[..length]).is_err(), "{length}");
+        }
+        assert!(ClusterToken::parse(&text.replace("00ff", "00fe")).is_err());
+    }
+
+    #[test]
+    fn only_the_certificate_with_the_fingerprint_is_trusted() {
+        let [own, forged] = ["own", "forged"]
+            .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).expect("made").cert);
+        let token = ClusterToken::parse(&token(digest(&SHA256, own.der()).as_ref().to_vec()))
+            .expect("complete");
+        assert_eq!(token.pinned(&forged.pem()), None);
+        assert_eq!(token.pinned(&(forged.pem() + &own.pem() + &forged.pem())), Some(own.pem()));
+    }
+}

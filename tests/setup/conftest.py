@@ -1,0 +1,86 @@
+"""Simulated machines without systemd. Each has its own WRIT_ROOT, home directory and loopback address."""
+
+import os
+import re
+import socket
+import subprocess
+import urllib.parse
+
+import pytest
+
+from testkit.ports import reserve_ports
+
+
+class LocalMachine:
+    def __init__(self, site, name):
+        self.site, self.host, self.home = site, site.address(name), site.directory / name
+        self.home.mkdir()
+        self.env = {key: value for key, value in os.environ.items() if not key.startswith(("WRIT_", "PG", "XDG_"))}
+        self.env.update(PATH=f"{os.path.dirname(site.dev.binary)}:{os.environ['PATH']}", HOME=str(self.home), WRIT_ROOT=str(self.home / "root"))
+        self.services = {}
+
+    def write(self, name, text):
+        (self.home / name).write_text(self.site.localized(text), encoding="utf-8")
+
+    def files(self):
+        return sorted(str(path.relative_to(self.home)) for path in self.home.rglob("*"))
+
+    def run(self, line, input=""):
+        """Runs a command, and starts the services that it says to start."""
+        done = subprocess.run(self.site.localized(line), shell=True, cwd=self.home, env=self.env, input=input, capture_output=True, text=True, timeout=90)
+        for command in re.findall(r"To start the \S+, run: (.*)", done.stderr):
+            self.start(command.split())
+        return done
+
+    def output(self, line, input=""):
+        done = self.run(line, input)
+        assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+        return done.stdout.strip()
+
+    def start(self, command):
+        """Starts a service, and waits for its notification as systemd does."""
+        path, log = self.home / "notify", self.site.dev.work / f"{self.host}-{command[1]}.log"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, open(log, "a", encoding="utf-8") as file:
+            notifications.bind(str(path))
+            notifications.settimeout(60)
+            self.services[command[1]] = subprocess.Popen(command, env={**self.env, "NOTIFY_SOCKET": str(path)}, stdout=file, stderr=file)
+            assert notifications.recv(64) == b"READY=1\n"
+        path.unlink()
+
+
+class Site:
+    """Creates machines on demand. Their database is the sample shop of `dev`."""
+
+    def __init__(self, dev):
+        self.dev, self.machines, self.numbers, self.block = dev, {}, {}, reserve_ports()
+        self.directory = dev.work / str(self.block)
+        self.directory.mkdir()
+        self.database = urllib.parse.urlsplit(dev.env["WRIT_DIRECT_URL"])
+        self.password = urllib.parse.unquote(self.database.password)
+
+    def address(self, name):
+        return f"127.{self.block // 256}.{self.block % 256}.{self.numbers.setdefault(name, len(self.numbers) + 1)}"
+
+    def localized(self, text):
+        """Replaces the guide's host names, and its database's address."""
+        text = text.replace("db.example.org", "127.0.0.1").replace("port: 5432", f"port: {self.database.port}").replace("verify-full", "disable")
+        return re.sub(r"(\w+)\.example\.org", lambda host: self.address(host[1]), text)
+
+    def __call__(self, name):
+        if name not in self.machines:
+            self.machines[name] = LocalMachine(self, name)
+        return self.machines[name]
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    return new_dev().start("--separate")
+
+
+@pytest.fixture
+def site(dev):
+    site = Site(dev)
+    yield site
+    for process in (process for machine in site.machines.values() for process in machine.services.values()):
+        process.kill()
+        process.wait()
