@@ -56,6 +56,15 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("tests/console/", &[Lane::Control]),
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
+    ("tests/setup/", &[Lane::Control, Lane::Lake]),
+    // Only tests/release uses these, and it is too slow for a lane.
+    ("tests/release/", &[]),
+    ("deploy/debian/", &[]),
+    ("deploy/docker/", &[]),
+    ("deploy/helm/", &[]),
+    ("deploy/monitoring/", &[]),
+    ("deploy/systemd/", &[]),
+    (".github/", &[]),
     // Tests run the commands on these pages.
     ("README.md", &[Lane::Edge]),
     ("docs/guides/agents.md", &[Lane::Edge]),

@@ -20,6 +20,7 @@ Commands:
   ci               Run lint, test, docs, and the lanes affected since the last green run
   long             Run everything, including the suites that take hours
   docs             Regenerate the CLI reference, build the book and check its links
+  dist [ARGS]      Build the tarball, the Debian package and the image (see deploy/dist)
   fuzz [ARGS]      Fuzz the session core (see fuzz/run)";
 
 /// Suites that are too slow for every change. The random seeds change every day.
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
             ci(&Lane::ALL.into()).and_then(|()| LONG_SUITES.iter().try_for_each(|s| run(s)))
         }
         ["docs"] => run("deploy/build").and_then(|()| run("docs/build")),
+        ["dist", rest @ ..] => run(&format!("deploy/dist {}", rest.join(" "))),
         ["fuzz", rest @ ..] => run(&format!("fuzz/run {}", rest.join(" "))),
         _ => {
             eprintln!("{USAGE}");
