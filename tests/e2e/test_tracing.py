@@ -7,6 +7,7 @@ import glob
 import json
 import os
 import re
+import subprocess
 
 import psycopg2
 import pytest
@@ -128,7 +129,16 @@ def test_a_collector_that_is_away_harms_nothing(dev):
     until("spans that arrive again", lambda: counted("exported") > exported, seconds=60)
 
 
-def test_spans_and_logs_hold_no_data_and_no_secrets(dev):
+def occurrences(values, text, directory):
+    """Returns the values that occur in the text. grep needs one pass for all of them."""
+    patterns = directory / "patterns"
+    patterns.write_text("".join(f"{line}\n" for value in values for line in value.splitlines() if line), encoding="utf-8")
+    found = subprocess.run(["grep", "--text", "--fixed-strings", "--only-matching", f"--file={patterns}"], input=text, capture_output=True, text=True)
+    assert found.returncode in (0, 1), found.stderr
+    return found.stdout.splitlines()
+
+
+def test_spans_and_logs_hold_no_data_and_no_secrets(dev, tmp_path):
     for mode in ["simple", "extended", "prepared"]:
         script = os.path.join(dev.dir, "value.sql")
         with open(script, "w", encoding="utf-8") as file:
@@ -153,9 +163,9 @@ def test_spans_and_logs_hold_no_data_and_no_secrets(dev):
     assert spans.count("\n") > 100 and len(edge) > 0, "control: there is something to look through"
     # What everybody would see: the words of statements, too.
     for name, text in {**logs, "spans": spans}.items():
-        leaks = [value for value in hidden if value in text]
+        leaks = occurrences(hidden, text, tmp_path)
         assert not leaks, f"{name} holds {leaks[:3]}"
         texts = re.findall(r"(?i)select .{0,40} from \w+", text)
         assert not texts, f"{name} holds {texts[:3]}"
     planted = spans + next(iter(dev.psql("DIRECT", "SELECT ssn FROM customers").splitlines()))
-    assert [value for value in hidden if value in planted], "control: it would be found"
+    assert occurrences(hidden, planted, tmp_path), "control: it would be found"
