@@ -66,6 +66,10 @@ def test_install_upgrade_and_remove_on_one_machine(machines, newer_package):
         assert server.output(f"ps --format user= --pid $(systemctl show --value --property MainPID {unit})") == "writ"
         exposure = re.search(r"exposure level for \S+ ([\d.]+)", server.output(f"systemd-analyze security {unit}"))[1]
         assert float(exposure) <= EXPOSURE_MAX, unit
+    # The local edge has the control plane's host name, but a later node may not take it.
+    take_name = "WRIT_EDGE_JOIN_TOKEN=$(writ join-token edge --environment prod) WRIT_EDGE_NAME=other WRIT_EDGE_DATA_DIR=/tmp/other"
+    take_name += " WRIT_EDGE_LISTEN=127.0.0.1:7501 WRIT_EDGE_METRICS_LISTEN=127.0.0.1:7505 timeout 30 writ edge"
+    assert "the control plane's own name" in server.run(take_name).stderr
     assert "sudo -u writ" in server.run("writ cluster backup /var/backups/writ/first").stderr
     server.output("sudo -u writ writ cluster backup /var/backups/writ/first")
 
