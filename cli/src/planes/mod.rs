@@ -15,7 +15,7 @@ mod config_file;
 #[cfg(feature = "control-plane")]
 mod http;
 mod http_options;
-#[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
+#[cfg_attr(not(feature = "lake"), path = "no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
 mod options;
