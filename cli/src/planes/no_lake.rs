@@ -24,6 +24,9 @@ pub(super) async fn run_worker(_file: WorkerFile) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }
 
-pub(super) async fn erase(_settings: &ClientSettings, _erase: &EraseArgs) -> Result<CommandOutcome> {
+pub(super) async fn erase(
+    _settings: &ClientSettings,
+    _erase: &EraseArgs,
+) -> Result<CommandOutcome> {
     Err(absent("lake"))
 }
