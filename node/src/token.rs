@@ -415,6 +415,7 @@ mod tests {
                 on_behalf_of: behind.map(id),
                 disabled: false,
                 token_generation: 0,
+                temporary: Vec::new(),
             });
             let principals = people.map(|p| (p.id.clone(), p)).into();
             let config = EdgeConfig { token_keys: vec![key], principals, ..EdgeConfig::default() };

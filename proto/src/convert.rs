@@ -72,7 +72,7 @@ fn role(text: &str) -> Result<RoleRule, ConvertError> {
     text.parse().map_err(|reason| ConvertError::Word { field: "database.roles", reason })
 }
 
-fn id<T: std::str::FromStr<Err = IdError>>(
+pub(crate) fn id<T: std::str::FromStr<Err = IdError>>(
     field: &'static str,
     text: &str,
 ) -> Result<T, ConvertError> {
@@ -89,6 +89,7 @@ impl TryFrom<v1::Principal> for Principal {
             on_behalf_of,
             disabled,
             token_generation,
+            temporary,
         } = wire;
         Ok(Self {
             id: id("principal.id", &name)?,
@@ -100,14 +101,22 @@ impl TryFrom<v1::Principal> for Principal {
             },
             disabled,
             token_generation,
+            temporary: temporary.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         })
     }
 }
 
 impl From<&Principal> for v1::Principal {
     fn from(model: &Principal) -> Self {
-        let Principal { id, display_name, groups, on_behalf_of, disabled, token_generation } =
-            model;
+        let Principal {
+            id,
+            display_name,
+            groups,
+            on_behalf_of,
+            disabled,
+            token_generation,
+            temporary,
+        } = model;
         Self {
             id: id.to_string(),
             display_name: display_name.clone(),
@@ -115,6 +124,7 @@ impl From<&Principal> for v1::Principal {
             on_behalf_of: on_behalf_of.as_ref().map(ToString::to_string).unwrap_or_default(),
             disabled: *disabled,
             token_generation: *token_generation,
+            temporary: temporary.iter().map(Into::into).collect(),
         }
     }
 }

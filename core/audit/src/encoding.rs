@@ -12,7 +12,7 @@ use crate::detachable::APART_VERSION;
 use crate::record::*;
 
 wire_enum!(DecisionKind "decision" { Allow = 1, Mask = 2, Hold = 3, Deny = 4 });
-wire_enum!(StatementEffect "effect" { Forwarded = 1, Withheld = 2 });
+wire_enum!(StatementEffect "effect" { Forwarded = 1, Withheld = 2, DryRun = 3 });
 wire_enum!(ProtocolKind "protocol" { Simple = 1, Parse = 2, Execute = 3, FunctionCall = 4 });
 wire_struct!(ColumnUse { name, tag, masked });
 wire_struct!(RelationUse { schema, relation, columns });

@@ -85,8 +85,14 @@ impl EncodedStatement {
     /// Returns the same profile with its SQL redacted.
     #[must_use]
     pub fn without_text(&self) -> Option<Self> {
+        self.changed(|profile| profile.text = TextValue::Redacted)
+    }
+
+    /// Returns the profile as `change` leaves it.
+    #[must_use]
+    pub fn changed(&self, change: impl FnOnce(&mut StatementProfile)) -> Option<Self> {
         let mut profile = self.profile()?;
-        profile.text = TextValue::Redacted;
+        change(&mut profile);
         Some(Self::from(&profile))
     }
 

@@ -209,6 +209,8 @@ pub enum StatementEffect {
     Forwarded,
     /// The statement was not sent, because it was denied or not approved.
     Withheld,
+    /// The edge ran the held statement on a connection of its own, and rolled it back.
+    DryRun,
 }
 
 /// The protocol message that carried a statement.
@@ -236,7 +238,7 @@ macro_rules! names {
     };
 }
 names!(DecisionKind { Allow = "allow", Mask = "mask", Hold = "hold", Deny = "deny" });
-names!(StatementEffect { Forwarded = "forwarded", Withheld = "withheld" });
+names!(StatementEffect { Forwarded = "forwarded", Withheld = "withheld", DryRun = "dry_run" });
 names!(ProtocolKind {
     Simple = "simple", Parse = "parse", Execute = "execute", FunctionCall = "function_call",
 });

@@ -389,6 +389,7 @@ mod tests {
             on_behalf_of: behind.map(|b| b.parse().expect("id")),
             disabled: false,
             token_generation: 0,
+            temporary: Vec::new(),
         }
     }
 

@@ -6,8 +6,40 @@ use crate::ids::{Epoch, GroupName, RuleId};
 use crate::limits::Limits;
 use crate::time::DurationMs;
 
-/// The conditions for approving a held statement.
+/// The approvals that a request needs from one set of groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovalStep {
+    /// Members of any of these groups may vote.
+    pub approvers: Vec<GroupName>,
+    /// The number of distinct approvals required.
+    pub quorum: u32,
+}
+
+impl ApprovalStep {
+    /// Describes the step, such as "dba or owners" or "2 of dba".
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let groups: Vec<&str> = self.approvers.iter().map(GroupName::as_str).collect();
+        let count = if self.quorum > 1 { format!("{} of ", self.quorum) } else { String::new() };
+        format!("{count}{}", groups.join(" or "))
+    }
+
+    /// Describes a sequence of steps, such as "owners, then dba".
+    #[must_use]
+    pub fn describe_all(steps: &[Self]) -> String {
+        steps.iter().map(Self::describe).collect::<Vec<_>>().join(", then ")
+    }
+
+    /// Returns `earlier` followed by the last step, unless that needs no votes.
+    #[must_use]
+    pub fn sequence(earlier: &[Self], approvers: &[GroupName], quorum: u32) -> Vec<Self> {
+        let last = (quorum > 0).then(|| Self { approvers: approvers.to_vec(), quorum });
+        earlier.iter().cloned().chain(last).collect()
+    }
+}
+
+/// The conditions for approving a held statement.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldTerms {
     /// Members of any of these groups may vote.
     pub approvers: Vec<GroupName>,
@@ -23,27 +55,54 @@ pub struct HoldTerms {
     /// True if the person behind the requester must confirm the statement before any vote.
     #[serde(default)]
     pub confirm: bool,
+    /// True if a rule requires nothing but a confirmation. No template replaces that.
+    #[serde(default)]
+    pub confirm_each_run: bool,
+    /// The steps that must be complete, in order, before `approvers` vote.
+    #[serde(default)]
+    pub earlier_steps: Vec<ApprovalStep>,
+    /// True if the statement's effect is measured first, and the approval is limited to it.
+    #[serde(default)]
+    pub dry_run: bool,
 }
 
 impl HoldTerms {
-    /// Adds the terms of another rule: the common approvers, the larger quorum and the shorter
-    /// expiry. Returns false, and keeps the approvers, if the two have none in common.
-    pub fn merge(&mut self, other: &Self) -> bool {
-        let is_common = |group: &GroupName| other.quorum == 0 || other.approvers.contains(group);
-        let is_possible = self.quorum == 0 || self.approvers.iter().any(is_common);
-        if self.quorum == 0 {
-            self.approvers.clone_from(&other.approvers);
-        } else if is_possible {
-            self.approvers.retain(is_common);
+    /// Returns all steps in order. There are none if a confirmation is enough.
+    #[must_use]
+    pub fn steps(&self) -> Vec<ApprovalStep> {
+        ApprovalStep::sequence(&self.earlier_steps, &self.approvers, self.quorum)
+    }
+
+    /// Adds the terms of another rule, so that an approval satisfies both.
+    ///
+    /// A step that has groups in common with an existing one narrows that step to those groups. Any
+    /// other step is added at the end.
+    pub fn merge(&mut self, other: &Self) {
+        let (mut steps, mut first_free) = (self.steps(), 0);
+        for step in other.steps() {
+            let is_common = |group: &GroupName| step.approvers.contains(group);
+            let mut free = steps.iter_mut().enumerate().skip(first_free);
+            if let Some((place, known)) = free.find(|(_, it)| it.approvers.iter().any(is_common)) {
+                known.approvers.retain(is_common);
+                known.quorum = known.quorum.max(step.quorum);
+                first_free = place + 1;
+            } else {
+                steps.push(step);
+                first_free = steps.len();
+            }
         }
-        self.quorum = self.quorum.max(other.quorum);
+        if let Some(last) = steps.pop() {
+            (self.earlier_steps, self.approvers, self.quorum) =
+                (steps, last.approvers, last.quorum);
+        }
         self.step_up |= other.step_up;
         self.confirm |= other.confirm;
+        self.confirm_each_run |= other.confirm_each_run;
+        self.dry_run &= other.dry_run;
         self.expires = self.expires.min(other.expires);
         if !self.reason.contains(&other.reason) {
             self.reason = format!("{}; {}", self.reason, other.reason);
         }
-        is_possible
     }
 }
 

@@ -31,7 +31,7 @@ pub mod time;
 
 pub use approval::{BasisDigest, BindingDigest, GrantBinding, JointDigest};
 pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
-pub use decision::{Decision, Denial, HoldTerms, Verdict};
+pub use decision::{ApprovalStep, Decision, Denial, HoldTerms, Verdict};
 pub use delegation::{DelegatedContext, Delegation, DelegationAmounts, SessionChannel};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 pub use ids::{

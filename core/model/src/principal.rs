@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::approval::access::TemporaryMembership;
 use crate::ids::{GroupName, PrincipalId};
 
 /// The maximum length of a delegation chain, in principals.
@@ -26,6 +27,9 @@ pub struct Principal {
     /// revocation stays invalid, even if the principal is enabled again (C6).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub token_generation: u32,
+    /// The groups that it has joined for a limited time. Some may have ended. See [`Actor::at`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub temporary: Vec<TemporaryMembership>,
 }
 
 // Serde asks with a reference.

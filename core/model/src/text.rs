@@ -17,3 +17,23 @@ pub fn is_visible(character: char) -> bool {
     matches!(character, ' '..='~')
         || ['a', character].iter().collect::<String>().escape_debug().nth(1) == Some(character)
 }
+
+/// Returns a count with its noun, such as "2 rows".
+#[must_use]
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+/// The maximum length of a table or schema name, in characters. This is PostgreSQL's limit.
+const NAME_CHARS_MAX: usize = 63;
+
+/// Quotes an unusual name and escapes its invisible characters. Anyone can name a table, and the
+/// name must not pass for a part of the sentence.
+#[must_use]
+pub fn identifier(name: &str) -> String {
+    let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    // Mail and chat clients would turn a URL into a link.
+    let escaped = name.escape_debug().to_string().replace(':', "\\u{3a}").replace('.', "\\u{2e}");
+    if is_plain { name } else { format!("\"{escaped}\"") }
+}

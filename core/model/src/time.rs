@@ -44,6 +44,17 @@ impl DurationMs {
     pub const fn from_seconds(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1_000))
     }
+
+    /// Describes the length in its largest whole unit, such as "90 minutes" or "1 day".
+    #[must_use]
+    pub fn describe(self) -> String {
+        let seconds = self.0 / 1_000;
+        let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
+        let whole =
+            units.into_iter().find(|(unit, _)| seconds > 0 && seconds.is_multiple_of(*unit));
+        let (unit, name) = whole.unwrap_or((1, "second"));
+        crate::text::counted(seconds / unit, name)
+    }
 }
 
 #[cfg(test)]

@@ -4,15 +4,17 @@ use std::collections::HashMap;
 use std::str::FromStr;
 
 use cedar_policy::{
-    ActionConstraint, Effect, Policy, PolicyId, PolicySet, ResourceConstraint, Schema,
-    ValidationMode, ValidationWarning, Validator,
+    Effect, Policy, PolicyId, PolicySet, ResourceConstraint, Schema, ValidationMode,
+    ValidationWarning, Validator,
 };
 use miette::Diagnostic;
 use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, GroupName, HoldTerms, MaskKind, RuleId};
+use writ_model::{DurationMs, MaskKind, RuleId};
 
+use crate::access;
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
-use crate::limits::{LIMITS, RuleLimits, covers};
+use crate::holds::RuleHold;
+use crate::limits::{LIMITS, RuleLimits, covers, covers_any};
 
 /// The action that permits seeing a column unmasked.
 pub(crate) const UNMASKED: &str = "Unmasked";
@@ -21,16 +23,16 @@ pub(crate) const MATCH: &str = "Match";
 
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
-/// The time for which a held statement waits if its rule has no `@expires`.
-const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
-
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 12] = [
+const ANNOTATIONS: [&str; 15] = [
     "id",
     "doc",
     "reason",
     "next_step",
     "approvers",
+    "then_approvers",
+    "dry_run",
+    "max_duration",
     "quorum",
     "expires",
     "step_up",
@@ -40,13 +42,14 @@ const ANNOTATIONS: [&str; 12] = [
     "record",
 ];
 
-/// Returns the default policies: access, guardrails and masking.
+/// Returns the default policies: access, guardrails, masking and temporary access.
 #[must_use]
 pub fn default_pack() -> Vec<PolicyFile> {
     [
         ("pack/access.cedar", include_str!("../pack/access.cedar")),
         ("pack/guardrails.cedar", include_str!("../pack/guardrails.cedar")),
         ("pack/masking.cedar", include_str!("../pack/masking.cedar")),
+        ("pack/temporary.cedar", include_str!("../pack/temporary.cedar")),
     ]
     .into_iter()
     .map(|(name, text)| PolicyFile { name: name.to_owned(), text: text.to_owned() })
@@ -91,11 +94,24 @@ pub(crate) struct CompiledRule {
     pub(crate) id: RuleId,
     pub(crate) reason: Option<String>,
     pub(crate) next_step: Option<String>,
-    pub(crate) hold: Option<HoldTerms>,
+    pub(crate) hold: Option<RuleHold>,
+    /// The longest temporary access that the rule permits.
+    pub(crate) duration_max: DurationMs,
     pub(crate) mask: MaskKind,
     pub(crate) strict: bool,
     pub(crate) redact_record: bool,
     pub(crate) limits: RuleLimits,
+}
+
+/// One rule, as a list shows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuleSummary {
+    /// The rule's id.
+    pub id: RuleId,
+    /// `permit`, `forbid` or `hold`.
+    pub effect: &'static str,
+    /// False if audit records never name the rule, as for a rule about masks or connections.
+    pub is_recorded: bool,
 }
 
 /// A compiled policy set.
@@ -104,6 +120,9 @@ pub struct Policies {
     /// The nesting depth of the deepest rule, which determines the stack size for evaluation.
     pub(crate) depth: usize,
     pub(crate) set: PolicySet,
+    /// The rules about temporary access. They have a schema of their own, and no other rule applies to
+    /// a request for access.
+    pub(crate) access: PolicySet,
     pub(crate) rules: HashMap<PolicyId, CompiledRule>,
     /// True if all columns with the same tag get the same result, so that one request per tag is
     /// enough.
@@ -148,6 +167,7 @@ impl Policies {
         let mut policies = Self {
             depth,
             set: PolicySet::new(),
+            access: PolicySet::new(),
             rules: HashMap::new(),
             masks_by_tag: false,
             permits_match: false,
@@ -156,9 +176,12 @@ impl Policies {
             counts_usage: false,
             looks_at_time: false,
         };
-        let validator = match Schema::from_cedarschema_str(SCHEMA) {
-            Ok((schema, _)) => Validator::new(schema),
-            Err(error) => {
+        let validator = |text| {
+            Schema::from_cedarschema_str(text).map(|(it, _)| Validator::new(it)).map_err(Box::new)
+        };
+        let validators = match (validator(SCHEMA), validator(access::SCHEMA)) {
+            (Ok(statements), Ok(access)) => [statements, access],
+            (Err(error), _) | (_, Err(error)) => {
                 let problem = PolicyProblem {
                     file: "pack/writ.cedarschema".to_owned(),
                     line: 1,
@@ -169,7 +192,7 @@ impl Policies {
             }
         };
         for file in files {
-            policies.add(file, &validator, &mut problems);
+            policies.add(file, &validators, &mut problems);
         }
         policies.masks_by_tag = policies.set.policies().all(sees_only_tags);
         policies.note_wants();
@@ -204,6 +227,30 @@ impl Policies {
         self.looks_at_time
     }
 
+    /// Lists the rules, ordered by id.
+    #[must_use]
+    pub fn list(&self) -> Vec<RuleSummary> {
+        let summary = |policy: &Policy| {
+            let rule = self.rules.get(policy.id())?;
+            let of_sessions = |action: &str| [UNMASKED, MATCH, "Connect"].contains(&action);
+            let effect = match policy.effect() {
+                _ if rule.hold.is_some() => "hold",
+                Effect::Permit => "permit",
+                Effect::Forbid => "forbid",
+            };
+            Some(RuleSummary {
+                id: rule.id.clone(),
+                effect,
+                is_recorded: covers_any(policy, |action| !of_sessions(action))
+                    && (effect == "hold" || !access::is_about_access(policy)),
+            })
+        };
+        let all = self.set.policies().chain(self.access.policies());
+        let mut rules: Vec<RuleSummary> = all.filter_map(summary).collect();
+        rules.sort_by(|a, b| a.id.cmp(&b.id));
+        rules
+    }
+
     /// Records which features the rules use. Some checks search the rule text, and so may give
     /// false positives but no false negatives.
     fn note_wants(&mut self) {
@@ -219,7 +266,12 @@ impl Policies {
         self.permits_match = self.set.policies().any(matches);
     }
 
-    fn add(&mut self, file: &PolicyFile, validator: &Validator, problems: &mut Vec<PolicyProblem>) {
+    fn add(
+        &mut self,
+        file: &PolicyFile,
+        validators: &[Validator; 2],
+        problems: &mut Vec<PolicyProblem>,
+    ) {
         let parsed = match PolicySet::from_str(&file.text) {
             Ok(parsed) => parsed,
             Err(found) => {
@@ -230,18 +282,12 @@ impl Policies {
         if parsed.templates().next().is_some() {
             problems.push(at(file, 0, "templates are not supported; write out the policy"));
         }
-        let checked = validator.validate(&parsed, ValidationMode::default());
-        let sound = checked.validation_passed();
-        for error in checked.validation_errors() {
-            let message = with_rule_id(&parsed, error.policy_id(), error.to_string());
-            problems.push(located(file, error, message));
-        }
-        for warning in checked.validation_warnings() {
-            // A `forbid` that can never apply would silently protect nothing.
-            if sound && matches!(warning, ValidationWarning::ImpossiblePolicy(_)) {
-                let message = with_rule_id(&parsed, warning.policy_id(), warning.to_string());
-                problems.push(located(file, warning, message));
-            }
+        for (validator, of_access) in validators.iter().zip([false, true]) {
+            let mut own = PolicySet::new();
+            let policies = parsed.policies().filter(|it| access::is_about_access(it) == of_access);
+            // The ids in one file are distinct, so adding cannot fail.
+            policies.for_each(|policy| _ = own.add(policy.clone()));
+            validate(file, &own, validator, problems);
         }
         for policy in parsed.policies() {
             let source = policy.to_string();
@@ -261,11 +307,33 @@ impl Policies {
         let id: RuleId = name.parse().map_err(|e| format!("@id(\"{name}\"): {e}"))?;
         let rule = rule(id, policy)?;
         let id = PolicyId::new(&name);
-        self.set
-            .add(policy.new_id(id.clone()))
-            .map_err(|_| format!("a rule with @id(\"{name}\") already exists; rename this one"))?;
+        let set = if access::is_about_access(policy) { &mut self.access } else { &mut self.set };
+        if self.rules.contains_key(&id) || set.add(policy.new_id(id.clone())).is_err() {
+            return Err(format!("a rule with @id(\"{name}\") already exists; rename this one"));
+        }
         self.rules.insert(id, rule);
         Ok(())
+    }
+}
+
+fn validate(
+    file: &PolicyFile,
+    parsed: &PolicySet,
+    validator: &Validator,
+    problems: &mut Vec<PolicyProblem>,
+) {
+    let checked = validator.validate(parsed, ValidationMode::default());
+    let sound = checked.validation_passed();
+    for error in checked.validation_errors() {
+        let message = with_rule_id(parsed, error.policy_id(), error.to_string());
+        problems.push(located(file, error, message));
+    }
+    for warning in checked.validation_warnings() {
+        // A `forbid` that can never apply would silently protect nothing.
+        if sound && matches!(warning, ValidationWarning::ImpossiblePolicy(_)) {
+            let message = with_rule_id(parsed, warning.policy_id(), warning.to_string());
+            problems.push(located(file, warning, message));
+        }
     }
 }
 
@@ -324,82 +392,12 @@ fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         redact_record,
         reason: text("reason"),
         next_step: text("next_step"),
-        hold: hold_terms(&id, policy)?,
+        hold: RuleHold::of(&id, policy)?,
+        duration_max: access::duration_max(policy)?,
         mask: mask(policy)?,
         strict,
         id,
     })
-}
-
-/// Parses the approval terms of a rule that holds statements. They are validated here so that a
-/// hold without approvers never reaches an edge.
-fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String> {
-    let holds = policy.effect() == Effect::Forbid
-        && matches!(policy.action_constraint(), ActionConstraint::Eq(a) if a.id().unescaped() == "WithoutApproval");
-    if !holds {
-        return match ["approvers", "quorum", "expires", "step_up", "confirm"]
-            .iter()
-            .find(|k| policy.annotation(k).is_some())
-        {
-            None => Ok(None),
-            Some(key) => Err(format!(
-                "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
-                 use that form, or remove the annotation"
-            )),
-        };
-    }
-    let approvers = policy
-        .annotation("approvers")
-        .unwrap_or_default()
-        .split(',')
-        .map(str::trim)
-        .filter(|name| !name.is_empty())
-        .map(|name| name.parse::<GroupName>().map_err(|e| format!("@approvers: {e}")))
-        .collect::<Result<Vec<_>, _>>()?;
-    let (step_up, confirm) = (flag(policy, "step_up")?, flag(policy, "confirm")?);
-    let wants_votes = ["approvers", "quorum"].iter().any(|key| policy.annotation(key).is_some());
-    if approvers.is_empty() && (wants_votes || !confirm) {
-        return Err(
-            "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
-                .to_owned(),
-        );
-    }
-    let quorum = match policy.annotation("quorum") {
-        None => u32::from(wants_votes),
-        Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
-            format!("@quorum(\"{n}\") is not a number of people; write 1 or more")
-        })?,
-    };
-    let expires = match policy.annotation("expires") {
-        None => EXPIRES_DEFAULT,
-        Some(text) => duration(text).ok_or_else(|| {
-            format!("@expires(\"{text}\") is not a duration; write a value such as \"90s\", \"15m\" or \"2h\"")
-        })?,
-    };
-    let reason =
-        policy.annotation("reason").map_or_else(|| format!("rule {id} holds it"), str::to_owned);
-    Ok(Some(HoldTerms { approvers, quorum, expires, reason, step_up, confirm }))
-}
-
-/// Returns true if the rule has an annotation that takes no value.
-fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
-    match policy.annotation(key) {
-        None => Ok(false),
-        Some("") => Ok(true),
-        Some(_) => Err(format!("@{key} takes no value; write just @{key}")),
-    }
-}
-
-fn duration(text: &str) -> Option<DurationMs> {
-    let unit = text.chars().last()?;
-    let count: u64 = text.strip_suffix(unit)?.parse().ok().filter(|n| *n > 0)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        _ => return None,
-    };
-    Some(DurationMs::from_seconds(count.checked_mul(seconds)?))
 }
 
 /// Replaces Cedar's generated policy name (`policy0`) in `message` with the rule's `@id`, if any.

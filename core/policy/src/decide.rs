@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cedar_policy::{Authorizer, EntityUid};
 use writ_model::facts::WriteExtent;
 use writ_model::{
-    Decision, Denial, HoldTerms, Limits, PrincipalId, RelationUse, RuleId, StatementFacts,
-    StatementKind, Verdict,
+    Decision, Limits, PrincipalId, RelationUse, RuleId, StatementFacts, StatementKind, Verdict,
 };
 
 use crate::calls;
@@ -17,12 +16,13 @@ use crate::entities::{
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
+use crate::holds::{self, RuleHold};
 
 /// The partial decision, accumulated over the authorization requests so far.
 #[derive(Default)]
 pub(crate) struct DecisionBuilder {
     rules: BTreeSet<RuleId>,
-    hold: Option<HoldTerms>,
+    holds: Vec<RuleHold>,
     strict: bool,
     limits: Limits,
     /// The principal of the current request.
@@ -96,11 +96,12 @@ impl Policies {
                 let principals = principals(s).map_err(|e| broken(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
-        let DecisionBuilder { rules, hold, strict, limits, asked: _ } = tally;
-        let (verdict, rules) = match (outcome, hold) {
+        let DecisionBuilder { rules, holds, strict, limits, asked: _ } = tally;
+        let (verdict, rules) = match (outcome, holds::combine(holds, &s.database.owner, facts)) {
             (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
-            (Ok(()), Some(terms)) => (Verdict::Hold(terms), rules),
-            (Ok(()), None) => (Verdict::Allow, rules),
+            (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
+            (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
+            (Ok(()), Ok(None)) => (Verdict::Allow, rules),
         };
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision { verdict, rules: rules.into_iter().collect(), epoch: s.epoch, strict, limits }
@@ -132,6 +133,7 @@ impl Policies {
         };
         Ok(PolicyEvaluator {
             policies: self,
+            set: &self.set,
             entities: entities(s, &tables, &[], &others)?,
             context: context(s, c, facts, sensitive)?,
             authorizer: Authorizer::new(),
@@ -300,7 +302,12 @@ fn approval(
         }
         AuthorizationResult::No(rules) => {
             note(&rules, tally);
-            rules.iter().filter_map(|r| r.hold.as_ref()).try_for_each(|terms| merge(tally, terms))
+            for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
+                if !tally.holds.contains(hold) {
+                    tally.holds.push(hold.clone());
+                }
+            }
+            Ok(())
         }
         AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
     }
@@ -312,22 +319,4 @@ pub(crate) fn note(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
     }
     tally.rules.extend(rules.iter().map(|r| r.id.clone()));
     tally.strict |= rules.iter().any(|r| r.strict);
-}
-
-/// Merges `terms` into the hold. If the rules have no approver in common, no set of votes can satisfy
-/// them all, so the statement is denied.
-fn merge(tally: &mut DecisionBuilder, terms: &HoldTerms) -> CheckResult {
-    let Some(hold) = &mut tally.hold else {
-        tally.hold = Some(terms.clone());
-        return Ok(());
-    };
-    if !hold.merge(terms) {
-        let denial = Denial {
-            reason: "several rules hold this statement and no group may approve for all of them"
-                .to_owned(),
-            next_step: "ask a policy author to name a common group in their @approvers".to_owned(),
-        };
-        return Err((tally.rules.clone(), denial));
-    }
-    Ok(())
 }

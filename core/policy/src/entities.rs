@@ -61,7 +61,7 @@ pub struct ColumnSensitivity {
 pub(crate) struct BuildError(pub(crate) String);
 
 impl BuildError {
-    fn of(error: impl std::fmt::Display) -> Self {
+    pub(crate) fn of(error: impl std::fmt::Display) -> Self {
         Self(error.to_string())
     }
 }
@@ -139,7 +139,7 @@ fn entity(
     Entity::new(id, attributes, parents).map_err(BuildError::of)
 }
 
-fn principal_entity(principal: &Principal) -> Result<Entity, BuildError> {
+pub(crate) fn principal_entity(principal: &Principal) -> Result<Entity, BuildError> {
     let parents = principal
         .groups
         .iter()
@@ -288,6 +288,16 @@ pub(crate) fn context(
         pairs.push(("rows_undone", count(rows)));
     }
     Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v))).map_err(BuildError::of)
+}
+
+/// Builds the Cedar context of a request for temporary access.
+pub(crate) fn access_context(now: Timestamp, amr: &[String]) -> Result<Context, BuildError> {
+    let pairs = [
+        ("hour", RestrictedExpression::new_long(hour(now))),
+        ("weekday", RestrictedExpression::new_long(weekday(now))),
+        ("amr", texts(amr)),
+    ];
+    Context::from_pairs(pairs.map(|(name, value)| (name.to_owned(), value))).map_err(BuildError::of)
 }
 
 /// Builds `context.delegation`.

@@ -1,6 +1,8 @@
 //! Evaluates one Cedar authorization request. Any evaluation error counts as a denial (C5).
 
-use cedar_policy::{Authorizer, Context, Decision as Cedar, Entities, EntityUid, Request};
+use cedar_policy::{
+    Authorizer, Context, Decision as Cedar, Entities, EntityUid, PolicySet, Request,
+};
 use writ_model::RuleId;
 
 use crate::compile::{CompiledRule, Policies};
@@ -21,6 +23,8 @@ pub(crate) enum AuthorizationResult<'p> {
 /// The parts of an authorization request other than the principal, action and resource.
 pub(crate) struct PolicyEvaluator<'p> {
     pub(crate) policies: &'p Policies,
+    /// The rules of `policies` that apply to this kind of request.
+    pub(crate) set: &'p PolicySet,
     pub(crate) entities: Entities,
     pub(crate) context: Context,
     pub(crate) authorizer: Authorizer,
@@ -50,7 +54,7 @@ impl<'p> PolicyEvaluator<'p> {
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
                 .map_err(|e| BuildError(e.to_string()))?;
         let policies = self.policies;
-        let authorize = || self.authorizer.is_authorized(&request, &policies.set, &self.entities);
+        let authorize = || self.authorizer.is_authorized(&request, self.set, &self.entities);
         let response = depth::on_stack(policies.depth, authorize);
         // C5: Cedar skips a rule that fails to evaluate, a `forbid` too. Any error is a deny here.
         if let Some(error) = response.diagnostics().errors().next() {

@@ -4,6 +4,7 @@
 //! Evaluation is pure and total. An evaluation error is a denial (C5), and anything that no rule
 //! permits is denied.
 
+mod access;
 mod calls;
 mod compile;
 mod decide;
@@ -11,10 +12,11 @@ mod depth;
 mod entities;
 mod evaluator;
 mod explain;
+mod holds;
 mod limits;
 mod masks;
 
-pub use compile::{Policies, PolicyError, PolicyProblem, default_pack};
+pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pack};
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext};
 pub use writ_model::config::PolicyFile;

@@ -118,7 +118,7 @@ pub(crate) fn covers(policy: &Policy, action: &str) -> bool {
     covers_any(policy, |name| name == action)
 }
 
-fn covers_any(policy: &Policy, wanted: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn covers_any(policy: &Policy, wanted: impl Fn(&str) -> bool) -> bool {
     let is_wanted = |action: &EntityUid| wanted(action.id().unescaped());
     match policy.action_constraint() {
         ActionConstraint::Any => true,

@@ -45,6 +45,7 @@ impl Policies {
                 entities(s, &tables, &asked, &ExtraEntities::default()).map_err(|e| broken(&e))?;
             let asker = PolicyEvaluator {
                 policies: self,
+                set: &self.set,
                 entities,
                 context: context(s, c, &no_statement(), &[]).map_err(|e| broken(&e))?,
                 authorizer: Authorizer::new(),

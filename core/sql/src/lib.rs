@@ -15,6 +15,7 @@ mod builtin_functions;
 mod charset;
 mod compiled_functions;
 mod ddl;
+mod impact;
 mod lineage;
 mod masking;
 mod resolve;
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use ddl::concurrent_ddl::code_may_run;
+pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
 pub use masking::hmac_masks::MASK_KEY_SETTINGS;
 pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
 use pg_query::protobuf as pb;
@@ -45,6 +47,9 @@ pub use sql_text::ascii::in_ascii;
 pub use sql_text::normalize::{NormalizedStatement, written};
 pub use sql_text::redact::{VALUE, without_values};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
+pub use sql_text::template::{
+    check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
+};
 use statements::on_conflict::ProposedRows;
 pub use statements::settings::may_begin_with;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};

@@ -19,6 +19,7 @@ pub(crate) fn principal(id: &str, groups: &[&str]) -> Principal {
         on_behalf_of: None,
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 

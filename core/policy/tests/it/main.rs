@@ -1,5 +1,6 @@
 //! Integration tests of policy compilation and evaluation.
 
+mod approvals;
 mod common;
 mod compile;
 mod depth;

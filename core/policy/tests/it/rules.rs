@@ -106,7 +106,7 @@ fn one_rule_with_step_up_is_enough_to_require_it() {
 }
 
 #[test]
-fn holds_combine_to_the_strictest_or_refuse() {
+fn holds_combine_to_the_strictest_or_to_a_sequence() {
     let hold = |id: &str, who: &str, quorum: u32, expires: &str| {
         format!(
             r#"@id("{id}") @approvers("{who}") @quorum("{quorum}") @expires("{expires}")
@@ -120,8 +120,10 @@ fn holds_combine_to_the_strictest_or_refuse() {
     assert_eq!(terms.approvers, vec!["leads".parse().expect("a group")]);
     assert_eq!((terms.quorum, terms.expires), (3, DurationMs::from_seconds(90)));
     let apart = format!("{ALL}{}{}", hold("a", "dba", 1, "5m"), hold("b", "leads", 1, "5m"));
-    let decision = decide(&only(&apart), &dana(), "dev", &select());
-    assert!(reason(&decision).contains("no group may approve for all"), "{decision:?}");
+    let Verdict::Hold(terms) = decide(&only(&apart), &dana(), "dev", &select()).verdict else {
+        panic!("not held")
+    };
+    assert_eq!(writ_model::ApprovalStep::describe_all(&terms.steps()), "dba, then leads");
 }
 
 #[test]

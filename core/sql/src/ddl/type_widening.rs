@@ -78,7 +78,7 @@ impl Analyzer<'_> {
     }
 }
 
-fn integer_constant(node: &Node) -> Option<usize> {
+pub(crate) fn integer_constant(node: &Node) -> Option<usize> {
     match node.node.as_ref()? {
         NodeEnum::AConst(constant) => match constant.val.as_ref()? {
             pb::a_const::Val::Ival(value) => usize::try_from(value.ival).ok(),

@@ -50,6 +50,16 @@ pub fn trigger_writes(
     writes.into_iter().filter_map(used).collect()
 }
 
+/// Returns the OIDs of the relations that the triggers of one relation may write.
+pub(crate) fn written_by_triggers_of(oid: u32, catalog: &Catalog, names: &NameContext) -> Vec<u32> {
+    let triggers: Vec<_> = triggers_of(catalog, oid).collect();
+    if triggers.is_empty() {
+        return Vec::new();
+    }
+    let find = || Ok(follow(triggers.clone(), catalog, names));
+    parse::with_stack("", 0, find).unwrap_or_default().into_keys().collect()
+}
+
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
 fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();
@@ -89,7 +99,8 @@ fn follow<'c>(
         if !parse::fits_here(levels) {
             return None;
         }
-        let found: Vec<(u32, BTreeSet<String>)> = match facts_of(function, text, catalog, names) {
+        let found: Vec<(u32, BTreeSet<String>)> = match analyze_body(function, text, catalog, names)
+        {
             Some(facts) => {
                 let called = facts.functions.iter().flat_map(|name| user_functions(catalog, name));
                 calls.extend(called.map(|function| (function, relation, arguments)));
@@ -113,7 +124,7 @@ fn user_functions<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Function
 }
 
 /// Analyses a body. Returns `None` if it has dynamic SQL or is in another language.
-fn facts_of(
+pub(crate) fn analyze_body(
     function: &Function,
     text: &str,
     catalog: &Catalog,
@@ -128,7 +139,8 @@ fn facts_of(
     let names = Analyzer::new(catalog.into(), names, None).names_inside(function, body, false)?;
     let mut walk = Analyzer::new(catalog.into(), &names, None);
     // Variables are unknown names here. That does not affect which relations are written.
-    pieces.iter().all(|piece| walk.piece(piece)).then(|| walk.into_facts())
+    let is_known = pieces.iter().all(|piece| walk.piece(piece));
+    is_known.then(|| walk.into_facts())
 }
 
 /// Guesses the writes of a body from its words.

@@ -8,3 +8,4 @@ pub(crate) mod operands;
 pub(crate) mod redact;
 pub(crate) mod shape;
 pub(crate) mod splice;
+pub(crate) mod template;

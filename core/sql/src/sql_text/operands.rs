@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use crate::syntax_tree::parse;
 
 /// The types that an operand may be cast to. Their input functions look up no names.
-const VALUE_TYPES: [&str; 11] = [
+pub(super) const VALUE_TYPES: [&str; 11] = [
     "date",
     "int2",
     "int4",

@@ -1,5 +1,9 @@
 //! The values to which a grant is bound (C4). If any of them changes, the grant no longer applies.
 
+pub mod access;
+pub mod impact;
+pub mod template;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +21,10 @@ pub const RUN_AGAIN_HINT: &str =
     "nothing was changed; narrow the WHERE clause, or run it again to request approval";
 /// The reason for cancelling a request that the edge may replace with a new one.
 pub const BASIS_CHANGED: &str = "the basis of the decision changed";
+
+/// The reason for cancelling a granted request whose statement would now change more rows. The edge
+/// replaces it with a new one.
+pub const EFFECT_GREW: &str = "the statement would now change more rows than were approved";
 
 /// Everything that an approval covers. A grant is checked against its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,304 @@
+//! The impact report of an approval request: what the statement would affect, and by how many rows.
+//!
+//! The report follows from the catalog and from data that the requester may read. The requester and
+//! the approvers can therefore see the same report (E3).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::text::{counted, identifier};
+
+/// The maximum number of entries in each list of a report.
+pub const ENTRIES_MAX: usize = 100;
+
+/// The way in which a statement comes to write a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteCause {
+    /// The statement names the table.
+    Direct,
+    /// A foreign key's action changes the table.
+    ForeignKey,
+    /// A trigger may write the table.
+    Trigger,
+}
+
+/// A table that a statement may write. Here and below, names are qualified with their schema.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WrittenTable {
+    /// The way in which it is written.
+    pub cause: WriteCause,
+    /// The table.
+    pub table: String,
+    /// The table whose foreign key or trigger leads here. `None` for a direct write.
+    pub via: Option<String>,
+}
+
+/// A view or a materialized view that reads a written table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DependentView {
+    /// The view.
+    pub view: String,
+    /// The written table, or the other view, that it reads.
+    pub reads: String,
+}
+
+/// A copy of a sensitive column into another place.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SensitiveFlow {
+    /// The sensitive column.
+    pub column: String,
+    /// Its tag.
+    pub tag: String,
+    /// The table that receives its values.
+    pub into: String,
+    /// True if the column is masked for the requester, so that only masks are copied.
+    pub masked: bool,
+}
+
+/// The lock that DDL takes on a table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TableLock {
+    /// The table.
+    pub table: String,
+    /// PostgreSQL's name of the lock mode, such as `ACCESS EXCLUSIVE`.
+    pub mode: String,
+    /// True if the statement may write the whole table anew while it holds the lock.
+    pub rewrites: bool,
+}
+
+/// The rows that a statement changed in one table.
+#[allow(missing_docs)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowChanges {
+    pub inserted: u64,
+    pub updated: u64,
+    pub deleted: u64,
+}
+
+impl RowChanges {
+    /// Returns the number of rows changed in any way.
+    #[must_use]
+    pub fn total(self) -> u64 {
+        self.inserted.saturating_add(self.updated).saturating_add(self.deleted)
+    }
+
+    fn combine(self, other: Self, with: fn(u64, u64) -> u64) -> Self {
+        Self {
+            inserted: with(self.inserted, other.inserted),
+            updated: with(self.updated, other.updated),
+            deleted: with(self.deleted, other.deleted),
+        }
+    }
+
+    /// Describes the changes, such as "10 rows deleted".
+    #[must_use]
+    pub fn describe(self) -> String {
+        let all =
+            [(self.inserted, "inserted"), (self.updated, "updated"), (self.deleted, "deleted")];
+        let some = all.into_iter().filter(|(rows, _)| *rows > 0);
+        let parts: Vec<_> =
+            some.map(|(rows, how)| format!("{} {how}", counted(rows, "row"))).collect();
+        if parts.is_empty() { "no rows changed".to_owned() } else { parts.join(", ") }
+    }
+}
+
+/// Changed rows by table. Tables without changes are omitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RowCounts(pub BTreeMap<String, RowChanges>);
+
+impl RowCounts {
+    /// Returns the changes of one table.
+    #[must_use]
+    pub fn of(&self, table: &str) -> RowChanges {
+        self.0.get(table).copied().unwrap_or_default()
+    }
+
+    /// Returns the changes that go beyond `other`.
+    #[must_use]
+    pub fn beyond(&self, other: &Self) -> Self {
+        let rest = self.0.iter().map(|(table, rows)| {
+            (table.clone(), rows.combine(other.of(table), u64::saturating_sub))
+        });
+        Self(rest.filter(|(_, rows)| rows.total() > 0).collect())
+    }
+
+    /// Returns true if no table has more inserts, updates or deletes than in `limit`.
+    #[must_use]
+    pub fn is_within(&self, limit: &Self) -> bool {
+        self.beyond(limit).0.is_empty()
+    }
+
+    /// Raises each count to at least that in `other`.
+    pub fn raise_to(&mut self, other: &Self) {
+        for (table, rows) in &other.0 {
+            self.0.insert(table.clone(), self.of(table).combine(*rows, u64::max));
+        }
+    }
+}
+
+/// The result of a dry run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "status")]
+pub enum DryRunResult {
+    /// The statement ran and was rolled back. An approval is limited to these counts.
+    Measured {
+        /// The rows that it changed.
+        tables: RowCounts,
+    },
+    /// There are no counts, so an approval has no row limit.
+    NotMeasured {
+        /// The reason, as a clause.
+        reason: String,
+    },
+}
+
+impl DryRunResult {
+    /// Returns the result for a dry run that was skipped or did not finish.
+    pub fn not_measured(reason: impl Into<String>) -> Self {
+        Self::NotMeasured { reason: reason.into() }
+    }
+
+    /// Returns the counts, if there are any.
+    #[must_use]
+    pub fn counts(&self) -> Option<&RowCounts> {
+        match self {
+            Self::Measured { tables } => Some(tables),
+            Self::NotMeasured { .. } => None,
+        }
+    }
+}
+
+/// The impact of a statement or a script.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Impact {
+    /// The tables that it may write, direct writes first.
+    pub writes: BTreeSet<WrittenTable>,
+    /// The views that depend on those tables.
+    pub views: BTreeSet<DependentView>,
+    /// The sensitive columns that it copies.
+    pub flows: BTreeSet<SensitiveFlow>,
+    /// The locks that its DDL takes.
+    pub locks: BTreeSet<TableLock>,
+    /// The dry run, or `None` if the rules ask for none.
+    pub dry_run: Option<DryRunResult>,
+    /// True if a list was cut off at [`ENTRIES_MAX`].
+    pub truncated: bool,
+}
+
+fn cut<T: Ord>(entries: &mut BTreeSet<T>) -> bool {
+    let is_long = entries.len() > ENTRIES_MAX;
+    *entries = std::mem::take(entries).into_iter().take(ENTRIES_MAX).collect();
+    is_long
+}
+
+/// Returns a qualified name for display: without `public`, and quoted if it could pass for prose.
+#[must_use]
+pub fn display_name(name: &str) -> String {
+    let parts = name.strip_prefix("public.").unwrap_or(name).splitn(3, '.');
+    parts.map(identifier).collect::<Vec<_>>().join(".")
+}
+
+impl Impact {
+    /// Cuts each list off at [`ENTRIES_MAX`].
+    pub fn truncate(&mut self) {
+        let Self { writes, views, flows, locks, .. } = self;
+        self.truncated |= cut(writes) | cut(views) | cut(flows) | cut(locks);
+    }
+
+    /// Returns the counts of the dry run, if it has measured any.
+    #[must_use]
+    pub fn measured(&self) -> Option<&RowCounts> {
+        self.dry_run.as_ref()?.counts()
+    }
+
+    /// Returns the report as titled lists of sentences. Empty lists are omitted.
+    #[must_use]
+    pub fn sections(&self) -> Vec<(&'static str, Vec<String>)> {
+        let write = |WrittenTable { cause, table, via }: &WrittenTable| {
+            let (table, via) = (display_name(table), display_name(via.as_deref().unwrap_or("")));
+            match cause {
+                WriteCause::Direct => table,
+                WriteCause::ForeignKey => format!("{table}, by a foreign key to {via}"),
+                WriteCause::Trigger => format!("{table}, by a trigger on {via}"),
+            }
+        };
+        let view = |DependentView { view, reads }: &DependentView| {
+            format!("{} reads {}", display_name(view), display_name(reads))
+        };
+        let flow = |SensitiveFlow { column, tag, into, masked }: &SensitiveFlow| {
+            let how = if *masked { "masked" } else { "unmasked" };
+            format!("copies {} ({tag}, {how}) into {}", display_name(column), display_name(into))
+        };
+        let lock = |TableLock { table, mode, rewrites }: &TableLock| {
+            let blocks = match mode.as_str() {
+                "ACCESS EXCLUSIVE" => "reads and writes",
+                "SHARE UPDATE EXCLUSIVE" => "only DDL and VACUUM",
+                _ => "writes",
+            };
+            let rewrite = if *rewrites { "rewrites" } else { "does not rewrite" };
+            format!("{mode} on {}: blocks {blocks}, and {rewrite} the table", display_name(table))
+        };
+        let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
+        let all = [
+            ("Dry run", self.dry_run_lines()),
+            ("Writes", self.writes.iter().map(write).collect()),
+            ("Dependent views", self.views.iter().map(view).collect()),
+            ("Sensitive data", self.flows.iter().map(flow).collect()),
+            ("Locks", self.locks.iter().map(lock).collect()),
+            ("Incomplete", cut.into_iter().collect()),
+        ];
+        all.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
+    }
+
+    fn dry_run_lines(&self) -> Vec<String> {
+        match &self.dry_run {
+            None => Vec::new(),
+            Some(DryRunResult::NotMeasured { reason }) => {
+                vec![format!("not measured, so an approval has no row limit: {reason}")]
+            }
+            Some(DryRunResult::Measured { tables }) if tables.0.is_empty() => {
+                vec![RowChanges::default().describe()]
+            }
+            Some(DryRunResult::Measured { tables }) => {
+                let mut tables: Vec<_> = tables.0.iter().collect();
+                let place = |name: &String| self.writes.iter().position(|it| it.table == *name);
+                tables.sort_by_key(|(name, _)| place(name).unwrap_or(usize::MAX));
+                let line = |(name, rows): (&String, &RowChanges)| {
+                    format!("{}: {}", display_name(name), rows.describe())
+                };
+                tables.into_iter().map(line).collect()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counts(table: &str, updated: u64, deleted: u64) -> RowCounts {
+        RowCounts([(table.to_owned(), RowChanges { inserted: 0, updated, deleted })].into())
+    }
+
+    #[test]
+    fn a_limit_applies_to_each_table_and_each_kind_of_change() {
+        let limit = counts("public.a", 5, 10);
+        assert!(counts("public.a", 5, 9).is_within(&limit));
+        assert!(!counts("public.a", 0, 11).is_within(&limit));
+        assert!(!counts("public.a", 6, 0).is_within(&limit));
+        assert!(!counts("public.b", 0, 1).is_within(&limit));
+    }
+
+    #[test]
+    fn a_table_name_cannot_forge_a_line() {
+        let tables = counts("public.a: 1 row deleted\nb", 0, 900);
+        let impact =
+            Impact { dry_run: Some(DryRunResult::Measured { tables }), ..Impact::default() };
+        let line = r#""a\u{3a} 1 row deleted\nb": 900 rows deleted"#.to_owned();
+        assert_eq!(impact.sections(), [("Dry run", vec![line])]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Templates: parameterized statements that are approved once, and then run without a hold.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pre_approval::DigestList;
+use crate::{Actor, DurationMs, GroupName, Principal, PrincipalId};
+
+/// The start of the Query that proposes a template to an edge. The template follows as JSON with its
+/// quotes doubled, and then [`crate::pre_approval::REQUEST_END`].
+pub const PROPOSAL_START: &str = "CALL writ.propose_template('";
+
+/// The prefix of the rule id with which an audit record names a template.
+pub const RULE_PREFIX: &str = "template.";
+
+/// The reason with which a suspended template's request ends.
+pub const SUSPENDED: &str = "suspended, because objects that it uses have changed";
+
+/// The highest rate that a template can have. The control plane keeps each run for an hour.
+pub const RUNS_PER_HOUR_MAX: u32 = 1_000;
+
+/// The longest lifetime that a template can have.
+pub const LIFETIME_MAX: DurationMs = DurationMs::from_seconds(365 * 24 * 60 * 60);
+
+/// The names that the MCP server already uses for tools and for their common argument.
+const RESERVED: [&str; 7] =
+    ["databases", "describe", "query", "propose_change", "wait", "cancel", "idempotency_key"];
+
+const NAME_BYTES_MAX: usize = 48;
+const DESCRIPTION_BYTES_MAX: usize = 300;
+const LIST_ITEMS_MAX: usize = 50;
+
+/// The terms of a template. Its SQL is the statement of its approval request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    /// The name, which is also that of its MCP tool.
+    pub name: String,
+    /// The purpose, for approvers and agents.
+    pub description: String,
+    /// The names of `$1`, `$2` and so on.
+    pub parameters: Vec<String>,
+    /// The most rows that one run may return, or change in any one table.
+    pub rows_max: u64,
+    /// The most runs within an hour, by all users on all edges.
+    pub runs_per_hour: u32,
+    /// The time after its approval at which it expires.
+    pub lifetime: DurationMs,
+    /// The groups whose members may use it.
+    pub groups: BTreeSet<GroupName>,
+    /// The other principals that may use it.
+    pub principals: BTreeSet<PrincipalId>,
+    /// The schemas in which its names are resolved. The edge sets this.
+    pub search_path: Vec<String>,
+    /// One digest of the definitions that it depends on. The edge sets this.
+    pub definitions: DigestList,
+}
+
+/// A template and its SQL, as a client sends them to an edge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TemplateProposal {
+    /// One statement, with the parameters `$1`, `$2` and so on.
+    pub sql: String,
+    /// The terms.
+    pub template: Template,
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_word = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
+    if !is_word || name.len() > NAME_BYTES_MAX {
+        return Err(format!(
+            "invalid name {name:?}; use up to {NAME_BYTES_MAX} lowercase letters, digits and underscores"
+        ));
+    }
+    Ok(())
+}
+
+impl Template {
+    /// Checks the names and the limits. The error says what to correct.
+    pub fn check(&self) -> Result<(), String> {
+        [&self.name].into_iter().chain(&self.parameters).try_for_each(|name| check_name(name))?;
+        let users = self.groups.len() + self.principals.len();
+        let distinct: BTreeSet<&String> = self.parameters.iter().collect();
+        let problem = if RESERVED.contains(&self.name.as_str()) {
+            format!("the name {} belongs to a built-in MCP tool; choose another", self.name)
+        } else if distinct.len() < self.parameters.len()
+            || self.parameters.iter().any(|name| name == "idempotency_key")
+        {
+            "parameter names must be distinct, and none may be idempotency_key".to_owned()
+        } else if self.description.len() > DESCRIPTION_BYTES_MAX {
+            format!("the description is too long; shorten it to {DESCRIPTION_BYTES_MAX} bytes")
+        } else if self.rows_max == 0 {
+            "max_rows must be at least 1".to_owned()
+        } else if !(1..=RUNS_PER_HOUR_MAX).contains(&self.runs_per_hour) {
+            format!("runs_per_hour must be between 1 and {RUNS_PER_HOUR_MAX}")
+        } else if self.lifetime.0 == 0 || self.lifetime > LIFETIME_MAX {
+            "expires_in must be at most 365d".to_owned()
+        } else if users == 0 {
+            "nobody may use the template; list groups or principals".to_owned()
+        } else if users.max(self.parameters.len()).max(self.search_path.len()) > LIST_ITEMS_MAX {
+            format!("a template can have at most {LIST_ITEMS_MAX} parameters, users and schemas")
+        } else {
+            return Ok(());
+        };
+        Err(problem)
+    }
+
+    /// Returns true if the actor, and every principal that it acts for, may use the template.
+    #[must_use]
+    pub fn is_for(&self, actor: &Actor) -> bool {
+        let is_listed = |one: &Principal| {
+            self.principals.contains(&one.id) || !self.groups.is_disjoint(&one.groups)
+        };
+        is_listed(&actor.principal) && actor.chain.iter().all(is_listed)
+    }
+
+    /// Returns the groups and principals that may use the template, separated by commas.
+    #[must_use]
+    pub fn users(&self) -> String {
+        let groups = self.groups.iter().map(ToString::to_string);
+        groups.chain(self.principals.iter().map(ToString::to_string)).collect::<Vec<_>>().join(", ")
+    }
+}

@@ -1,0 +1,19 @@
+// Temporary access, which users request with `writ access request`. Members of `pii-readers` see
+// personal data unmasked. Developers can join that group for a few hours if a DBA approves.
+
+@id("pack.unmasked-pii-readers")
+permit (principal in Group::"pii-readers", action == Action::"Unmasked", resource)
+when { resource.tag like "pii.*" };
+
+@id("pack.request-pii")
+@approvers("dba")
+@expires("1h")
+@max_duration("4h")
+permit (principal in Group::"developers", action == Action::"RequestAccess", resource == Group::"pii-readers");
+
+// In an emergency, members of `on-call` join at once. The approvers review the access afterwards.
+
+@id("pack.break-glass-pii")
+@approvers("dba, admins")
+@max_duration("1h")
+permit (principal in Group::"on-call", action == Action::"BreakGlass", resource == Group::"pii-readers");

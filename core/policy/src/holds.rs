@@ -1,0 +1,170 @@
+//! Parses the annotations that say who approves, and combines those of several rules.
+
+use cedar_policy::{Effect, Policy};
+use writ_model::{
+    ApprovalStep, Denial, DurationMs, GroupName, HoldTerms, RuleId, StatementFacts, StatementKind,
+};
+
+use crate::access;
+
+/// The time for which a request waits if its rule has no `@expires`.
+const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
+
+/// The name in `@approvers` that stands for the group that owns the database.
+const OWNER: &str = "owner";
+
+const KEYS: [&str; 7] =
+    ["approvers", "then_approvers", "quorum", "expires", "step_up", "confirm", "dry_run"];
+
+/// The approval terms of one rule, before they are applied to a statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RuleHold {
+    pub(crate) terms: HoldTerms,
+    /// The value of `@dry_run`, if the rule has one.
+    dry_run: Option<bool>,
+}
+
+impl RuleHold {
+    /// Parses a rule's terms. They are validated here so that a hold without approvers never reaches
+    /// an edge.
+    pub(crate) fn of(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
+        let has = |key: &&str| policy.annotation(key).is_some();
+        let is_permit = policy.effect() == Effect::Permit;
+        let of_access = is_permit && access::is_about_access(policy);
+        if !of_access && (is_permit || access::only_action(policy) != Some("WithoutApproval")) {
+            return KEYS.into_iter().find(has).map_or(Ok(None), |key| {
+                Err(format!(
+                    "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
+                     use that form, or remove the annotation"
+                ))
+            });
+        }
+        if let Some(key) = ["confirm", "dry_run"].into_iter().find(has).filter(|_| of_access) {
+            return Err(format!("@{key} has no effect on a request for access; remove it"));
+        }
+        let dry_run = match policy.annotation("dry_run") {
+            None => None,
+            Some("") => Some(true),
+            Some("off") => Some(false),
+            Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
+        };
+        let hold = Self { terms: terms(id, policy)?, dry_run };
+        if of_access && hold.names_owner() {
+            return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
+        }
+        Ok(Some(hold))
+    }
+
+    fn starts_with_owner(&self) -> bool {
+        self.terms.steps().first().is_some_and(|step| step.approvers.iter().any(is_owner))
+    }
+
+    fn names_owner(&self) -> bool {
+        self.terms.steps().iter().any(|step| step.approvers.iter().any(is_owner))
+    }
+}
+
+fn is_owner(group: &GroupName) -> bool {
+    group.as_str() == OWNER
+}
+
+fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
+    let (approvers, later) = (groups(policy, "approvers")?, groups(policy, "then_approvers")?);
+    let (step_up, confirm) = (flag(policy, "step_up")?, flag(policy, "confirm")?);
+    let has = |key: &&str| policy.annotation(key).is_some();
+    let wants_votes = ["approvers", "then_approvers", "quorum"].iter().any(has);
+    if approvers.is_empty() && (wants_votes || !confirm) {
+        return Err(
+            "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
+                .to_owned(),
+        );
+    }
+    if later.is_empty() && has(&"then_approvers") {
+        return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
+    }
+    let quorum = match policy.annotation("quorum") {
+        None => u32::from(wants_votes),
+        Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
+            format!("@quorum(\"{n}\") is not a number of people; write 1 or more")
+        })?,
+    };
+    let reason =
+        policy.annotation("reason").map_or_else(|| format!("rule {id} holds it"), str::to_owned);
+    let (earlier_steps, approvers, quorum) = match later.is_empty() {
+        true => (Vec::new(), approvers, quorum),
+        false => (vec![ApprovalStep { approvers, quorum }], later, 1),
+    };
+    Ok(HoldTerms {
+        expires: duration(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
+        confirm_each_run: !wants_votes,
+        dry_run: false,
+        approvers,
+        quorum,
+        reason,
+        step_up,
+        confirm,
+        earlier_steps,
+    })
+}
+
+fn groups(policy: &Policy, key: &str) -> Result<Vec<GroupName>, String> {
+    let names = policy.annotation(key).unwrap_or_default().split(',').map(str::trim);
+    let names = names.filter(|name| !name.is_empty());
+    names.map(|name| name.parse().map_err(|e| format!("@{key}: {e}"))).collect()
+}
+
+/// Returns true if the rule has an annotation that takes no value.
+fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
+    match policy.annotation(key) {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(_) => Err(format!("@{key} takes no value; write just @{key}")),
+    }
+}
+
+/// Parses an annotation whose value is a duration.
+pub(crate) fn duration(policy: &Policy, key: &str) -> Result<Option<DurationMs>, String> {
+    let parse = |text: &str| {
+        let unit = text.chars().last()?;
+        let count: u64 = text.strip_suffix(unit)?.parse().ok().filter(|n| *n > 0)?;
+        let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+        let (_, seconds) = units.into_iter().find(|(name, _)| *name == unit)?;
+        Some(DurationMs::from_seconds(count.checked_mul(seconds)?))
+    };
+    let Some(text) = policy.annotation(key) else { return Ok(None) };
+    parse(text).map(Some).ok_or_else(|| {
+        format!(
+            "@{key}(\"{text}\") is not a duration; write a value such as \"90s\", \"15m\" or \"2h\""
+        )
+    })
+}
+
+/// Combines the terms of all rules that hold a statement. The owner is asked first. Returns `None` if
+/// no rule holds it.
+pub(crate) fn combine(
+    mut holds: Vec<RuleHold>,
+    owner: &str,
+    facts: &StatementFacts,
+) -> Result<Option<HoldTerms>, Denial> {
+    holds.sort_by_key(|hold| !hold.starts_with_owner());
+    let mut all: Option<HoldTerms> = None;
+    for RuleHold { terms, dry_run: _ } in &mut holds {
+        let earlier = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
+        for group in earlier.chain(&mut terms.approvers).filter(|group| is_owner(group)) {
+            *group = owner.parse().map_err(|_| Denial {
+                reason: "the statement needs its owner's approval, and the database has no owner"
+                    .to_owned(),
+                next_step: "ask an administrator to set the database's owner to a group".to_owned(),
+            })?;
+        }
+        match &mut all {
+            Some(all) => all.merge(terms),
+            None => all = Some(terms.clone()),
+        }
+    }
+    let says = |value| holds.iter().any(|hold| hold.dry_run == Some(value));
+    let by_default =
+        [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
+    let dry_run = !says(false) && (by_default || says(true) && facts.may_write());
+    Ok(all.map(|terms| HoldTerms { dry_run, ..terms }))
+}

@@ -1,0 +1,81 @@
+//! Tests of approval steps, `@dry_run`, and the rules for temporary access.
+
+use writ_model::approval::access::RequestedAccess;
+use writ_model::{ApprovalStep, DurationMs, HoldTerms, StatementKind, Timestamp, Verdict};
+use writ_policy::{Policies, PolicyFile};
+
+use crate::common::*;
+
+fn hold_rule(id: &str, annotations: &str) -> String {
+    format!(
+        r#"@id("{id}") {annotations} forbid (principal, action == Action::"WithoutApproval", resource);"#
+    )
+}
+
+fn terms(rules: &[&str], kind: StatementKind) -> HoldTerms {
+    let rules: String =
+        rules.iter().zip(["a", "b"]).map(|(annotations, id)| hold_rule(id, annotations)).collect();
+    let facts = facts(&[kind], &[], &[relation("public", "orders", &["id"])]);
+    match decide(&with_pack(&rules), &dana(), "dev", &facts).verdict {
+        Verdict::Hold(terms) => terms,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_owner_approves_before_other_groups() {
+    let steps = |rules: &[&str]| {
+        let groups =
+            |step: ApprovalStep| step.approvers.iter().map(ToString::to_string).collect::<String>();
+        terms(rules, StatementKind::Insert).steps().into_iter().map(groups).collect::<Vec<_>>()
+    };
+    assert_eq!(steps(&[r#"@approvers("owner")"#]), ["team-shop"]);
+    assert_eq!(steps(&[r#"@approvers("owner") @then_approvers("dba")"#]), ["team-shop", "dba"]);
+    assert_eq!(steps(&[r#"@approvers("dba")"#, r#"@approvers("owner")"#]), ["team-shop", "dba"]);
+}
+
+#[test]
+fn updates_and_deletes_get_a_dry_run_unless_a_rule_turns_it_off() {
+    let [plain, on, off] =
+        ["", "@dry_run", r#"@dry_run("off")"#].map(|it| format!(r#"@approvers("dba") {it}"#));
+    assert!(terms(&[&plain], StatementKind::Delete).dry_run);
+    assert!(!terms(&[&plain], StatementKind::Insert).dry_run);
+    assert!(terms(&[&on], StatementKind::Insert).dry_run);
+    assert!(!terms(&[&on, &off], StatementKind::Delete).dry_run);
+}
+
+#[test]
+fn misused_annotations_do_not_compile() {
+    let request = r#"permit (principal, action == Action::"RequestAccess", resource);"#;
+    for (text, message) in [
+        (hold_rule("a", r#"@approvers("dba") @dry_run("no")"#), "@dry_run"),
+        (hold_rule("a", r#"@then_approvers("dba")"#), "@approvers"),
+        (hold_rule("a", r#"@approvers("dba") @max_duration("1h")"#), "@max_duration"),
+        (format!(r#"@id("a") @max_duration("1h") {request}"#), "@approvers"),
+        (format!(r#"@id("a") @approvers("owner") @max_duration("1h") {request}"#), "no owner"),
+    ] {
+        let error = Policies::compile(&[PolicyFile { name: "site.cedar".into(), text }])
+            .expect_err(message)
+            .to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}
+
+#[test]
+fn only_rules_about_access_let_users_request_it() {
+    let policies = with_pack(r#"@id("everything") permit (principal, action, resource);"#);
+    let may = |id, groups: &[&str], group: &str, hours: u64, emergency| {
+        let access = RequestedAccess {
+            group: group.parse().expect("a group"),
+            duration: DurationMs::from_seconds(hours * 3_600),
+            emergency,
+        };
+        policies.request_access(&principal(id, groups), &access, (Timestamp(0), &[])).is_ok()
+    };
+    assert!(may("user:dana", &["developers"], "pii-readers", 4, false));
+    assert!(!may("user:dana", &["developers"], "pii-readers", 5, false));
+    assert!(!may("user:dana", &["developers"], "admins", 1, false));
+    assert!(!may("user:dana", &["developers"], "pii-readers", 1, true));
+    assert!(may("user:dana", &["on-call"], "pii-readers", 1, true));
+    assert!(!may("agent:copilot", &["developers"], "pii-readers", 1, false));
+}

@@ -1,0 +1,329 @@
+//! Decides whether a statement may run as a dry run, before anybody has approved it.
+//!
+//! A rollback must undo everything that it does, and its row counts and errors must not depend on
+//! masked values (E3). All code that it can run is therefore analyzed. Anything that is not understood
+//! prevents the dry run.
+
+use std::collections::BTreeSet;
+
+use writ_model::approval::impact::display_name;
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
+use writ_model::{
+    Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
+    StatementKind as Kind,
+};
+
+use super::{ImpactContext, qualified, with_partitions};
+use crate::masking::{constraint_oracles, mask};
+
+use crate::routines::trigger_writes::analyze_body;
+use crate::sql_text::template::words;
+use crate::syntax_tree::{limits, parse};
+use crate::{builtin_functions, masks_of};
+
+/// The most tables and functions that are checked for one statement.
+const CHECKED_MAX: usize = 10_000;
+
+/// The statement kinds whose effects a rollback undoes and whose changes the server counts.
+const ROW_KINDS: [Kind; 6] =
+    [Kind::Select, Kind::Insert, Kind::Update, Kind::Delete, Kind::Merge, Kind::Notify];
+
+/// The data on which the result of a dry run depends.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DryRunScope {
+    /// The relations whose rows can influence the counts.
+    pub reads: BTreeSet<RelationUse>,
+    /// The tables that it may write, also through foreign keys and triggers.
+    written: BTreeSet<u32>,
+    /// Those of them that have masked columns.
+    masked: BTreeSet<u32>,
+    /// The tables whose defaults the statement itself may use.
+    defaulted: BTreeSet<u32>,
+}
+
+/// A condition that the catalog snapshot cannot decide. The dry run is skipped if the query returns a row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DryRunObstacle {
+    /// A query on the system catalogs.
+    pub query: String,
+    /// The reason to give, as a clause.
+    pub reason: &'static str,
+}
+
+impl DryRunScope {
+    /// Returns the conditions to check in the database before the dry run.
+    #[must_use]
+    pub fn obstacles(&self) -> Vec<DryRunObstacle> {
+        let any = |oids: &BTreeSet<u32>| {
+            format!(
+                "ANY ('{{{}}}')",
+                oids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+            )
+        };
+        let (written, masked, defaulted) =
+            (any(&self.written), any(&self.masked), any(&self.defaulted));
+        // A stored expression that calls nextval or setval.
+        let advances = "::text ~ ':funcid (1574|1576|1765) '";
+        let reads_rows = format!(
+            "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
+        );
+        let uses_sequence = format!(
+            "SELECT FROM pg_trigger WHERE tgrelid = {written} AND tgqual{advances} \
+             UNION ALL SELECT FROM pg_constraint WHERE conrelid = {written} AND conbin{advances} \
+             UNION ALL SELECT FROM pg_attrdef WHERE adrelid = {defaulted} AND adbin{advances} \
+             UNION ALL SELECT FROM pg_attribute WHERE attrelid = {defaulted} AND attidentity <> ''"
+        );
+        vec![
+            DryRunObstacle {
+                query: reads_rows,
+                reason: "a trigger may use data that is masked for the requester",
+            },
+            DryRunObstacle {
+                query: uses_sequence,
+                reason: "it may advance a sequence, which a rollback does not undo",
+            },
+        ]
+    }
+}
+
+/// Returns the scope of a statement's dry run, or the reason why it must not have one.
+pub fn dry_run_scope(
+    text: &str,
+    facts: &StatementFacts,
+    context: ImpactContext<'_>,
+) -> Result<DryRunScope, String> {
+    let is_plain = facts.kinds.iter().all(|kind| ROW_KINDS.contains(kind));
+    if facts.statements != 1 || !is_plain || facts.writes.is_empty() {
+        return Err(
+            "only a single INSERT, UPDATE, DELETE or MERGE on permanent tables is measured"
+                .to_owned(),
+        );
+    }
+    if !facts.opaque.is_empty() {
+        return Err("Writ cannot analyze all of the statement".to_owned());
+    }
+    let uses_defaults = facts.kinds.contains(&Kind::Insert)
+        || words(text).is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
+    let check = || {
+        let mut check = DryRunCheck {
+            context,
+            scope: DryRunScope::default(),
+            seen: BTreeSet::new(),
+            is_too_deep: false,
+        };
+        check.scope.reads.extend(facts.writes.iter().cloned());
+        let targets = facts.writes.iter().flat_map(|it| with_partitions(context.catalog, it.oid));
+        check.scope.defaulted.extend(targets.filter(|_| uses_defaults));
+        let result = check.statement(facts, None).map(|()| check.scope);
+        Ok((!check.is_too_deep).then_some(result))
+    };
+    parse::with_stack("", 0, check)
+        .unwrap_or_else(|_| Err("its triggers are too complex".to_owned()))
+}
+
+struct DryRunCheck<'c> {
+    context: ImpactContext<'c>,
+    scope: DryRunScope,
+    /// The pairs of function and table that were checked. 0 stands for none.
+    seen: BTreeSet<(u32, u32)>,
+    is_too_deep: bool,
+}
+
+fn named(function: &Function) -> String {
+    display_name(&format!("{}.{}", function.schema, function.name))
+}
+
+fn uses_masked(what: &str) -> String {
+    format!("{what} uses data that is masked for the requester")
+}
+
+impl<'c> DryRunCheck<'c> {
+    /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the
+    /// table whose row the code can see.
+    fn statement(&mut self, facts: &StatementFacts, row: Option<&Relation>) -> Result<(), String> {
+        let catalog = self.context.catalog;
+        self.scope.reads.extend(facts.reads.iter().cloned());
+        for oid in facts.reads.iter().flat_map(|read| with_partitions(catalog, read.oid)) {
+            let on_read = |event| matches!(event, HookEvent::Policy | HookEvent::Virtual);
+            self.hooks(oid, on_read)?;
+        }
+        let cascades = facts.rows.upserts
+            || [Kind::Update, Kind::Delete, Kind::Merge].iter().any(|it| facts.kinds.contains(it));
+        facts.writes.iter().try_for_each(|write| self.written(write.oid, cascades))?;
+        for name in &facts.functions {
+            let (schema, short) = name.split_once('.').unwrap_or_default();
+            let mut overloads =
+                catalog.functions_named(short).filter(|it| it.schema == schema).peekable();
+            if overloads.peek().is_none() && schema != "pg_catalog" {
+                return Err(format!("Writ cannot analyze the function {}", display_name(name)));
+            }
+            overloads.try_for_each(|function| self.function(function, row))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the implicit code of a written table, and the tables that its foreign keys change.
+    fn written(&mut self, oid: u32, cascades: bool) -> Result<(), String> {
+        let ImpactContext { catalog, masks, .. } = self.context;
+        for table in
+            with_partitions(catalog, oid).into_iter().filter_map(|it| catalog.relation_by_oid(it))
+        {
+            if !self.seen.insert((u32::from(cascades), table.oid)) {
+                continue;
+            }
+            self.hooks(table.oid, |_| true)?;
+            self.scope.written.insert(table.oid);
+            if !masks_of(catalog, masks, table).is_empty() {
+                self.scope.masked.insert(table.oid);
+            }
+            let keys =
+                catalog.keys(table.oid).filter(|key| cascades && key.referenced == table.oid);
+            for key in keys {
+                let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
+                // An action can also violate another constraint on the key's columns.
+                let mut related = catalog.keys(child.oid).filter(|other| {
+                    other.relation == child.oid
+                        && other.columns.iter().any(|it| key.columns.contains(it))
+                });
+                if self.has_masked(table, &key.referenced_columns)
+                    || related.any(|it| self.has_masked(child, &it.columns))
+                {
+                    return Err(uses_masked(&format!(
+                        "a foreign key of {}",
+                        display_name(&qualified(child))
+                    )));
+                }
+                if key.acts && key.kind == RelationConstraintKind::Foreign {
+                    let (schema, name) = (child.schema.clone(), child.name.clone());
+                    let columns =
+                        child.columns.iter().filter(|it| key.columns.contains(&it.number));
+                    let columns = columns.map(|it| it.name.clone()).collect();
+                    self.scope.reads.insert(RelationUse {
+                        oid: child.oid,
+                        schema,
+                        name,
+                        columns,
+                        through_view: false,
+                    });
+                    self.written(child.oid, true)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_masked(&self, table: &Relation, numbers: &[i16]) -> bool {
+        let masked = masks_of(self.context.catalog, self.context.masks, table);
+        table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
+    }
+
+    fn hooks(&mut self, oid: u32, runs: fn(HookEvent) -> bool) -> Result<(), String> {
+        let catalog = self.context.catalog;
+        let Some(table) = catalog.relation_by_oid(oid) else { return Ok(()) };
+        let name = || display_name(&qualified(table));
+        if table.kind == RelationKind::ForeignTable {
+            return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
+        }
+        for hook in catalog.hooks(oid).filter(|hook| runs(hook.event)) {
+            match catalog.function_by_oid(hook.function) {
+                _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
+                Some(function) => {
+                    self.function(function, (hook.event == HookEvent::Trigger).then_some(table))?
+                }
+                None if hook.function == 0 => {}
+                None => return Err(format!("Writ cannot analyze a function of {}", name())),
+            }
+        }
+        Ok(())
+    }
+
+    fn function(&mut self, function: &Function, row: Option<&Relation>) -> Result<(), String> {
+        let ImpactContext { catalog, names, masks, .. } = self.context;
+        if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
+            return Ok(());
+        }
+        let body = catalog.body(function.oid).and_then(|it| it.body.as_deref());
+        let is_compiled =
+            function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
+        if is_compiled {
+            let is_undone = ["pg_notify", "current_setting"].contains(&&*function.name)
+                || builtin_functions::is_plain(function) && function.name != "nextval";
+            let name = named(function).replace("pg_catalog.", "");
+            return is_undone.then_some(()).ok_or(format!("a rollback may not undo {name}()"));
+        }
+        let unknown = || format!("Writ cannot analyze the function {}", named(function));
+        let text = body.filter(|_| self.seen.len() < CHECKED_MAX).ok_or_else(unknown)?;
+        self.is_too_deep |= !parse::fits_here(limits::check(text).map_err(|_| unknown())?);
+        let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
+        let facts = analyzed.flatten().ok_or_else(unknown)?;
+        // Variables look like unknown columns. Functions are checked one by one below.
+        let is_followed = |why: &OpaqueReason| match why {
+            OpaqueReason::UntrustedFunction(name) => facts.functions.contains(name),
+            why => matches!(why, OpaqueReason::UnknownColumn(_)),
+        };
+        if !facts.opaque.iter().all(is_followed)
+            || !facts.kinds.iter().all(|it| ROW_KINDS.contains(it))
+            || self.may_declare_checked_domain(text)
+        {
+            return Err(unknown());
+        }
+        let masked_table = |used: &RelationUse| {
+            catalog.relation_by_oid(used.oid).filter(|it| !masks_of(catalog, masks, it).is_empty())
+        };
+        let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
+        if mask::touched(catalog.into(), masks, &facts)
+            || !constraint_oracles::of(catalog, masks, &facts).is_empty()
+            || masks.guesses(&facts) > 0
+            || used.any(|table| table.row_security)
+            || row.is_some_and(|table| self.reads_masked_row(table, text))
+        {
+            return Err(uses_masked(&format!("the function {}", named(function))));
+        }
+        self.statement(&facts, None)
+    }
+
+    /// Returns true if a body may have a variable whose domain runs a user-defined function.
+    fn may_declare_checked_domain(&self, text: &str) -> bool {
+        let (text, domains) = (text.to_lowercase(), &self.context.catalog.behind().domains);
+        let mut checked = domains.iter().filter(|domain| !domain.functions.is_empty());
+        checked.any(|domain| {
+            let name = domain.name.rsplit('.').next().unwrap_or_default().trim_matches('"');
+            [&name.to_lowercase(), "%type", "%rowtype"].iter().any(|word| text.contains(word))
+        })
+    }
+
+    /// Returns true if a trigger's body may read a masked column of OLD or NEW. Returning the row is
+    /// not a read.
+    fn reads_masked_row(&self, table: &Relation, text: &str) -> bool {
+        let masked = masks_of(self.context.catalog, self.context.masks, table);
+        if masked.is_empty() {
+            return false;
+        }
+        let Some(words) = words(text) else { return true };
+        let is_row = |word: &str| matches!(word.trim_matches('"'), "new" | "old");
+        let is_open = |field: &str| {
+            let name = field.trim_matches('"');
+            name.chars().all(|c| c.is_alphanumeric() || c == '_') && !masked.contains_key(name)
+        };
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let mut rest = words.as_slice();
+        loop {
+            rest = match rest {
+                [] => return false,
+                ["return", row, ";", rest @ ..] if is_row(row) => rest,
+                ["return", "coalesce", "(", "new", ",", "old", ")", ";", rest @ ..] => rest,
+                [row, ".", field, rest @ ..] if is_row(row) && is_open(field) => rest,
+                [word, ..] if is_row(word) || is_indirect(word) => return true,
+                [_, rest @ ..] => rest,
+            };
+        }
+    }
+}
+
+/// Returns true if a word could name a variable in another way: by its number, or with escapes.
+fn is_indirect(word: &str) -> bool {
+    word.get(1..).is_some_and(|rest| {
+        rest.starts_with("&\"") || word.starts_with('$') && rest.parse::<u32>().is_ok()
+    })
+}

@@ -1,0 +1,331 @@
+//! Matches statements against an approved template: SQL in which only the parameters may vary.
+//!
+//! Both are split by PostgreSQL's own scanner and compared token by token. A parameter matches exactly
+//! one literal or one bind parameter, so a value can never change the structure of the statement.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use pg_query::protobuf::{KeywordKind, Token};
+
+use writ_model::{Catalog, RelationUse, StatementFacts, StatementKind};
+
+use super::operands::VALUE_TYPES;
+
+/// A token without its white space and comments.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SqlToken {
+    kind: Token,
+    /// The text. Keywords and unquoted names are in lower case.
+    word: String,
+    range: Range<usize>,
+}
+
+impl SqlToken {
+    fn parameter(&self) -> Option<usize> {
+        (self.kind == Token::Param).then(|| self.word.strip_prefix('$')?.parse().ok())?
+    }
+
+    fn is_number(&self) -> bool {
+        matches!(self.kind, Token::Iconst | Token::Fconst)
+    }
+
+    fn is_value(&self) -> bool {
+        use Token as T;
+        self.is_number()
+            || matches!(self.kind, T::Sconst | T::NullP | T::TrueP | T::FalseP | T::Param)
+    }
+}
+
+fn tokens(text: &str) -> Option<Vec<SqlToken>> {
+    // The scanner's bindings do not expect a text without tokens.
+    let scanned = pg_query::scan_tokens(Some(text).filter(|it| !it.trim().is_empty())?).ok()?;
+    let mut found = Vec::new();
+    for token in
+        scanned.iter().filter(|it| !matches!(it.token(), Token::SqlComment | Token::CComment))
+    {
+        let range = usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?;
+        let word = text.get(range.clone())?;
+        let is_name = token.token() == Token::Ident && !word.contains('"');
+        let folds = is_name || token.keyword_kind() != KeywordKind::NoKeyword;
+        let word = if folds { word.to_ascii_lowercase() } else { word.to_owned() };
+        found.push(SqlToken { kind: token.token(), word, range });
+    }
+    while found.last().is_some_and(|last| last.word == ";") {
+        found.pop();
+    }
+    Some(found)
+}
+
+/// Returns the tokens of `text`, with keywords and unquoted names in lower case.
+pub(crate) fn words(text: &str) -> Option<Vec<String>> {
+    Some(tokens(text)?.into_iter().map(|token| token.word).collect())
+}
+
+/// Returns true if a statement uses a column, a function or a type for dates or times. Its triggers are
+/// not examined.
+#[must_use]
+pub fn may_use_time(text: &str, facts: &StatementFacts, catalog: &Catalog) -> bool {
+    let is_of_time = |name: &str| {
+        ["date", "time", "interval", "tsrange", "tstz", "now", "epoch"]
+            .iter()
+            .any(|part| name.contains(part))
+    };
+    let has_time_column = |used: &RelationUse| {
+        let columns = catalog.relation_by_oid(used.oid).into_iter().flat_map(|it| &it.columns);
+        let mut columns = columns.filter(|it| used.columns.contains(&it.name));
+        columns.any(|it| matches!(it.type_category, 'D' | 'T') || is_of_time(&it.type_name))
+    };
+    // A DELETE counts as a write to every column, but stores no value.
+    let stores = facts
+        .kinds
+        .iter()
+        .any(|kind| !matches!(kind, StatementKind::Delete | StatementKind::Select));
+    let is_named = |token: &SqlToken| {
+        token.kind != Token::Sconst && token.kind != Token::Update && is_of_time(&token.word)
+    };
+    facts.reads.iter().chain(facts.writes.iter().filter(|_| stores)).any(has_time_column)
+        || tokens(text).is_none_or(|tokens| tokens.iter().any(is_named))
+        || facts.functions.iter().any(|name| !name.starts_with("pg_catalog.") || is_of_time(name))
+}
+
+/// Returns the words of the value at the start of `rest`, with its sign and the cast that a driver may
+/// add. `after` is the rest of the template, which may have a cast of its own.
+fn value<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<&'t [SqlToken]> {
+    let length = match rest {
+        [sign, number, ..] if sign.word == "-" && number.is_number() => 2,
+        [first, ..] if first.is_value() => 1,
+        _ => return None,
+    };
+    let cast_of = |tokens: &[SqlToken]| match tokens {
+        [cast, name, ..] if cast.kind == Token::Typecast => Some(name.word.clone()),
+        _ => None,
+    };
+    let is_added = |name: String| {
+        let is_doubled = || rest.get(length + 2..).and_then(cast_of) == cast_of(after);
+        VALUE_TYPES.contains(&name.as_str()) && (cast_of(after).is_none() || is_doubled())
+    };
+    rest.get(..length + if cast_of(rest.get(length..)?).is_some_and(is_added) { 2 } else { 0 })
+}
+
+/// Returns true if `statement` is `template` with values or bind parameters in place of its
+/// parameters.
+#[must_use]
+pub fn matches_template(template: &str, statement: &str) -> bool {
+    let compare = || {
+        let (template, statement) = (tokens(template)?, tokens(statement)?);
+        let (mut expected, mut rest) = (template.as_slice(), statement.as_slice());
+        let mut values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+        while let Some((token, after)) = expected.split_first() {
+            let taken = match token.parameter() {
+                Some(number) => {
+                    let words: Vec<&str> = value(rest, after)?.iter().map(|it| &*it.word).collect();
+                    // Each use of a parameter must have the same value.
+                    (*values.entry(number).or_insert(words.clone()) == words)
+                        .then_some(words.len())?
+                }
+                None => rest
+                    .first()
+                    .filter(|it| (it.kind, &it.word) == (token.kind, &token.word))
+                    .map(|_| 1)?,
+            };
+            (expected, rest) = (after, rest.get(taken..)?);
+        }
+        rest.is_empty().then_some(())
+    };
+    compare().is_some()
+}
+
+/// Returns for each token whether it is in a list in which an integer means a column's position.
+fn in_positional_lists(tokens: &[SqlToken]) -> Vec<bool> {
+    const ENDS: [&str; 8] =
+        ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
+    let (mut depth, mut list, mut before) = (0_i32, None, "");
+    let mut marks = Vec::new();
+    for SqlToken { word, .. } in tokens {
+        depth += i32::from(word == "(") - i32::from(word == ")");
+        list = list.filter(|(at, is_on)| {
+            let has_ended =
+                ENDS.contains(&word.as_str()) && before != "distinct" || *is_on && word == ")";
+            depth > *at || depth == *at && !has_ended
+        });
+        if list.is_none()
+            && matches!((before, word.as_str()), ("order" | "group", "by") | ("distinct", "on"))
+        {
+            list = Some((depth, word == "on"));
+        }
+        before = word;
+        marks.push(list.is_some());
+    }
+    marks
+}
+
+/// Checks that `template` has exactly the parameters `$1` to `$count`, and that no value for one can
+/// change its structure.
+pub fn check_template(template: &str, count: usize) -> Result<(), String> {
+    let tokens = tokens(template).ok_or("the template has no valid SQL")?;
+    let is_positional = in_positional_lists(&tokens);
+    if tokens.iter().zip(is_positional).any(|(token, is_in)| is_in && token.kind == Token::Param) {
+        return Err(
+            "a parameter in ORDER BY, GROUP BY or DISTINCT ON could select a column".to_owned()
+        );
+    }
+    let used: std::collections::BTreeSet<usize> =
+        tokens.iter().filter_map(SqlToken::parameter).collect();
+    if !used.iter().copied().eq(1..=count) {
+        let used = used.iter().map(|number| format!("${number}")).collect::<Vec<_>>().join(", ");
+        return Err(format!("the template names {count} parameters, but its SQL uses [{used}]"));
+    }
+    Ok(())
+}
+
+fn replace(text: &str, edits: impl Iterator<Item = (Range<usize>, String)>) -> Option<String> {
+    let (mut out, mut done) = (String::new(), 0);
+    for (range, new) in edits {
+        out.push_str(text.get(done..range.start)?);
+        out.push_str(&new);
+        done = range.end;
+    }
+    Some(out + text.get(done..)?)
+}
+
+/// Returns `template` with literals in place of its parameters. `None` among `values` is NULL.
+#[must_use]
+pub fn fill_template(template: &str, values: &[Option<String>]) -> Option<String> {
+    let literal = |value: &Option<String>| match value {
+        Some(text) => format!(" E'{}' ", text.replace('\\', "\\\\").replace('\'', "''")),
+        None => " NULL ".to_owned(),
+    };
+    let edit = |token: &SqlToken| {
+        Some((token.range.clone(), literal(values.get(token.parameter()?.checked_sub(1)?)?)))
+    };
+    let tokens = tokens(template)?;
+    let edits: Option<Vec<_>> =
+        tokens.iter().filter(|it| it.kind == Token::Param).map(edit).collect();
+    replace(template, edits?.into_iter())
+}
+
+/// Returns a key that is equal for statements which differ only in their values. Returns `None` unless
+/// the SQL looks like one query or row change.
+#[must_use]
+pub fn template_key(statement: &str) -> Option<String> {
+    let word = |token: SqlToken| if token.is_value() { "?".to_owned() } else { token.word };
+    let words: Vec<String> = tokens(statement)?.into_iter().map(word).collect();
+    let is_plain = ["select", "insert", "update", "delete", "merge", "with"]
+        .contains(&words.first()?.as_str());
+    (is_plain && words.iter().all(|word| word != ";")).then(|| words.join("\0"))
+}
+
+/// Returns the narrowest template for statements with the same [`template_key`], and a name for each
+/// parameter. A value that is the same in all of them stays a literal.
+#[must_use]
+pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
+    let all: Vec<Vec<SqlToken>> = statements.iter().map(|it| tokens(it)).collect::<Option<_>>()?;
+    let (first, mut names, mut column) = (all.first()?, Vec::new(), "value");
+    let mut edits = Vec::new();
+    for (place, token) in first.iter().enumerate() {
+        let is_name = token.word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+        let is_compared =
+            first.get(place + 1).is_some_and(|next| next.word.starts_with(['=', '<', '>']));
+        column = if is_name && (token.kind == Token::Ident || is_compared) {
+            &token.word
+        } else {
+            column
+        };
+        let varies =
+            all.iter().any(|other| other.get(place).is_none_or(|it| it.word != token.word));
+        if varies || token.kind == Token::Param {
+            let is_taken = names.iter().any(|name| name == column);
+            names.push(if is_taken {
+                format!("{column}_{}", names.len() + 1)
+            } else {
+                column.to_owned()
+            });
+            edits.push((token.range.clone(), format!("${}", names.len())));
+        }
+    }
+    let sql = replace(statements.first()?, edits.into_iter())?;
+    check_template(&sql, names.len()).ok().map(|()| (sql, names))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEMPLATE: &str =
+        "UPDATE orders SET status = 'open' WHERE id = $1 OR parent = $1 OR at < $2::date";
+
+    fn with(id: &str, parent: &str, at: &str) -> String {
+        format!(
+            "update ORDERS set status='open' /* c */ where id={id} or parent = {parent} or at < {at};"
+        )
+    }
+
+    #[test]
+    fn only_values_may_differ() {
+        let same = [
+            ("7", "'x'::date"),
+            (" -7", "$2::date"),
+            ("$1", "NULL::date"),
+            ("'a''b'::uuid", "'x'::date::date"),
+        ];
+        for (id, at) in same {
+            assert!(matches_template(TEMPLATE, &with(id, id, at)), "{id} {at}");
+        }
+        for id in [
+            "id",
+            "7 OR true",
+            "(7)",
+            "7+1",
+            "(SELECT 7)",
+            "'t'::regclass",
+            "f(7)",
+            "DEFAULT",
+            "7; SELECT 1",
+        ] {
+            assert!(!matches_template(TEMPLATE, &with(id, id, "'x'::date")), "{id}");
+        }
+        assert!(!matches_template(TEMPLATE, &with("7", "8", "'x'::date")));
+        assert!(!matches_template(TEMPLATE, &with("7", "7", "'x'")));
+        assert!(!matches_template(TEMPLATE, &with("7", "7", "'x'::date OR true")));
+        assert!(!matches_template(
+            TEMPLATE,
+            &with("7", "7", "'x'::date").replace("'open'", "'OPEN'")
+        ));
+    }
+
+    #[test]
+    fn a_parameter_cannot_select_a_column() {
+        for sql in [
+            "SELECT a, b FROM t ORDER BY $1",
+            "SELECT a, b FROM t ORDER BY a IS DISTINCT FROM b, ($1) LIMIT 1",
+            "SELECT a FROM t GROUP BY (SELECT 1 LIMIT 1), $1",
+            "SELECT DISTINCT ON (a, $1) a FROM t",
+        ] {
+            assert!(check_template(sql, 1).is_err(), "{sql}");
+        }
+        for sql in ["SELECT a FROM t ORDER BY a LIMIT $1", "SELECT DISTINCT ON (a) $1 FROM t"] {
+            assert_eq!(check_template(sql, 1), Ok(()), "{sql}");
+        }
+        assert!(check_template("SELECT $2", 1).is_err());
+    }
+
+    #[test]
+    fn filled_values_stay_literals() {
+        for text in ["'; DROP TABLE t; --", "\\' OR true --", "a'\n'b"] {
+            let sql = fill_template(TEMPLATE, &[Some(text.to_owned()), None]);
+            assert!(sql.is_some_and(|sql| matches_template(TEMPLATE, &sql)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_suggestion_keeps_the_values_that_never_vary() {
+        let runs = [
+            "DELETE FROM t WHERE kind = 'a' AND day = 1",
+            "DELETE FROM t WHERE kind = 'a' AND day = 2",
+        ];
+        let expected =
+            ("DELETE FROM t WHERE kind = 'a' AND day = $1".to_owned(), vec!["day".to_owned()]);
+        assert_eq!(suggest_template(&runs), Some(expected));
+    }
+}

@@ -1,0 +1,221 @@
+//! Conversions for the parts of an approval request: steps, templates, access and the impact report.
+
+use writ_model::approval::access::{RequestedAccess, TemporaryMembership};
+use writ_model::approval::impact::Impact;
+use writ_model::approval::template::Template;
+use writ_model::ids::IdError;
+use writ_model::pre_approval::DigestList;
+use writ_model::{ApprovalStep, DurationMs, Timestamp};
+
+use crate::convert::{ConvertError, id};
+use crate::v1;
+
+fn ids<T: std::str::FromStr<Err = IdError>, C: FromIterator<T>>(
+    field: &'static str,
+    texts: &[String],
+) -> Result<C, ConvertError> {
+    texts.iter().map(|text| id(field, text)).collect()
+}
+
+fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+    values.into_iter().map(|value| value.to_string()).collect()
+}
+
+impl TryFrom<v1::TemporaryMembership> for TemporaryMembership {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::TemporaryMembership) -> Result<Self, ConvertError> {
+        let v1::TemporaryMembership { request, group, until_micros } = wire;
+        let (request, group) = (id("temporary.request", &request)?, id("temporary.group", &group)?);
+        Ok(Self { request, group, until: Timestamp(until_micros) })
+    }
+}
+
+impl From<&TemporaryMembership> for v1::TemporaryMembership {
+    fn from(TemporaryMembership { request, group, until }: &TemporaryMembership) -> Self {
+        Self { request: request.to_string(), group: group.to_string(), until_micros: until.0 }
+    }
+}
+
+impl TryFrom<v1::RequestedAccess> for RequestedAccess {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::RequestedAccess) -> Result<Self, ConvertError> {
+        let v1::RequestedAccess { group, duration_ms, emergency } = wire;
+        Ok(Self { group: id("group", &group)?, duration: DurationMs(duration_ms), emergency })
+    }
+}
+
+impl From<&RequestedAccess> for v1::RequestedAccess {
+    fn from(RequestedAccess { group, duration, emergency }: &RequestedAccess) -> Self {
+        Self { group: group.to_string(), duration_ms: duration.0, emergency: *emergency }
+    }
+}
+
+impl TryFrom<v1::ApprovalStep> for ApprovalStep {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::ApprovalStep) -> Result<Self, ConvertError> {
+        let v1::ApprovalStep { approvers, quorum } = wire;
+        Ok(Self { approvers: ids("step.approvers", &approvers)?, quorum })
+    }
+}
+
+impl From<&ApprovalStep> for v1::ApprovalStep {
+    fn from(ApprovalStep { approvers, quorum }: &ApprovalStep) -> Self {
+        Self { approvers: texts(approvers), quorum: *quorum }
+    }
+}
+
+impl TryFrom<v1::Template> for Template {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::Template) -> Result<Self, ConvertError> {
+        let v1::Template {
+            name,
+            description,
+            parameters,
+            rows_max,
+            runs_per_hour,
+            lifetime_ms,
+            groups,
+            principals,
+            search_path,
+            definitions,
+        } = wire;
+        let definitions = DigestList::from_bytes(&definitions).filter(|it| it.0.len() == 1);
+        Ok(Self {
+            name,
+            description,
+            parameters,
+            rows_max,
+            runs_per_hour,
+            search_path,
+            lifetime: DurationMs(lifetime_ms),
+            groups: ids("template.groups", &groups)?,
+            principals: ids("template.principals", &principals)?,
+            definitions: definitions.ok_or(ConvertError::Missing("template.definitions"))?,
+        })
+    }
+}
+
+impl From<&Template> for v1::Template {
+    fn from(model: &Template) -> Self {
+        let Template {
+            name,
+            description,
+            parameters,
+            rows_max,
+            runs_per_hour,
+            lifetime,
+            groups,
+            principals,
+            search_path,
+            definitions,
+        } = model.clone();
+        Self {
+            name,
+            description,
+            parameters,
+            rows_max,
+            runs_per_hour,
+            search_path,
+            lifetime_ms: lifetime.0,
+            groups: texts(groups),
+            principals: texts(principals),
+            definitions: definitions.to_bytes(),
+        }
+    }
+}
+
+impl v1::Principal {
+    /// Returns the groups for display. Those that are temporary at `now_micros` are marked.
+    #[must_use]
+    pub fn shown_groups(&self, now_micros: i64) -> Vec<String> {
+        let temporary = self.temporary.iter().filter(|it| now_micros < it.until_micros);
+        let marked = temporary.map(|it| format!("{} (temporary)", it.group));
+        self.groups.iter().cloned().chain(marked).collect()
+    }
+}
+
+impl v1::ApprovalRequest {
+    /// Returns the impact report, or `None` if there is none that this version can read.
+    #[must_use]
+    pub fn impact(&self) -> Option<Impact> {
+        serde_json::from_str(&self.impact_json).ok()
+    }
+
+    /// Returns the impact report with the database's owner, as programs receive it.
+    #[must_use]
+    pub fn impact_document(&self) -> Option<serde_json::Value> {
+        let mut document = serde_json::to_value(self.impact()?).ok()?;
+        document.as_object_mut()?.insert("owner".to_owned(), self.database_owner.as_str().into());
+        Some(document)
+    }
+
+    /// Sets the impact report.
+    #[must_use]
+    pub fn with_impact(self, impact: Option<&Impact>) -> Self {
+        let impact_json = impact.and_then(|it| serde_json::to_string(it).ok()).unwrap_or_default();
+        Self { impact_json, ..self }
+    }
+
+    /// Returns all steps of the approval in order.
+    #[must_use]
+    pub fn steps(&self) -> Vec<ApprovalStep> {
+        let last = v1::ApprovalStep { approvers: self.approvers.clone(), quorum: self.quorum };
+        let all = self.earlier_steps.iter().cloned().chain([last]).filter(|it| it.quorum > 0);
+        all.filter_map(|step| step.try_into().ok()).collect()
+    }
+
+    /// Returns the terms of the proposed template, as pairs of a title and a value.
+    #[must_use]
+    pub fn template_facts(&self) -> Vec<(&'static str, String)> {
+        let Some(Ok(template)) = self.template.clone().map(Template::try_from) else {
+            return Vec::new();
+        };
+        let Template { rows_max, runs_per_hour, .. } = template;
+        let parameters = (1..).zip(&template.parameters).map(|(n, name)| format!("${n} is {name}"));
+        vec![
+            ("Description", template.description.clone()),
+            ("Parameters", parameters.collect::<Vec<_>>().join(", ")),
+            ("May use it", template.users()),
+            ("Limits", format!("{rows_max} rows per table and run, {runs_per_hour} runs per hour")),
+            ("Valid for", template.lifetime.describe()),
+        ]
+    }
+
+    /// Returns a query for the lake that lists who used the written tables in the last 30 days. Its
+    /// columns are `actor_user`, `statements` and `last_used`.
+    #[must_use]
+    pub fn recent_users_query(&self) -> Option<String> {
+        let literal = |text: &str| format!("'{}'", text.replace('\'', "''"));
+        let writes = self.impact()?.writes;
+        let tables =
+            writes.iter().filter_map(|it| it.table.split_once('.')).map(|(schema, name)| {
+                format!("(schema_name = {} AND relation_name = {})", literal(schema), literal(name))
+            });
+        let tables = tables.reduce(|all, one| format!("{all} OR {one}"))?;
+        Some(format!(
+            "SELECT actor_user, count(DISTINCT statement_id) AS statements, max(time) AS last_used FROM access \
+             WHERE time > now() - INTERVAL '30 days' AND effect = 'forwarded' AND environment = {} AND database = {} \
+             AND ({tables}) GROUP BY actor_user ORDER BY statements DESC, actor_user LIMIT 20",
+            literal(&self.environment),
+            literal(&self.database),
+        ))
+    }
+}
+
+impl v1::Approval {
+    /// Returns the access that the request is for, if it is a request for temporary access.
+    #[must_use]
+    pub fn access(&self) -> Option<&v1::RequestedAccess> {
+        self.request.as_ref()?.access.as_ref()
+    }
+
+    /// Returns true for emergency access that nobody has reviewed yet. Such a request never expires.
+    #[must_use]
+    pub fn awaits_review(&self) -> bool {
+        self.status() == v1::ApprovalStatus::Pending && self.access().is_some_and(|it| it.emergency)
+    }
+}
