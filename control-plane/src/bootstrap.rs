@@ -65,6 +65,7 @@ pub(crate) async fn bootstrap(
             on_behalf_of: None,
             disabled: false,
             token_generation: 0,
+            temporary: Vec::new(),
         };
         let command = Command::Bootstrap {
             cluster: ids.fresh("writ", leader.now()),

@@ -1,7 +1,7 @@
 //! Applies events to the state.
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
-use crate::approvals::{confirmation, evolve as approvals};
+use crate::approvals::{access, confirmation, evolve as approvals};
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, approval_events, notification_events};
@@ -68,6 +68,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::RecordsDiverged { name, reason } => fleet::diverged(state, by, name, reason),
         Event::EdgeDrained { .. } => fleet::drained(state, envelope),
         Event::EdgeResumed { name } => fleet::resumed(state, name),
+        event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {
+            access::evolve(state, at, event)
+        }
         notification_events!() => notifications::evolve(state, envelope),
         approval_events!() => evolve_approval(state, envelope),
     }
@@ -83,6 +86,9 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalVoted { id, vote } => approvals::voted(state, id, vote),
         Event::ApprovalGranted { id, usable_until } => approvals::granted(state, id, *usable_until),
         Event::ApprovalDenied { id, reason } => approvals::ended(state, id, Denied, reason),
+        Event::ApprovalAdvanced { id, expires_at, .. } => {
+            approvals::advanced(state, id, *expires_at)
+        }
         Event::ApprovalExpired { id } => approvals::expired(state, id),
         Event::ApprovalCancelled { id, reason } => approvals::ended(state, id, Cancelled, reason),
         Event::ApprovalUsed { .. } => approvals::used(state, envelope),

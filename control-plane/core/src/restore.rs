@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
 
+use crate::approvals::access;
 use crate::event::Event;
 use crate::key_rotation;
 use crate::persistent_map::PersistentMap;
@@ -56,15 +57,23 @@ pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersi
     held.epoch > state.epoch || is_another || held.event.is_some_and(says_more)
 }
 
-/// Returns events that end all open approvals, invitations and join tokens. Any of them may have
+/// Returns events that end all open approvals, temporary access, invitations and join tokens. Any of them may have
 /// been used, denied or revoked after the backup. The same holds for the overlap of a key rotation.
 pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
-    let open = state.approvals.values().filter(|approval| approval.status.can_expire());
+    let memberships = state
+        .principals
+        .values()
+        .flat_map(|user| user.temporary.iter().map(|it| access::revoked(&user.id, it)));
+    let open = state.approvals.values().filter(|it| it.status.can_expire() && !it.awaits_review());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
         id: approval.id.clone(),
         reason: REASON.to_owned(),
     });
-    cancelled.chain(unused_secrets_end(state)).chain(key_rotation::end_overlap(state)).collect()
+    cancelled
+        .chain(memberships)
+        .chain(unused_secrets_end(state))
+        .chain(key_rotation::end_overlap(state))
+        .collect()
 }
 
 /// Returns events that void all unused invitations and join tokens.

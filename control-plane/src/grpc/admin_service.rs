@@ -394,6 +394,14 @@ impl AdminService for AdminHandler {
         self.approval(&caller, &request.get_ref().id).map(Response::new)
     }
 
+    async fn request_access(
+        &self,
+        request: Request<v1::RequestAccessRequest>,
+    ) -> Result<Response<v1::Approval>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.ask_for_access(&caller, request.into_inner()).await.map(Response::new)
+    }
+
     type WatchApprovalsStream = WatchStream<v1::Approval>;
 
     async fn watch_approvals(
@@ -551,6 +559,14 @@ impl AdminService for AdminHandler {
         self.member(request.metadata(), &READERS)?;
         let files = self.leader.state().policies.iter().map(Into::into).collect();
         Ok(Response::new(v1::PolicySet { files }))
+    }
+
+    async fn list_rules(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListRulesReply>, Status> {
+        self.member(request.metadata(), &APPROVAL_READERS)?;
+        self.visible.rules(&self.leader.state()).map(Response::new)
     }
 
     async fn cluster_status(

@@ -1,26 +1,28 @@
-//! Lists and shows the approvals that a user may see.
+//! Lists and shows the approvals that a user may see, and takes requests for temporary access.
 
 use tonic::Status;
-use writ_control_core::approvals::summary;
-use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState};
+use writ_control_core::approvals::access::PermittedAccess;
+use writ_control_core::approvals::{ApprovalCommand, summary};
+use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState, Event};
 use writ_model::{Actor, ApprovalId, EdgeId};
 use writ_proto::v1;
 
 use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
-use crate::grpc::convert::id;
+use crate::grpc::convert::{id, model, some, status, texts};
 use crate::grpc::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
 use crate::grpc::tokens::Caller;
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
-/// approver, the requester, or involved in the request.
+/// approver, the requester, involved in the request, or a user of its template.
 pub(crate) fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
     let id = &actor.principal.id;
     let request = &approval.request;
-    let approvers = || request.approvers.iter().map(|g| g.as_str()).collect::<Vec<_>>();
+
     state.is_member(id, &APPROVAL_READERS)
         || request.principal == *id
         || approval.involved.contains(id)
-        || state.is_member(id, &approvers())
+        || state.is_member(id, &request.approver_groups())
+        || request.template.as_ref().is_some_and(|template| template.is_for(actor))
 }
 
 /// Returns true if `approval` belongs in the lists of `actor`. Until its person has confirmed a
@@ -82,6 +84,34 @@ impl AdminHandler {
         v1::ListApprovalsReply { approvals }
     }
 
+    /// Evaluates policy on a request for temporary access, and submits it.
+    pub(crate) async fn ask_for_access(
+        &self,
+        caller: &Caller,
+        request: v1::RequestAccessRequest,
+    ) -> Result<v1::Approval, Status> {
+        let (access, state, now) =
+            (model(some("access", request.access)?)?, self.leader.state(), self.leader.now());
+        let user = state
+            .actor(caller.id())
+            .map_err(|error| Status::permission_denied(error.to_string()))?
+            .principal;
+        let amr: Vec<String> =
+            caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
+        let permitted = self.visible.policies(&state)?.request_access(&user, &access, (now, &amr));
+        let (rule, terms) = permitted
+            .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+        let (reason, basis) = (request.reason, state.access_basis(&user.id));
+        let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
+        let command =
+            ApprovalCommand::RequestAccess { id: id("id", &self.ids.fresh("apr", now))?, request };
+        let outcome =
+            self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+        // A retried call gets the events of its first attempt, which had another id.
+        let id = outcome.events.iter().find_map(Event::approval).map(ToString::to_string);
+        self.approval(caller, &id.unwrap_or_default())
+    }
+
     /// Returns one approval in full.
     pub(crate) fn approval(&self, caller: &Caller, text: &str) -> Result<v1::Approval, Status> {
         let id: ApprovalId = id("id", text)?;
@@ -108,8 +138,16 @@ impl AdminHandler {
         let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.name());
         let is_open = approval.status == ApprovalStatus::Pending && !confirms;
         let refusal = is_open.then(check).flatten();
+        let at = self.leader.log_time();
+        let step =
+            is_open.then(|| state.open_step(&request, &state.standing_approvers(approval, at)));
+        let replaced = state.replaced_templates(approval).next().filter(|_| is_open);
+        let replacing =
+            replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
         v1::Approval {
-            summary: summary::sentence(&request),
+            waits_for: step.flatten().map(|(_, step)| texts(&step.approvers)).unwrap_or_default(),
+            access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
+            summary: summary::sentence(&request) + &replacing.unwrap_or_default(),
             consequence: summary::consequence(&request),
             cannot_vote: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
             ..wire

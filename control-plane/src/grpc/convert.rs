@@ -48,7 +48,7 @@ pub(crate) fn some<T>(field: &'static str, value: Option<T>) -> Result<T, Status
     value.ok_or_else(|| invalid(ConvertError::Missing(field)))
 }
 
-fn model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
+pub(crate) fn model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
     wire.try_into().map_err(invalid)
 }
 

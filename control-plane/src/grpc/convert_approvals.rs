@@ -2,13 +2,15 @@
 
 use tonic::Status;
 use writ_control_core::{
-    Approval, ApprovalRequest, ApprovalStatus, RequestDelegation, TouchedColumn, Vote, Waiter,
+    Approval, ApprovalRequest, ApprovalStatus, ControlState, RequestDelegation, TouchedColumn,
+    Vote, Waiter,
 };
+use writ_model::approval::template::Template;
 use writ_model::pre_approval::{DigestList, PreApproval};
-use writ_model::{DurationMs, Epoch, JointDigest};
+use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
 use writ_proto::v1;
 
-use crate::grpc::convert::{digest, id, ids, invalid, texts};
+use crate::grpc::convert::{digest, id, ids, invalid, model, texts};
 
 /// The largest integer that a float holds exactly; estimates beyond it are clamped.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -47,72 +49,44 @@ fn touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
     TouchedColumn { schema, relation, column, tag, written }
 }
 
+/// Converts a request from an edge.
 pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
-    let v1::ApprovalRequest {
-        idempotency_key,
-        principal,
-        on_behalf_of,
-        session,
-        environment,
-        database,
-        database_owner,
-        client_address,
-        application_name,
-        statement_text,
-        bind_summary,
-        kinds,
-        columns,
-        rows_estimate,
-        approvers,
-        quorum,
-        expires_ms,
-        reason,
-        rules,
-        epoch,
-        binding_digest,
-        joint_digest,
-        statements,
-        footing,
-        change: _,
-        place: _,
-        places_after: _,
-        step_up,
-        table_rows,
-        objects,
-        confirm,
-        delegation,
-        purpose,
-    } = wire;
-    let delegation = (!delegation.is_empty()).then(|| id("delegation", &delegation)).transpose()?;
+    let impact = wire.impact().map(Box::new);
+    let delegation =
+        (!wire.delegation.is_empty()).then(|| id("delegation", &wire.delegation)).transpose()?;
     Ok(ApprovalRequest {
-        idempotency_key,
-        principal: id("principal", &principal)?,
-        on_behalf_of: ids("on_behalf_of", &on_behalf_of)?,
-        session: id("session", &session)?,
-        environment: id("environment", &environment)?,
-        database: id("database", &database)?,
-        database_owner,
-        client_address,
-        application_name,
-        statement_text,
-        bind_summary,
-        kinds,
-        columns: columns.into_iter().map(touched_column).collect(),
-        rows_estimate: rows_estimate.map(rows),
-        approvers: ids("approvers", &approvers)?,
-        quorum,
-        expires: DurationMs(expires_ms),
-        reason,
-        rules: ids("rules", &rules)?,
-        epoch: Epoch(epoch),
-        binding_digest: digest(&binding_digest)?,
-        joint_digest: joint(&joint_digest)?,
-        ahead: ahead(&statements, &footing)?,
-        step_up,
-        table_rows,
-        objects,
-        confirm,
-        delegation: delegation.map(|id| RequestDelegation { id, purpose }),
+        idempotency_key: wire.idempotency_key,
+        principal: id("principal", &wire.principal)?,
+        on_behalf_of: ids("on_behalf_of", &wire.on_behalf_of)?,
+        session: id("session", &wire.session)?,
+        environment: id("environment", &wire.environment)?,
+        database: id("database", &wire.database)?,
+        database_owner: wire.database_owner,
+        client_address: wire.client_address,
+        application_name: wire.application_name,
+        statement_text: wire.statement_text,
+        bind_summary: wire.bind_summary,
+        kinds: wire.kinds,
+        columns: wire.columns.into_iter().map(touched_column).collect(),
+        rows_estimate: wire.rows_estimate.map(rows),
+        approvers: ids("approvers", &wire.approvers)?,
+        quorum: wire.quorum,
+        expires: DurationMs(wire.expires_ms),
+        reason: wire.reason,
+        rules: ids("rules", &wire.rules)?,
+        epoch: Epoch(wire.epoch),
+        binding_digest: digest(&wire.binding_digest)?,
+        joint_digest: joint(&wire.joint_digest)?,
+        ahead: ahead(&wire.statements, &wire.footing)?,
+        step_up: wire.step_up,
+        table_rows: wire.table_rows,
+        objects: wire.objects,
+        confirm: wire.confirm,
+        delegation: delegation.map(|id| RequestDelegation { id, purpose: wire.purpose }),
+        earlier_steps: wire.earlier_steps.into_iter().map(model).collect::<Result<_, _>>()?,
+        impact,
+        template: wire.template.map(model).transpose()?.map(Box::new),
+        access: wire.access.map(model).transpose()?,
     })
 }
 
@@ -165,11 +139,32 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         confirm: request.confirm,
         delegation: request.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
         purpose: request.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
+        earlier_steps: request.earlier_steps.iter().map(Into::into).collect(),
+        impact_json: String::new(),
+        template: request.template.as_deref().map(Into::into),
+        access: request.access.as_ref().map(Into::into),
     }
 }
 
-/// Converts a pre-approved change to the form that edges receive.
-pub(crate) fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
+/// Returns the approved changes and templates of one environment, as its edges receive them.
+pub(crate) fn wire_approved(
+    state: &ControlState,
+    environment: &EnvironmentName,
+) -> v1::ApprovedChanges {
+    let template = |(approval, template): (&Approval, &Template)| v1::ApprovedTemplate {
+        id: approval.id.to_string(),
+        database: approval.request.database.to_string(),
+        sql: approval.request.statement_text.clone(),
+        template: Some(template.into()),
+        usable_until_micros: approval.expires_at.0,
+    };
+    v1::ApprovedChanges {
+        changes: state.approved_changes(environment).map(wire_change).collect(),
+        templates: state.approved_templates(environment).map(template).collect(),
+    }
+}
+
+fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
     v1::ApprovedChange {
         id: approval.id.to_string(),
         principal: approval.request.principal.to_string(),
@@ -257,13 +252,18 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
         status: wire_status(seat.status).into(),
         requested_at_micros: seat.asked_at.0,
     });
-    v1::Approval { sessions: sessions.collect(), ..wire_approval(approval) }
+    let wire = wire_approval(approval);
+    let request = wire.request.map(|it| it.with_impact(approval.request.impact.as_deref()));
+    v1::Approval { sessions: sessions.collect(), request, ..wire }
 }
 
 /// Converts an approval from the viewpoint of one of its sessions.
 pub(crate) fn wire_seat(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
-        request: Some(wire_request(&seat.who.request(&approval.request))),
+        request: Some(
+            wire_request(&seat.who.request(&approval.request))
+                .with_impact(approval.request.impact.as_deref()),
+        ),
         status: wire_status(seat.status).into(),
         requested_at_micros: seat.asked_at.0,
         ended_reason: in_other_words(seat.status, &seat.ended_reason).to_owned(),

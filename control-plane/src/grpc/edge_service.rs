@@ -329,6 +329,7 @@ impl EdgeService for EdgeHandler {
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
+            knows_steps: true,
         }))
     }
 
@@ -398,6 +399,15 @@ impl EdgeService for EdgeHandler {
         });
         self.submit(name, command).await?;
         Ok(Response::new(v1::FinishApprovalReply {}))
+    }
+
+    async fn suspend_template(
+        &self,
+        request: Request<v1::SuspendTemplateRequest>,
+    ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
+        let (name, id) = (self.edge(&request)?, id("id", &request.get_ref().id)?);
+        self.submit(name, approvals::ApprovalCommand::SuspendTemplate { id }.into()).await?;
+        Ok(Response::new(v1::SuspendTemplateReply {}))
     }
 
     async fn find_approvals(

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tonic::Status;
 use writ_control_core::persistent_map::CopyOnWrite;
 use writ_control_core::{ControlState, Event, EventEnvelope, GROUP_ADMINS};
 use writ_model::config::{Database, PolicyFile};
 use writ_model::{DelegatedContext, SessionChannel, Timestamp, Usage, Verdict};
-use writ_policy::{Policies, PolicySubject, RequestContext};
+use writ_policy::{Policies, PolicySubject, RequestContext, RuleSummary};
 use writ_proto::{redaction, v1};
 
 use crate::grpc::tokens::Caller;
@@ -30,13 +31,13 @@ impl DatabaseVisibility {
         caller: &Caller,
         now: Timestamp,
     ) -> Vec<v1::Database> {
-        let actor = caller.actor();
+        let actor = &caller.actor().clone().at(now);
         let all = state.databases.values().filter(|it| caller.reaches(&it.environment));
         if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
         }
         // C5: fail closed if the policies do not compile.
-        let Some(policies) = self.policies(state) else { return Vec::new() };
+        let Ok(policies) = self.policies(state) else { return Vec::new() };
         let context = RequestContext {
             now,
             client_address: None,
@@ -57,17 +58,31 @@ impl DatabaseVisibility {
         all.filter(may_connect).map(without_place).collect()
     }
 
-    fn policies(&self, state: &ControlState) -> Option<Arc<Policies>> {
+    /// Lists the rules in force.
+    pub(crate) fn rules(&self, state: &ControlState) -> Result<v1::ListRulesReply, Status> {
+        let wire = |RuleSummary { id, effect, is_recorded }| v1::Rule {
+            id: id.to_string(),
+            effect: effect.to_owned(),
+            is_recorded,
+        };
+        Ok(v1::ListRulesReply {
+            rules: self.policies(state)?.list().into_iter().map(wire).collect(),
+        })
+    }
+
+    /// Returns the compiled policy set.
+    pub(crate) fn policies(&self, state: &ControlState) -> Result<Arc<Policies>, Status> {
         let mut compiled = self.compiled.lock();
         if let Some((files, policies)) = &*compiled
             && *files == state.policies
         {
-            return Some(Arc::clone(policies));
+            return Ok(Arc::clone(policies));
         }
         let policies = Policies::compile(&writ_policy::with_default_pack(&state.policies));
-        let policies = Arc::new(policies.ok()?);
+        let policies =
+            Arc::new(policies.map_err(|_| Status::internal("the policies do not compile"))?);
         *compiled = Some((state.policies.clone(), Arc::clone(&policies)));
-        Some(policies)
+        Ok(policies)
     }
 }
 

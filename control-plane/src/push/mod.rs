@@ -80,9 +80,7 @@ impl ConfigFeed {
         }
         if !self.approvals.is_same(&state.approvals) {
             if let Some(environment) = environment {
-                let changes =
-                    state.approved_changes(environment).map(convert_approvals::wire_change);
-                let changes = v1::ApprovedChanges { changes: changes.collect() };
+                let changes = convert_approvals::wire_approved(state, environment);
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);
                     is_news = true;

@@ -35,6 +35,7 @@ fn person(id: &str) -> Principal {
         on_behalf_of: None,
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 

@@ -313,6 +313,7 @@ fn person(name: &str, groups: &[&str]) -> Principal {
         on_behalf_of: None,
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 

@@ -118,6 +118,7 @@ impl World {
             on_behalf_of: behind.to_owned(),
             disabled: false,
             token_generation: 0,
+            temporary: Vec::new(),
         };
         self.run(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })).await;
     }

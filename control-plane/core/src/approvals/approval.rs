@@ -1,10 +1,13 @@
 //! Data types for approvals: the request, its votes and its status (C4).
 
 use serde::{Deserialize, Serialize};
+use writ_model::approval::access::RequestedAccess;
+use writ_model::approval::impact::Impact;
+use writ_model::approval::template::Template;
 use writ_model::pre_approval::PreApproval;
 use writ_model::{
-    ApprovalId, BindingDigest, DatabaseName, DelegationId, DurationMs, EnvironmentName, Epoch,
-    GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
+    ApprovalId, ApprovalStep, BindingDigest, DatabaseName, DelegationId, DurationMs,
+    EnvironmentName, Epoch, GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
 };
 
 use super::waiters::{Waiter, WaiterList};
@@ -93,6 +96,33 @@ pub struct ApprovalRequest {
     /// The delegation under which the requester acts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delegation: Option<RequestDelegation>,
+    /// The steps that must be complete, in order, before `approvers` vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_steps: Vec<ApprovalStep>,
+    /// The impact report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Box<Impact>>,
+    /// The terms, if the request proposes its statement as a template.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<Box<Template>>,
+    /// The access, if the request is for temporary access. It then has no statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<RequestedAccess>,
+}
+
+impl ApprovalRequest {
+    /// Returns all steps in order. There are none if a confirmation is enough.
+    #[must_use]
+    pub fn steps(&self) -> Vec<ApprovalStep> {
+        ApprovalStep::sequence(&self.earlier_steps, &self.approvers, self.quorum)
+    }
+
+    /// Returns the groups of all steps.
+    #[must_use]
+    pub fn approver_groups(&self) -> Vec<&str> {
+        let earlier = self.earlier_steps.iter().flat_map(|step| &step.approvers);
+        earlier.chain(&self.approvers).map(GroupName::as_str).collect()
+    }
 }
 
 /// The delegation of a request, as approvers see it.

@@ -94,7 +94,8 @@ pub(super) fn confirm(
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_EXPIRES_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
     let confirmed = Event::ApprovalConfirmed { id: id.clone(), expires_at };
-    let granted = (approval.request.quorum == 0).then(|| grant(approval, at));
+    let granted =
+        if approval.request.quorum == 0 { grant(state, approval, at)? } else { Vec::new() };
     Ok([confirmed].into_iter().chain(granted).collect())
 }
 

@@ -12,9 +12,9 @@ use super::eligibility::{generation, may_vote};
 use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
-use super::{ApprovalCommand, confirmation, join, pre_approval, step_up};
+use super::{ApprovalCommand, access, confirmation, join, pre_approval, step_up, templates};
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
-use crate::event::{ActorName, CONSOLE_LEVEL, Event};
+use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -94,7 +94,11 @@ pub(crate) fn decide(
         ApprovalCommand::CancelApproval { id, key, reason } => {
             cancel(state, actor, id, key, reason)
         }
-        ApprovalCommand::RevokeApproval { id, reason } => revoke(state, actor, id, reason),
+        ApprovalCommand::RevokeApproval { id, reason } => revoke(state, (actor, at), id, reason),
+        ApprovalCommand::RequestAccess { id, request } => {
+            access::request(state, (actor, at), id, request)
+        }
+        ApprovalCommand::SuspendTemplate { id } => templates::suspend(state, actor, id),
         ApprovalCommand::ExpireDue => {
             needs_system(actor)?;
             Ok(expire_due(state, at))
@@ -109,7 +113,7 @@ fn serving<'s, 'a>(
     request: &ApprovalRequest,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let (edge, node) = needs_edge(state, actor)?;
-    if node.environment.as_ref() == Some(&request.environment) {
+    if node.environment.as_ref() == Some(&request.environment) && request.access.is_none() {
         return Ok((edge, node));
     }
     Err(Refusal::Forbidden {
@@ -167,6 +171,9 @@ fn request_approval(
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
         (request.table_rows, request.objects) = (None, Vec::new());
     }
+    if state.log.level < IMPACT_LEVEL && !state.log.nodes.is_untouched() {
+        request.impact = None;
+    }
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),
         edge: edge.clone(),
@@ -178,7 +185,7 @@ fn request_approval(
 
 /// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
 /// else.
-fn has_room(
+pub(super) fn has_room(
     state: &ControlState,
     (edge, environment): (&EdgeId, &EnvironmentName),
     requester: &Actor,
@@ -243,17 +250,47 @@ fn approve(
     };
     events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
     let mut yes = state.standing_approvers(approval, at);
-    yes.insert(approver);
-    if u32::try_from(yes.len()).unwrap_or(u32::MAX) >= approval.request.quorum {
-        events.push(grant(approval, at));
+    let before = state.open_step(&approval.request, &yes);
+    yes.push(approver);
+    match state.open_step(&approval.request, &yes) {
+        None => events.extend(grant(state, approval, at)?),
+        // The next approvers get their full time.
+        Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
+            let expires_at = approval
+                .expires_at
+                .max(at.plus(approval.request.expires.min(APPROVAL_EXPIRES_MAX)));
+            events.push(Event::ApprovalAdvanced {
+                id: approval.id.clone(),
+                approvers: next.1.approvers,
+                expires_at,
+            });
+        }
+        Some(_) => {}
     }
     Ok(events)
 }
 
-pub(super) fn grant(approval: &Approval, at: Timestamp) -> Event {
-    let ahead = approval.request.ahead.is_some();
-    let usable_until = at.plus(if ahead { AHEAD_USABLE } else { GRANT_USABLE });
-    Event::ApprovalGranted { id: approval.id.clone(), usable_until }
+/// Returns the events that grant a request which has all of its votes.
+pub(super) fn grant(
+    state: &ControlState,
+    approval: &Approval,
+    at: Timestamp,
+) -> Result<Vec<Event>, Refusal> {
+    let (id, request) = (&approval.id, &approval.request);
+    let usable = match (&request.template, &request.access, &request.ahead) {
+        (Some(template), ..) => template.lifetime,
+        (_, Some(access), _) => access.duration,
+        (.., Some(_)) => AHEAD_USABLE,
+        _ => GRANT_USABLE,
+    };
+    let mut events = templates::replaced(state, approval);
+    events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
+    // Emergency access has already started.
+    if request.access.is_some() && !approval.awaits_review() {
+        access::check_basis(state, request)?;
+        events.extend(access::started(id, request, at));
+    }
+    Ok(events)
 }
 
 fn deny(
@@ -263,7 +300,7 @@ fn deny(
     id: &ApprovalId,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (_, approver) = open_vote(state, actor, at, id, reason)?;
+    let (approval, approver) = open_vote(state, actor, at, id, reason)?;
     let vote = Vote {
         approver: approver.clone(),
         approve: false,
@@ -274,10 +311,11 @@ fn deny(
     };
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("denied by {approver}: {reason}");
-    Ok(vec![
+    let denied = [
         Event::ApprovalVoted { id: id.clone(), vote },
         Event::ApprovalDenied { id: id.clone(), reason },
-    ])
+    ];
+    Ok(denied.into_iter().chain(access::ended(state, approval, at)).collect())
 }
 
 /// Returns the approval and the voter, or an error unless the request is still open and `actor` may
@@ -337,14 +375,13 @@ fn use_grant(
     }
     if approval.request.ahead.is_some()
         && seat.who.place.is_none()
-        && !approval.places_used().is_empty()
+        && (approval.request.template.is_some() || !approval.places_used().is_empty())
     {
         let why = "the change is already running in another session";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     state.requester(&approval.request, at)?;
-    let standing = state.standing_approvers(approval, at).len();
-    if u32::try_from(standing).unwrap_or(u32::MAX) < approval.request.quorum {
+    if state.open_step(&approval.request, &state.standing_approvers(approval, at)).is_some() {
         let why = "one of its approvers is no longer eligible to approve it";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
@@ -404,18 +441,18 @@ fn cancel(
 
 fn revoke(
     state: &ControlState,
-    actor: &ActorName,
+    (actor, at): CommandContext<'_>,
     id: &ApprovalId,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     short("the reason", reason)?;
     let approval = find(state, id)?;
-    let mut groups: Vec<&str> = approval.request.approvers.iter().map(|g| g.as_str()).collect();
+    let mut groups = approval.request.approver_groups();
     groups.extend([GROUP_ADMINS, GROUP_DBA]);
     groups.sort_unstable();
     groups.dedup();
-    // A requester may revoke their own pre-approval, because there is no session to cancel it.
-    let own = approval.request.ahead.is_some()
+    // A requester may revoke their own pre-approval or access, because there is no session to cancel it.
+    let own = (approval.request.ahead.is_some() || approval.request.access.is_some())
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
         needs(state, actor, &groups)?;
@@ -423,10 +460,11 @@ fn revoke(
     if approval.status.is_final() {
         return Err(in_state(approval, approval.status));
     }
-    Ok(vec![Event::ApprovalRevoked {
-        id: id.clone(),
-        reason: format!("revoked by {actor}: {reason}"),
-    }])
+    let revoked =
+        Event::ApprovalRevoked { id: id.clone(), reason: format!("revoked by {actor}: {reason}") };
+    // Ending emergency access does not replace its review.
+    let revoked = Some(revoked).filter(|_| !approval.awaits_review());
+    Ok(revoked.into_iter().chain(access::ended(state, approval, at)).collect())
 }
 
 fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {

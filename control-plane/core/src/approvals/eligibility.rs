@@ -1,16 +1,14 @@
 //! Decides who may vote on a request (C4).
 
-use std::collections::BTreeSet;
+use writ_model::{ApprovalStep, PrincipalId, PrincipalKind, Timestamp};
 
-use writ_model::{PrincipalId, PrincipalKind, Timestamp};
-
-use super::approval::{Approval, Vote};
+use super::approval::{Approval, ApprovalRequest, Vote};
 use crate::event::ActorName;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 impl ControlState {
-    /// Returns the distinct users who voted to approve and are still eligible to (C4).
+    /// Returns the distinct users who voted to approve and are still eligible to, in order (C4).
     ///
     /// A logged vote stops counting if the voter has left the approver groups, or was disabled
     /// after voting, even if re-enabled since.
@@ -19,10 +17,33 @@ impl ControlState {
         &self,
         approval: &'s Approval,
         at: Timestamp,
-    ) -> BTreeSet<&'s PrincipalId> {
+    ) -> Vec<&'s PrincipalId> {
         let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_current(vote));
         let approvers = yes.map(|vote| &vote.approver);
-        approvers.filter(|id| is_approver(self, id, at, approval).is_ok()).collect()
+        let mut seen = std::collections::BTreeSet::new();
+        approvers
+            .filter(|id| seen.insert(*id) && is_approver(self, id, at, approval).is_ok())
+            .collect()
+    }
+
+    /// Returns the first step of `request` that `approvers` do not complete, with its position. Each
+    /// approver counts for one step only.
+    #[must_use]
+    pub fn open_step(
+        &self,
+        request: &ApprovalRequest,
+        approvers: &[&PrincipalId],
+    ) -> Option<(usize, ApprovalStep)> {
+        let mut unused = approvers.to_vec();
+        request.steps().into_iter().enumerate().find(|(_, step)| {
+            let (groups, mut missing) = (names(step), step.quorum);
+            unused.retain(|id| {
+                let counts = missing > 0 && self.is_member(id, &groups);
+                missing -= u32::from(counts);
+                !counts
+            });
+            missing > 0
+        })
     }
 
     /// Returns an error if `actor` is not an eligible approver of `approval`, or has already voted.
@@ -38,6 +59,10 @@ impl ControlState {
     fn is_current(&self, vote: &Vote) -> bool {
         vote.generation == generation(self, &vote.approver)
     }
+}
+
+fn names(step: &ApprovalStep) -> Vec<&str> {
+    step.approvers.iter().map(|group| group.as_str()).collect()
 }
 
 pub(super) fn generation(state: &ControlState, id: &PrincipalId) -> u32 {
@@ -64,6 +89,16 @@ pub(super) fn may_vote<'a>(
     {
         return no("they have already voted; another approver is required");
     }
+    if let Some((_, step)) =
+        state.open_step(&approval.request, &state.standing_approvers(approval, at))
+        && !state.is_member(id, &names(&step))
+    {
+        return Err(Refusal::Conflict(format!(
+            "{} now waits for {}; it is not the turn of {id}",
+            approval.id,
+            step.describe()
+        )));
+    }
     Ok(id)
 }
 
@@ -78,7 +113,7 @@ fn is_approver(
     approval: &Approval,
 ) -> Result<(), Refusal> {
     let request = &approval.request;
-    let groups: Vec<&str> = request.approvers.iter().map(|g| g.as_str()).collect();
+    let groups = request.approver_groups();
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
     let approver = state.actor(id)?;
     match id.kind() {
@@ -88,7 +123,10 @@ fn is_approver(
         PrincipalKind::Service => return no("services cannot approve"),
     }
     if approver.involves(&request.principal) {
-        return no("they cannot approve their own statement");
+        return no(match request.access {
+            Some(_) => "they cannot approve their own access",
+            None => "they cannot approve their own statement",
+        });
     }
     let requester_chain = state.requester(request, at).map(|a| a.chain).unwrap_or_default();
     let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));

@@ -4,6 +4,7 @@
 use writ_model::{ApprovalId, Timestamp};
 
 use super::approval::{Approval, ApprovalStatus, Vote};
+use super::templates;
 use super::waiters::{Waiter, WaiterList, WaitingSession};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
@@ -34,7 +35,9 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         ended_reason: String::new(),
         confirmed_at: None,
     };
-    approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
+    if request.access.is_none() {
+        approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
+    }
     state.approvals.insert(id.clone(), approval);
 }
 
@@ -68,6 +71,9 @@ pub(crate) fn joined(
     if session.place.is_some() && approval.status == ApprovalStatus::Granted {
         seat.status = ApprovalStatus::Granted;
     }
+    if approval.request.template.is_some() {
+        approval.seats.retain(|old| old.who.place.is_none() || templates::is_recent_run(old, at));
+    }
     approval.seats.push(seat);
 }
 
@@ -86,9 +92,17 @@ pub(crate) fn voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
 
 pub(crate) fn granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
     let Some(approval) = known(state, id) else { return };
-    approval.status = ApprovalStatus::Granted;
+    // Access has no session that would use its grant.
+    let is_access = approval.request.access.is_some();
+    approval.status = if is_access { ApprovalStatus::Used } else { ApprovalStatus::Granted };
     approval.expires_at = usable_until;
     approval.seats.grant_all();
+}
+
+pub(crate) fn advanced(state: &mut ControlState, id: &ApprovalId, expires_at: Timestamp) {
+    if let Some(approval) = known(state, id) {
+        approval.expires_at = expires_at;
+    }
 }
 
 pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
@@ -112,7 +126,9 @@ pub(crate) fn finished(state: &mut ControlState, actor: &ActorName, id: &Approva
 }
 
 pub(crate) fn expired(state: &mut ControlState, id: &ApprovalId) {
+    let is_template = known(state, id).is_some_and(|it| it.request.template.is_some());
     let reason = match known(state, id).map(|approval| approval.status) {
+        Some(ApprovalStatus::Granted) if is_template => "the template has expired",
         Some(ApprovalStatus::Granted) => "the grant was not used in time",
         _ => "nobody decided in time",
     };
@@ -135,7 +151,10 @@ pub(crate) fn ended(
 /// Marks the approval as used once no session is waiting and at least one has used its grant. Those
 /// statements may still be running and can be revoked.
 fn settle(approval: &mut Approval) {
-    if approval.seats.active() == 0 && approval.seats.count(ApprovalStatus::Used) > 0 {
+    // A template ends as expired, cancelled or revoked, whether or not it was used.
+    let is_used =
+        approval.seats.count(ApprovalStatus::Used) > 0 && approval.request.template.is_none();
+    if approval.seats.active() == 0 && is_used {
         approval.status = ApprovalStatus::Used;
     }
 }
@@ -166,7 +185,9 @@ fn forget_oldest(
     let mut ended: Vec<(Timestamp, ApprovalId, usize)> = state
         .approvals
         .values()
-        .filter(|a| is_among(a.status) && !may_run(state, a, at))
+        .filter(|a| {
+            is_among(a.status) && !may_run(state, a, at) && state.membership(a, at).is_none()
+        })
         .map(|a| (a.requested_at, a.id.clone(), a.seats.joined()))
         .collect();
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();

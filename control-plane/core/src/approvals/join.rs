@@ -51,7 +51,8 @@ pub(crate) fn asks_for(
 ) -> bool {
     let ApprovalRequest { epoch, table_rows, .. } = *request;
     let objects = if known.objects.is_empty() { &request.objects } else { &known.objects }.clone();
-    ApprovalRequest { epoch, table_rows, objects, ..who.request(known) } == *request
+    let impact = known.impact.as_ref().or(request.impact.as_ref()).cloned();
+    ApprovalRequest { epoch, table_rows, objects, impact, ..who.request(known) } == *request
 }
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the

@@ -2,6 +2,7 @@
 
 use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
+pub mod access;
 pub mod approval;
 pub mod confirmation;
 pub mod decide;
@@ -11,6 +12,7 @@ pub mod join;
 pub mod pre_approval;
 pub mod step_up;
 pub mod summary;
+pub mod templates;
 mod validation;
 pub mod waiters;
 
@@ -75,6 +77,15 @@ pub enum ApprovalCommand {
     RevokeApproval {
         id: ApprovalId,
         reason: String,
+    },
+    /// Requests temporary access. The caller has evaluated policy on it.
+    RequestAccess {
+        id: ApprovalId,
+        request: Box<access::PermittedAccess>,
+    },
+    /// Ends a template because the calling edge found that its objects have changed.
+    SuspendTemplate {
+        id: ApprovalId,
     },
     /// Expires all overdue approvals. Only the system may submit this.
     ExpireDue,

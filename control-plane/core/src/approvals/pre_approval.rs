@@ -7,6 +7,7 @@ use writ_model::pre_approval::{FOOTING_MAX, PreApproval, STATEMENTS_MAX};
 use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::templates;
 use super::waiters::WaitingSession;
 use crate::event::Event;
 use crate::refusal::Refusal;
@@ -48,6 +49,8 @@ impl ControlState {
                 && approval.request.database == request.database
                 && approval.request.environment == request.environment
                 && approval.request.ahead.as_ref() == Some(ahead)
+                && approval.request.template == request.template
+                && approval.request.steps() == request.steps()
                 && approval.request.step_up == request.step_up
                 && approval.request.confirm == request.confirm
                 && approval.request.delegation == request.delegation
@@ -64,7 +67,7 @@ impl ControlState {
             approval.status == ApprovalStatus::Granted
                 && approval.request.environment == *environment
         };
-        let with_change = |a: &'_ Approval| a.request.ahead.is_some();
+        let with_change = |a: &'_ Approval| a.request.template.is_none();
         self.approvals
             .values()
             .filter(may_run)
@@ -109,27 +112,29 @@ pub(crate) fn take_place(
         return no("the change is not granted or has expired");
     }
     let known = &approval.request;
-    let same = (&known.principal, &known.delegation, &known.database, &known.environment)
-        == (&request.principal, &request.delegation, &request.database, &request.environment);
-    if !same {
+    if (&known.database, &known.environment) != (&request.database, &request.environment) {
         return no("the approval is for another principal or another database");
     }
-    let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
-    let last = place.number.saturating_add(place.after);
-    if last >= count || approval.places_used().range(place.number..=last).next().is_some() {
-        return no("this statement of the change has already run");
+    if let Some(template) = &known.template {
+        templates::run_refusal(state, at, (approval, template), request)?
+            .map_or(Ok(Vec::new()), no)?;
+    } else if (&known.principal, &known.delegation) != (&request.principal, &request.delegation) {
+        return no("the approval is for another principal or another database");
+    } else {
+        let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
+        let last = place.number.saturating_add(place.after);
+        if last >= count || approval.places_used().range(place.number..=last).next().is_some() {
+            return no("this statement of the change has already run");
+        }
     }
     // The rule that holds the statement now determines whose approvals count.
-    let groups: Vec<&str> = request.approvers.iter().map(|group| group.as_str()).collect();
-    let standing = state.standing_approvers(approval, at);
-    let enough = standing.iter().filter(|id| state.is_member(id, &groups)).count();
-    if u32::try_from(enough).unwrap_or(u32::MAX) < request.quorum {
+    if state.open_step(request, &state.standing_approvers(approval, at)).is_some() {
         return no("the rule that holds this statement requires different or additional approvers");
     }
     if request.step_up && !known.step_up {
         return no("the rule that holds this statement requires a fresh login by its approvers");
     }
-    if request.confirm && !known.confirm {
+    if request.confirm && !known.confirm && (known.template.is_none() || request.quorum == 0) {
         return no("the rule that holds this statement requires a confirmation");
     }
     let (place, places_after) = (Some(place.number), place.after);

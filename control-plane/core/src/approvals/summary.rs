@@ -5,27 +5,49 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::text::grouped;
+use writ_model::approval::impact::display_name;
+use writ_model::text::{counted, grouped, identifier};
 use writ_model::{PrincipalId, PrincipalKind};
 
 use super::approval::ApprovalRequest;
 
 /// The maximum number of tables that a sentence names.
 const TABLES_NAMED_MAX: usize = 3;
-/// The maximum length of a table or schema name, in characters. This is PostgreSQL's limit.
-const NAME_CHARS_MAX: usize = 63;
-
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
 pub fn sentence(request: &ApprovalRequest) -> String {
     let behalf = request.on_behalf_of.last().map(|id| format!(", acting for {},", name(id)));
     let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
-    format!("{who}{behalf} wants to {}, in {}", action(request), request.environment)
+    match &request.access {
+        Some(access) if access.emergency => format!(
+            "{who} took emergency access to {} for {}",
+            access.group,
+            access.duration.describe()
+        ),
+        Some(access) => {
+            format!("{who} wants to join {} for {}", access.group, access.duration.describe())
+        }
+        None => format!("{who}{behalf} wants to {}, in {}", action(request), request.environment),
+    }
 }
 
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
 pub fn consequence(request: &ApprovalRequest) -> String {
+    if let Some(access) = &request.access {
+        let grant = format!("grant {} for {}", access.group, access.duration.describe());
+        return if access.emergency { "the emergency was justified".to_owned() } else { grant };
+    }
+    if let Some(template) = &request.template {
+        return format!(
+            "allow up to {} per hour for {}",
+            counted(template.runs_per_hour.into(), "run"),
+            template.lifetime.describe()
+        );
+    }
+    if let Some((kind, rows, others)) = measured_change(request) {
+        return format!("{kind} up to {}{others}", counted(rows, "row"));
+    }
     match (&request.ahead, row_change(request)) {
         (Some(_), _) => "allow this change".to_owned(),
         (None, Some((kind, rows))) => {
@@ -47,6 +69,9 @@ pub fn name(id: &PrincipalId) -> String {
 
 fn action(request: &ApprovalRequest) -> String {
     let (written, keywords) = (tables(request, true), keywords(request));
+    if let Some((_, rows, others)) = measured_change(request) {
+        return format!("{keywords} {} in {}{others}", counted(rows, "row"), list(&written));
+    }
     if let Some((_, rows)) = row_change(request) {
         // The table's size is older than the estimate, and may be smaller.
         let total = request.table_rows.filter(|total| *total >= rows);
@@ -68,10 +93,35 @@ fn action(request: &ApprovalRequest) -> String {
         }
         false => format!("on {}", list(&tables)),
     };
-    match request.ahead {
-        Some(_) => format!("run a change with {keywords} {place}"),
-        None => format!("run {keywords} {place}"),
+    match (&request.template, &request.ahead) {
+        (Some(template), _) => format!("add the template {} for {keywords} {place}", template.name),
+        (None, Some(_)) => format!("run a change with {keywords} {place}"),
+        (None, None) => format!("run {keywords} {place}"),
     }
+}
+
+/// Like [`row_change`] with the counts of a dry run, and a clause for all other changed rows.
+fn measured_change(request: &ApprovalRequest) -> Option<(&str, u64, String)> {
+    let ([kind], counts) = (request.kinds.as_slice(), request.impact.as_ref()?.measured()?) else {
+        return None;
+    };
+    let written = tables(request, true);
+    let (mut own, mut rest, mut others) = (0, 0_u64, BTreeSet::new());
+    for (table, rows) in counts.0.iter().map(|(table, rows)| (display_name(table), rows)) {
+        let direct = match kind.as_str() {
+            _ if !written.contains(&table) => 0,
+            "insert" => rows.inserted,
+            "update" => rows.updated,
+            _ => rows.deleted,
+        };
+        (own, rest) =
+            (direct.saturating_add(own), rest.saturating_add(rows.total().saturating_sub(direct)));
+        others.extend((rows.total() > direct).then_some(table));
+    }
+    let others =
+        (rest > 0).then(|| format!(" and change {} more in {}", grouped(rest), list(&others)));
+    (written.len() == 1 && kind != "merge")
+        .then(|| (kind.as_str(), own, others.unwrap_or_default()))
 }
 
 /// Returns the kind and the row estimate of a statement that changes one table in one way. For any
@@ -108,11 +158,7 @@ fn tables(request: &ApprovalRequest, written: bool) -> BTreeSet<String> {
 
 /// Returns the names of the objects that are changed by DDL or by foreign key actions.
 fn objects(request: &ApprovalRequest) -> BTreeSet<String> {
-    let object = |name: &String| {
-        let parts = name.strip_prefix("public.").unwrap_or(name).splitn(3, '.');
-        parts.map(identifier).collect::<Vec<_>>().join(".")
-    };
-    request.objects.iter().map(object).collect()
+    request.objects.iter().map(|name| display_name(name)).collect()
 }
 
 /// Returns the clause for the rows that a row change affects beyond its estimate.
@@ -123,16 +169,6 @@ fn cascades(request: &ApprovalRequest) -> String {
     } else {
         format!(" and any related rows in {}", list(&tables))
     }
-}
-
-/// Quotes an unusual name and escapes its invisible characters. Anyone can name a table, and the
-/// name must not pass for a part of the sentence.
-fn identifier(name: &str) -> String {
-    let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    // Mail and chat clients would turn a URL into a link.
-    let escaped = name.escape_debug().to_string().replace(':', "\\u{3a}").replace('.', "\\u{2e}");
-    if is_plain { name } else { format!("\"{escaped}\"") }
 }
 
 fn list(tables: &BTreeSet<String>) -> String {

@@ -1,6 +1,8 @@
 //! Checks the sizes and the terms of an approval request.
 
+use writ_model::ApprovalStep;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+use writ_model::approval::template::Template;
 
 use super::approval::ApprovalRequest;
 use super::decide::{CLIENT_TEXT_BYTES_MAX, NAMES_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
@@ -40,7 +42,12 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         objects,
         confirm: _,
         delegation,
+        earlier_steps: _,
+        impact: _,
+        template: _,
+        access: _,
     } = request;
+    check_details(request)?;
     delegation.as_ref().map_or(Ok(()), |it| short("the purpose", &it.purpose))?;
     change.as_deref().map_or(Ok(()), pre_approval::check)?;
     short("the reason", reason)?;
@@ -60,6 +67,23 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
     let rules = rules.iter().map(|rule| rule.as_str().len());
     let others = people.chain(groups).chain(rules).chain(kinds.iter().map(String::len));
     at_most(NAMES_BYTES_MAX, "the names of its rules and groups", others.sum())
+}
+
+/// Checks the steps, the impact report and the template.
+fn check_details(request: &ApprovalRequest) -> Result<(), Refusal> {
+    let ApprovalRequest { earlier_steps, impact, template, ahead, .. } = request;
+    let is_valid =
+        |step: &ApprovalStep| !step.approvers.is_empty() && (1..=QUORUM_MAX).contains(&step.quorum);
+    if !earlier_steps.iter().all(is_valid)
+        || (template.is_some() && (ahead.is_none() || request.quorum == 0))
+    {
+        return Err(Refusal::Invalid(
+            "each step of an approval needs approvers and a quorum of 1 to 16".to_owned(),
+        ));
+    }
+    template.as_deref().map_or(Ok(()), Template::check).map_err(Refusal::Invalid)?;
+    let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
+    at_most(NAMES_BYTES_MAX, "its impact report", details.len())
 }
 
 pub(super) fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {

@@ -171,6 +171,10 @@ impl WaiterList {
         Arc::make_mut(&mut self.0).push(seat);
     }
 
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&Waiter) -> bool) {
+        Arc::make_mut(&mut self.0).retain(keep);
+    }
+
     /// Removes and returns the pending sessions from index `first` onwards.
     pub(crate) fn take_from(&mut self, first: usize) -> Self {
         let all = Arc::make_mut(&mut self.0);

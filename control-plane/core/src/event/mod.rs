@@ -36,7 +36,10 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
+
+/// The level that added impact reports, approval steps, templates and temporary access.
+pub(crate) const IMPACT_LEVEL: u32 = 10;
 /// The level that added equal database names in several environments, and enrollment by workload
 /// identity.
 const DEPLOYMENT_LEVEL: u32 = 9;
@@ -313,6 +316,26 @@ pub enum Event {
         id: ApprovalId,
         /// The new deadline for the votes.
         expires_at: Timestamp,
+    },
+    /// A step of the request is complete, and it is now the turn of `approvers`.
+    ApprovalAdvanced {
+        id: ApprovalId,
+        approvers: Vec<GroupName>,
+        expires_at: Timestamp,
+    },
+    /// The user `id` joined a group for a limited time, under the approval request `request`.
+    AccessGranted {
+        id: PrincipalId,
+        request: ApprovalId,
+        group: GroupName,
+        until: Timestamp,
+        emergency: bool,
+    },
+    /// Temporary access was ended early.
+    AccessRevoked {
+        id: PrincipalId,
+        request: ApprovalId,
+        group: GroupName,
     },
     ApprovalGranted {
         id: ApprovalId,

@@ -2,7 +2,7 @@
 
 use writ_model::ApprovalId;
 
-use super::{AGENT_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event};
+use super::{AGENT_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL};
 use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
@@ -42,6 +42,7 @@ macro_rules! approval_events {
             | Event::ApprovalMoved { .. }
             | Event::ApprovalVoted { .. }
             | Event::ApprovalConfirmed { .. }
+            | Event::ApprovalAdvanced { .. }
             | Event::ApprovalGranted { .. }
             | Event::ApprovalDenied { .. }
             | Event::ApprovalExpired { .. }
@@ -77,6 +78,7 @@ impl Event {
             | Self::TokenRevoked { .. }
             | Self::EpochPassed { .. } => true,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
+            Self::AccessGranted { .. } | Self::AccessRevoked { .. } => true,
             Self::ClusterBootstrapped { .. }
             | Self::LoginsProposed { .. }
             | Self::WorkloadAdmitted { .. }
@@ -119,6 +121,19 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::ApprovalRequested { request, .. }
+                if request.impact.is_some()
+                    || request.template.is_some()
+                    || request.access.is_some()
+                    || !request.earlier_steps.is_empty() =>
+            {
+                IMPACT_LEVEL
+            }
+            Self::ChannelSet { channel, .. }
+                if channel.filter.events.contains(&NotificationKind::EmergencyAccess) =>
+            {
+                IMPACT_LEVEL
+            }
             Self::DatabaseSet { key: Some(_), .. } => DEPLOYMENT_LEVEL,
             Self::TokenIssued { token } if token.delegation.is_some() => AGENT_LEVEL,
             Self::ApprovalRequested { request, .. }
@@ -226,6 +241,8 @@ impl Event {
             notification_events!() => CONSOLE_LEVEL,
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
             Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
+            Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
+            Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
         }
     }
 
@@ -239,6 +256,7 @@ impl Event {
             | Self::ApprovalMoved { id, .. }
             | Self::ApprovalVoted { id, .. }
             | Self::ApprovalConfirmed { id, .. }
+            | Self::ApprovalAdvanced { id, .. }
             | Self::ApprovalGranted { id, .. }
             | Self::ApprovalDenied { id, .. }
             | Self::ApprovalExpired { id }

@@ -109,6 +109,7 @@ fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> P
         on_behalf_of: None,
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 

@@ -58,9 +58,9 @@ pub(crate) fn new_groups(
 
 pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
     short("the display name", &new.display_name)?;
-    let new = &Principal { token_generation: 0, ..new.clone() };
+    let new = &Principal { token_generation: 0, temporary: Vec::new(), ..new.clone() };
     if let Some(known) = state.principals.get(&new.id) {
-        if (Principal { token_generation: 0, ..known.clone() }) == *new {
+        if (Principal { token_generation: 0, temporary: Vec::new(), ..known.clone() }) == *new {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -107,7 +107,7 @@ pub(crate) fn disable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Even
     let involved = state
         .approvals
         .values()
-        .filter(|a| a.status.can_expire())
+        .filter(|a| a.status.can_expire() && !a.awaits_review())
         .filter(|a| a.request.principal == *id || a.involved.contains(id));
     events.extend(involved.map(|a| Event::ApprovalCancelled {
         id: a.id.clone(),
@@ -192,6 +192,7 @@ pub(crate) fn disabled(state: &mut ControlState, at: Timestamp, id: &PrincipalId
     tokens_ended(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = true;
+        principal.temporary.clear();
     }
 }
 

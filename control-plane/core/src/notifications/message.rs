@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
 
 use super::ChannelFilter;
-use crate::approvals::approval::Approval;
+use crate::approvals::approval::{Approval, ApprovalRequest};
 use crate::approvals::summary;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
@@ -29,9 +29,11 @@ pub enum NotificationKind {
     AuditGap,
     ChannelTest,
     ConfirmationRequested,
+    EmergencyAccess,
 }
 
-const KINDS: [(NotificationKind, &str); 8] = [
+const KINDS: [(NotificationKind, &str); 9] = [
+    (NotificationKind::EmergencyAccess, "access.emergency"),
     (NotificationKind::ConfirmationRequested, "confirmation.requested"),
     (NotificationKind::ApprovalRequested, "approval.requested"),
     (NotificationKind::ApprovalDecided, "approval.decided"),
@@ -46,7 +48,8 @@ impl NotificationKind {
     pub(super) fn is_about_approval(self) -> bool {
         matches!(
             self,
-            Self::ConfirmationRequested
+            Self::EmergencyAccess
+                | Self::ConfirmationRequested
                 | Self::ApprovalRequested
                 | Self::ApprovalDecided
                 | Self::ApprovalExpired
@@ -138,11 +141,19 @@ impl Notification {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
                 (request, expiry) = (Some(&**logged), Some(*expires_at));
                 match logged.confirm {
+                    _ if logged.access.as_ref().is_some_and(|it| it.emergency) => {
+                        expiry = None;
+                        (Kind::EmergencyAccess, "Emergency access needs review", None)
+                    }
                     true => (Kind::ConfirmationRequested, "Confirmation needed", None),
                     false => (Kind::ApprovalRequested, "Approval needed", None),
                 }
             }
             Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
+                expiry = Some(*expires_at);
+                (Kind::ApprovalRequested, "Approval needed", None)
+            }
+            Event::ApprovalAdvanced { expires_at, .. } => {
                 expiry = Some(*expires_at);
                 (Kind::ApprovalRequested, "Approval needed", None)
             }
@@ -162,13 +173,14 @@ impl Notification {
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         let asked = request.filter(|_| !is_unconfirmed);
+        let place = request.filter(|it| it.access.is_none());
         let facts = NotificationFacts {
             confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
-            environment: request.map(|it| it.environment.clone()),
-            database: request.map(|it| it.database.to_string()),
+            environment: place.map(|it| it.environment.clone()),
+            database: place.map(|it| it.database.to_string()),
             approval_id: Some(id.clone()),
             requester: request.map(|it| it.principal.to_string()),
-            approvers: asked.map(|it| it.approvers.clone()).unwrap_or_default(),
+            approvers: asked.map(|it| addressees(kind, &envelope.event, it)).unwrap_or_default(),
             decision,
             decided_by: voter.map(ToString::to_string),
             edge: None,
@@ -238,6 +250,15 @@ impl Notification {
     }
 }
 
+/// Returns the groups that a message is for. A request for votes goes only to those whose turn it is.
+fn addressees(kind: NotificationKind, event: &Event, request: &ApprovalRequest) -> Vec<GroupName> {
+    let steps = if kind == NotificationKind::ApprovalRequested { 1 } else { usize::MAX };
+    match event {
+        Event::ApprovalAdvanced { approvers, .. } => approvers.clone(),
+        _ => request.steps().into_iter().take(steps).flat_map(|step| step.approvers).collect(),
+    }
+}
+
 fn message_id(envelope: &EventEnvelope) -> String {
     format!("msg_{}", hex::encode(&envelope.hash().0[..16]))
 }
@@ -255,8 +276,15 @@ impl ChannelFilter {
     pub fn matches(&self, message: &Notification) -> bool {
         let Self { environments, groups, events } = self;
         let NotificationFacts { environment, approvers, .. } = &message.facts;
-        (events.is_empty() || events.contains(&message.kind))
-            && (environments.is_empty() || environment.iter().any(|it| environments.contains(it)))
+        // An emergency also needs an approver, and temporary access applies in every environment.
+        let is_emergency = message.kind == NotificationKind::EmergencyAccess;
+        let is_everywhere = environment.is_none() && !approvers.is_empty();
+        (events.is_empty()
+            || events.contains(&message.kind)
+            || is_emergency && events.contains(&NotificationKind::ApprovalRequested))
+            && (environments.is_empty()
+                || is_everywhere
+                || environment.iter().any(|it| environments.contains(it)))
             && (groups.is_empty() || approvers.iter().any(|it| groups.contains(it)))
     }
 }

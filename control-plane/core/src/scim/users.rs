@@ -124,6 +124,7 @@ fn find_or_create(
         on_behalf_of: None,
         disabled,
         token_generation: 0,
+        temporary: Vec::new(),
     };
     let mut events = principals::add_principal(state, &principal)?;
     let vouching = Vouching::Provider;

@@ -1,5 +1,9 @@
 //! Tests of approval requests, votes and grants (C4).
 
+mod access;
+mod steps;
+mod templates;
+
 use writ_control_core::approvals::decide::{PENDING_OF_EDGE_MAX, PENDING_OF_ONE_MAX};
 use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
 use writ_control_core::{

@@ -41,6 +41,7 @@ pub(crate) fn principal(id: &str, groups: &[&str], behind: Option<&str>) -> Prin
         on_behalf_of: behind.map(|b| b.parse().expect("id")),
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 
@@ -260,6 +261,10 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         ahead: None,
         confirm: false,
         delegation: None,
+        earlier_steps: Vec::new(),
+        impact: None,
+        template: None,
+        access: None,
     }
 }
 

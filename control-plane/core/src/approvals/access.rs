@@ -1,0 +1,228 @@
+//! Temporary access and break-glass. Both are approval requests without a statement, so they share the
+//! inbox, the notifications and the rules for votes (C4).
+
+use writ_model::approval::access::{DURATION_MAX, RequestedAccess, TemporaryMembership};
+use writ_model::{
+    ApprovalId, BindingDigest, DurationMs, HoldTerms, PrincipalId, PrincipalKind, RuleId, Timestamp,
+};
+
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::decide::{APPROVAL_EXPIRES_MAX, has_room};
+use super::validation::check_request;
+use crate::decide::CommandContext;
+use crate::event::{ActorName, Event, EventHash};
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// The environment, database and session that a request for access names. A group applies everywhere.
+const EVERYWHERE: &str = "all";
+
+/// The edge that the event of such a request names. No edge takes part in it.
+const NO_EDGE: &str = "control-plane";
+
+/// The time for which emergency access waits for its review. In effect, it never expires.
+const REVIEW_EXPIRES: DurationMs = DurationMs::from_seconds(100 * 365 * 24 * 60 * 60);
+
+/// The most uses of emergency access by one user that may be unreviewed. The limits on pending requests
+/// do not apply, so that others cannot block an emergency.
+const UNREVIEWED_MAX: usize = 20;
+
+/// A request for access that policy permits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PermittedAccess {
+    /// The access.
+    pub access: RequestedAccess,
+    /// The requester's justification.
+    pub reason: String,
+    /// The rule that permits it.
+    pub rule: RuleId,
+    /// The rule's terms.
+    pub terms: HoldTerms,
+    /// [`ControlState::access_basis`] in the state on which policy was evaluated.
+    pub basis: BindingDigest,
+}
+
+impl ControlState {
+    /// Returns a digest of the inputs that policy has for a user's request: the rules and the groups.
+    #[must_use]
+    pub fn access_basis(&self, user: &PrincipalId) -> BindingDigest {
+        let groups = self.principals.get(user).map(|it| &it.groups);
+        BindingDigest(
+            EventHash::of(&serde_json::to_vec(&(&self.policies, groups)).unwrap_or_default()).0,
+        )
+    }
+
+    /// Returns the membership that `approval` grants at `at`, if any.
+    #[must_use]
+    pub fn membership(&self, approval: &Approval, at: Timestamp) -> Option<&TemporaryMembership> {
+        let user = approval
+            .request
+            .access
+            .as_ref()
+            .and(self.principals.get(&approval.request.principal))?;
+        user.temporary.iter().find(|it| it.request == approval.id && at < it.until)
+    }
+}
+
+impl Approval {
+    /// Returns true for emergency access that nobody has reviewed. Only a review ends such a request.
+    #[must_use]
+    pub fn awaits_review(&self) -> bool {
+        self.status == ApprovalStatus::Pending
+            && self.request.access.as_ref().is_some_and(|access| access.emergency)
+    }
+}
+
+fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
+    text.parse().map_err(|_| Refusal::Invalid(format!("{text} is not a valid name")))
+}
+
+fn approval_request(
+    state: &ControlState,
+    (id, user): (&ApprovalId, &PrincipalId),
+    permitted: &PermittedAccess,
+) -> Result<ApprovalRequest, Refusal> {
+    let PermittedAccess { access, reason, rule, terms, basis } = permitted.clone();
+    Ok(ApprovalRequest {
+        idempotency_key: id.to_string(),
+        principal: user.clone(),
+        on_behalf_of: Vec::new(),
+        session: name(EVERYWHERE)?,
+        environment: name(EVERYWHERE)?,
+        database: name(EVERYWHERE)?,
+        database_owner: String::new(),
+        client_address: String::new(),
+        application_name: String::new(),
+        statement_text: String::new(),
+        bind_summary: String::new(),
+        kinds: Vec::new(),
+        columns: Vec::new(),
+        rows_estimate: None,
+        approvers: terms.approvers,
+        quorum: terms.quorum,
+        expires: terms.expires.min(APPROVAL_EXPIRES_MAX),
+        reason,
+        rules: vec![rule],
+        epoch: state.epoch,
+        binding_digest: basis,
+        joint_digest: None,
+        ahead: None,
+        step_up: terms.step_up,
+        table_rows: None,
+        objects: Vec::new(),
+        confirm: false,
+        delegation: None,
+        earlier_steps: terms.earlier_steps,
+        impact: None,
+        template: None,
+        access: Some(access),
+    })
+}
+
+/// Decides a request for access.
+pub(super) fn request(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &ApprovalId,
+    permitted: &PermittedAccess,
+) -> Result<Vec<Event>, Refusal> {
+    let user = match actor {
+        ActorName::Principal(user) if user.kind() == PrincipalKind::User => state.actor(user)?,
+        _ => return Err(Refusal::Invalid("only a user can request temporary access".to_owned())),
+    };
+    let (access, who) = (&permitted.access, &user.principal.id);
+    let request = Box::new(approval_request(state, (id, who), permitted)?);
+    check_request(&request)?;
+    check_basis(state, &request)?;
+    if request.reason.trim().is_empty()
+        || !(DurationMs(1)..=DURATION_MAX).contains(&access.duration)
+    {
+        return Err(Refusal::Invalid(
+            "a request for access needs a reason and a duration".to_owned(),
+        ));
+    }
+    if user.principal.groups.contains(&access.group) || state.approvals.contains_key(id) {
+        return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
+    }
+    let own = || state.approvals.values().filter(|it| it.request.principal == *who);
+    let edge = name(NO_EDGE)?;
+    if !access.emergency {
+        let is_same = |it: &&Approval| {
+            it.status == ApprovalStatus::Pending
+                && it.request.binding_digest == request.binding_digest
+                && it
+                    .request
+                    .access
+                    .as_ref()
+                    .is_some_and(|it| it.group == access.group && !it.emergency)
+        };
+        if let Some(Approval { id, .. }) = own().find(is_same) {
+            return Err(Refusal::Conflict(format!(
+                "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
+            )));
+        }
+        has_room(state, (&edge, &request.environment), &user)?;
+    } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_MAX {
+        return Err(Refusal::Conflict(format!(
+            "{UNREVIEWED_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
+        )));
+    }
+    let started = access.emergency.then(|| started(id, &request, at)).flatten();
+    let expires_at = at.plus(if access.emergency { REVIEW_EXPIRES } else { request.expires });
+    let requested = Event::ApprovalRequested {
+        id: id.clone(),
+        edge,
+        request,
+        involved: Vec::new(),
+        expires_at,
+    };
+    Ok([requested].into_iter().chain(started).collect())
+}
+
+/// Fails if a request for access was permitted under other rules, or for a user with other groups.
+pub(super) fn check_basis(state: &ControlState, request: &ApprovalRequest) -> Result<(), Refusal> {
+    if state.access_basis(&request.principal) == request.binding_digest {
+        return Ok(());
+    }
+    Err(Refusal::Conflict(format!(
+        "the policy or the groups of {} have changed; the access must be requested again",
+        request.principal
+    )))
+}
+
+/// Returns the event that starts the access of a request, if it is a request for access.
+pub(super) fn started(id: &ApprovalId, request: &ApprovalRequest, at: Timestamp) -> Option<Event> {
+    let RequestedAccess { group, duration, emergency } = request.access.clone()?;
+    let (id, request) = (request.principal.clone(), id.clone());
+    Some(Event::AccessGranted { id, request, group, until: at.plus(duration), emergency })
+}
+
+/// Returns the event that ends the access of `approval` early, if it has not ended yet.
+pub(super) fn ended(state: &ControlState, approval: &Approval, at: Timestamp) -> Option<Event> {
+    state
+        .membership(approval, at)
+        .map(|membership| revoked(&approval.request.principal, membership))
+}
+
+pub(crate) fn revoked(user: &PrincipalId, membership: &TemporaryMembership) -> Event {
+    let TemporaryMembership { request, group, until: _ } = membership.clone();
+    Event::AccessRevoked { id: user.clone(), request, group }
+}
+
+/// Applies `AccessGranted` or `AccessRevoked`. No event marks the scheduled end of a membership.
+pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
+    let (Event::AccessGranted { id, request, .. } | Event::AccessRevoked { id, request, .. }) =
+        event
+    else {
+        return;
+    };
+    let Some(user) = state.principals.get_mut(id) else { return };
+    user.temporary.retain(|it| at < it.until && it.request != *request);
+    if let Event::AccessGranted { group, until, .. } = event {
+        user.temporary.push(TemporaryMembership {
+            request: request.clone(),
+            group: group.clone(),
+            until: *until,
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! Approved templates (C4). A template is a request that stays granted until it expires. Each run gets
+//! a single-use grant under it, so its rate and its revocation hold on all edges at once.
+
+use writ_model::approval::template::SUSPENDED;
+use writ_model::approval::template::Template;
+use writ_model::{ApprovalId, DurationMs, EnvironmentName, Timestamp};
+
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::waiters::Waiter;
+use crate::decide::needs_edge;
+use crate::event::{ActorName, Event};
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
+
+impl ControlState {
+    /// Returns the active templates that have the name which `new` proposes.
+    pub fn replaced_templates(&self, new: &Approval) -> impl Iterator<Item = &Approval> {
+        let name = new.request.template.as_ref().map(|template| &template.name);
+        let active = self.approved_templates(&new.request.environment);
+        active.filter(move |(_, it)| Some(&it.name) == name).map(|(old, _)| old)
+    }
+
+    /// Returns the templates that may run in `environment`.
+    pub fn approved_templates(
+        &self,
+        environment: &EnvironmentName,
+    ) -> impl Iterator<Item = (&Approval, &Template)> {
+        let may_run = move |it: &&Approval| {
+            it.status == ApprovalStatus::Granted && it.request.environment == *environment
+        };
+        self.approvals
+            .values()
+            .filter(may_run)
+            .filter_map(|it| Some((it, it.request.template.as_deref()?)))
+    }
+}
+
+/// Returns true if `seat` is a run that still counts towards the rate, or has not finished.
+pub(super) fn is_recent_run(seat: &Waiter, at: Timestamp) -> bool {
+    seat.runs || at < seat.asked_at.plus(HOUR)
+}
+
+/// Returns the reason why a template does not cover a run, if it does not.
+pub(super) fn run_refusal(
+    state: &ControlState,
+    at: Timestamp,
+    (approval, template): (&Approval, &Template),
+    request: &ApprovalRequest,
+) -> Result<Option<&'static str>, Refusal> {
+    let runs =
+        approval.seats.iter().filter(|seat| seat.who.place.is_some() && is_recent_run(seat, at));
+    Ok(if !template.is_for(&state.requester(request, at)?) {
+        Some("the template is for other principals")
+    } else if runs.count() >= template.runs_per_hour as usize {
+        Some("the template has reached its number of runs per hour")
+    } else {
+        None
+    })
+}
+
+/// Returns the events that end the earlier versions of a template that is about to be granted.
+pub(super) fn replaced(state: &ControlState, new: &Approval) -> Vec<Event> {
+    let reason = format!("replaced by {}", new.id);
+    let ended =
+        |old: &Approval| Event::ApprovalCancelled { id: old.id.clone(), reason: reason.clone() };
+    state.replaced_templates(new).map(ended).collect()
+}
+
+/// Decides an edge's report that the objects of a template have changed.
+pub(super) fn suspend(
+    state: &ControlState,
+    actor: &ActorName,
+    id: &ApprovalId,
+) -> Result<Vec<Event>, Refusal> {
+    let (_, node) = needs_edge(state, actor)?;
+    let is_its_own = node
+        .environment
+        .iter()
+        .flat_map(|it| state.approved_templates(it))
+        .any(|(it, _)| it.id == *id);
+    let suspended = || Event::ApprovalCancelled { id: id.clone(), reason: SUSPENDED.to_owned() };
+    Ok(is_its_own.then(suspended).into_iter().collect())
+}

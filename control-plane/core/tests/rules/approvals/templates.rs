@@ -1,0 +1,91 @@
+//! Tests of approved templates.
+
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::{ApprovalRequest, Command};
+use writ_model::approval::template::Template;
+use writ_model::pre_approval::{DigestList, PreApproval};
+use writ_model::{ApprovalId, DurationMs};
+
+use crate::world::*;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn proposed(world: &mut World, id: &str) -> ApprovalId {
+    let template = Template {
+        name: "purge".into(),
+        description: format!("version {id}"),
+        parameters: Vec::new(),
+        rows_max: 10,
+        runs_per_hour: 2,
+        lifetime: DurationMs(2 * HOUR_MS),
+        groups: groups(&["developers"]),
+        principals: [].into(),
+        search_path: Vec::new(),
+        definitions: DigestList(vec![[2; 32]]),
+    };
+    let ahead =
+        PreApproval { statements: DigestList(vec![[1; 32]]), footing: DigestList::default() };
+    let (ahead, template) = (Some(Box::new(ahead)), Some(Box::new(template)));
+    world.request(
+        id,
+        ApprovalRequest {
+            idempotency_key: id.into(),
+            ahead,
+            template,
+            ..request("user:dana", &[])
+        },
+    )
+}
+
+fn approved() -> (World, ApprovalId) {
+    let mut world = World::new();
+    let id = proposed(&mut world, "apr-1");
+    assert!(!runs(&mut world, &id, "user:dana"));
+    world.ok(person("user:ben"), vote(&id, true));
+    (world, id)
+}
+
+fn runs(world: &mut World, template: &ApprovalId, who: &str) -> bool {
+    let request = Box::new(ApprovalRequest {
+        idempotency_key: format!("st-{}", world.log.len()),
+        ..request(who, &[])
+    });
+    let run = ApprovalCommand::RunOfChange {
+        change: template.clone(),
+        place: 0,
+        places_after: 0,
+        request,
+    };
+    world.try_run(node("edge-1"), Command::Approvals(run)).is_ok()
+}
+
+#[test]
+fn a_template_covers_its_users_at_its_rate_until_it_expires() {
+    let (mut world, id) = approved();
+    let tried = ["user:carol", "user:dana", "service:batch", "user:dana"]
+        .map(|who| runs(&mut world, &id, who));
+    assert_eq!(tried, [false, true, true, false]);
+    world.later(HOUR_MS);
+    assert!(runs(&mut world, &id, "user:dana"));
+    world.later(HOUR_MS);
+    assert!(!runs(&mut world, &id, "user:dana"));
+}
+
+#[test]
+fn only_an_edge_suspends_a_template() {
+    let (mut world, id) = approved();
+    let suspend = || Command::Approvals(ApprovalCommand::SuspendTemplate { id: id.clone() });
+    world.refused(person("user:dana"), suspend());
+    assert!(runs(&mut world, &id, "user:dana"));
+    world.ok(node("edge-1"), suspend());
+    assert!(!runs(&mut world, &id, "user:dana"));
+}
+
+#[test]
+fn a_new_version_replaces_a_template_once_it_is_approved() {
+    let (mut world, old) = approved();
+    let new = proposed(&mut world, "apr-2");
+    assert!(runs(&mut world, &old, "user:dana"));
+    world.ok(person("user:ben"), vote(&new, true));
+    assert_eq!([&old, &new].map(|id| runs(&mut world, id, "user:dana")), [false, true]);
+}
