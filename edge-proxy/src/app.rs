@@ -310,7 +310,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     };
     let limits = Arc::new(ResourceLimiter::new(config.limits));
     let cancels = Arc::new(CancelRouter::new(Arc::clone(&sessions), Arc::clone(&clock)));
-    let door = Arc::new(ClientAcceptor {
+    let acceptor = Arc::new(ClientAcceptor {
         tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone())
             .map_err(StartError::Tls)?,
         authenticator: Authenticator::new(clock.clone(), ports.random.clone(), metrics.clone()),
@@ -324,7 +324,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         openings: Arc::new(Semaphore::new(OPENINGS_MAX)),
         limits: Arc::clone(&limits),
         mask_key,
-        shared,
+        shared: Arc::new(shared),
         session_id: ports.session_id,
         random: ports.random,
     });
@@ -335,6 +335,8 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
+    tasks
+        .spawn(acceptor.shared.approvals.clone().suspend_changed_templates(Arc::clone(&databases)));
     tasks.spawn(keep_following(
         followed,
         identity_sent,
@@ -395,9 +397,9 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     }
     if let Some(listener) = mcp_listener {
         let edge = (config.name.to_string(), &*config.data_dir);
-        tasks.spawn(listener.serve(edge, (&door, &workers), stopped.clone()));
+        tasks.spawn(listener.serve(edge, (&acceptor, &workers), stopped.clone()));
     }
-    tasks.spawn(accept(listener, Arc::clone(&door), Arc::clone(&workers), stopped));
+    tasks.spawn(accept(listener, Arc::clone(&acceptor), Arc::clone(&workers), stopped));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         old: Arc::new(TakeoverServer::new(
@@ -409,7 +411,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         cancels,
         stop: stop.clone(),
         drain: Arc::clone(&drain),
-        door,
+        acceptor,
         keep_sessions: config.restart.keep_sessions,
         patience: config.restart.drain_patience,
         retired,

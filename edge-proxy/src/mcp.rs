@@ -11,16 +11,17 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use writ_audit::record::ConnectionRefused;
 use writ_edge_core::SessionNames;
+use writ_edge_core::approval_support::ApprovedTemplate;
 use writ_edge_core::auth::scram::ChannelBindingData;
 use writ_edge_core::policy_gate::{PolicyGate, VisibleColumn};
 use writ_edge_core::wire::startup::{CancelRequest, ProtocolVersion, StartupMessage};
 pub use writ_edge_mcp::ServerSettings;
 use writ_edge_mcp::gateway::{
     Caller, ColumnDescription, Gateway, HeldRequest, RefusedCall, RequestStage, SessionRequest,
-    TableDescription,
+    TableDescription, TemplateTool,
 };
 use writ_edge_mcp::{CALL_TIME_MAX, Refusal};
-use writ_model::approval::BASIS_CHANGED;
+use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW};
 use writ_model::delegation::DelegationUsage;
 use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
 use writ_node::http_listener::{HttpConfig, HttpListener};
@@ -119,7 +120,9 @@ impl EdgeGateway {
         let stage = match approval.status() {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
             // A revoked grant may have been used, and a cancelled request may have a successor.
-            _ if approval.used > 0 || approval.ended_reason == BASIS_CHANGED => {
+            _ if approval.used > 0
+                || [BASIS_CHANGED, EFFECT_GREW].contains(&&*approval.ended_reason) =>
+            {
                 RequestStage::MayHaveRun
             }
             ApprovalStatus::Used | ApprovalStatus::Revoked | ApprovalStatus::Unspecified => {
@@ -132,10 +135,12 @@ impl EdgeGateway {
         let request = approval.request.unwrap_or_default();
         let is_unconfirmed = request.confirm && approval.confirmed_at_micros == 0;
         HeldRequest {
+            approvers: writ_model::ApprovalStep::describe_all(&request.steps()),
+            impact: request.impact_document(),
             id: approval.id,
             statement: request.idempotency_key,
             confirmer: is_unconfirmed.then_some(approval.confirmer),
-            approvers: request.approvers,
+
             reason: request.reason,
             seconds_left: Timestamp(approval.expires_at_micros).since(self.now()).0 / 1_000,
             stage,
@@ -215,6 +220,23 @@ impl Gateway for EdgeGateway {
             (shown, readable.next().is_some() || found.len() > TABLES_EXAMINED_MAX)
         });
         described.await.map_err(|_| Refusal::unavailable("the edge is shutting down"))
+    }
+
+    fn templates(&self, caller: &Caller) -> Vec<TemplateTool> {
+        let databases = &self.acceptor.databases;
+        let names: std::collections::BTreeSet<_> =
+            databases.templates().iter().map(|it| it.database.clone()).collect();
+        let gates = names.iter().filter_map(|name| self.gate(caller, databases.get(name)?).ok());
+        let tool = |it: Arc<ApprovedTemplate>| TemplateTool {
+            database: it.database.to_string(),
+            sql: it.sql.clone(),
+            terms: it.terms.clone(),
+        };
+        gates.flat_map(|gate| gate.templates()).map(tool).collect()
+    }
+
+    fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String> {
+        writ_edge_core::approval_support::fill_template(&template.sql, values)
     }
 
     fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream {

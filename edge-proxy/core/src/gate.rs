@@ -3,17 +3,19 @@
 
 use std::sync::{Arc, OnceLock};
 
+use writ_audit::record::DecisionKind;
 use writ_audit::{EncodedInputs, EncodedStatement};
 pub use writ_decision::MaskingEffect;
 use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    BasisDigest, Budget, BudgetWindow, Decision, DurationMs, Limits, PrincipalId, StatementFacts,
-    Timestamp,
+    BasisDigest, Budget, BudgetWindow, Decision, DurationMs, Limits, PrincipalId, RuleId,
+    StatementFacts, Timestamp, Verdict,
 };
 use writ_sql::{MaskWriteBack, QualifiedSql};
 
+use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::{ScreeningRules, ValueDetector};
@@ -140,12 +142,36 @@ impl StatementDecision {
         // A redacted record contains no literals.
         let profile =
             if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
+        Some(self.copy(
+            text.as_bytes(),
+            rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+            profile,
+        ))
+    }
+
+    /// Returns the decision to record for a run of a template: allowed, with `rule` among the rules.
+    pub(crate) fn allowed_by(&self, rule: RuleId) -> Option<Self> {
+        let mut decision = Decision { verdict: Verdict::Allow, ..Decision::clone(&self.decision) };
+        decision.rules.push(rule);
+        let profile = self.profile.changed(|profile| {
+            profile.decision =
+                if self.reads_masks() { DecisionKind::Mask } else { DecisionKind::Allow };
+            (profile.rules, profile.reason) = (decision.rules.clone(), String::new());
+        })?;
         Some(Self {
-            text: text.as_bytes().into(),
+            decision: Arc::new(decision),
+            ..self.copy(&self.text, self.rewritten.clone(), profile)
+        })
+    }
+
+    #[inline]
+    fn copy(&self, text: &[u8], rewritten: Option<Box<[u8]>>, profile: EncodedStatement) -> Self {
+        Self {
+            text: text.into(),
             facts: Arc::clone(&self.facts),
             decision: Arc::clone(&self.decision),
             sqlstate: self.sqlstate,
-            rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+            rewritten,
             masking: self.masking.clone(),
             qualified: None,
             profile,
@@ -161,7 +187,7 @@ impl StatementDecision {
             written_back: Box::default(),
             stops: None,
             ascii: LazyAsciiSql::default(),
-        })
+        }
     }
 
     /// Returns the SQL to send to the server.
@@ -365,7 +391,7 @@ pub trait DdlWatch {
 }
 
 /// Decides statements for one session.
-pub trait Gate: DdlWatch {
+pub trait Gate: DdlWatch + ApprovalSupport {
     /// Switches to the latest configuration and catalog. An error means that the principal or the
     /// database is gone, and ends the session.
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;

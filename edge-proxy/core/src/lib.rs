@@ -3,6 +3,7 @@
 //! A session asks its gate before it forwards any byte of a statement (E1), has the server itself
 //! raise refusals (E4), and writes an audit record for every statement (E6).
 
+pub mod approval_support;
 pub mod approver_view;
 pub mod auth;
 pub mod catalog;

@@ -1,12 +1,17 @@
 //! The output of a session: bytes for the client and the server, and effects for the I/O shell to
 //! perform.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use writ_audit::{IntentRef, OutcomeRef};
 use writ_model::approval::GrantBinding;
+use writ_model::approval::impact::Impact;
+use writ_model::approval::template::Template;
 use writ_model::pre_approval::PreApproval;
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, HoldTerms, Timestamp};
 
+use crate::approval_support::{ApprovedTemplate, DryRunRequest};
 use crate::approver_view::ApproverView;
 use crate::gate::{Permit, TouchedColumn};
 use crate::stop_session::StopRequest;
@@ -43,6 +48,10 @@ pub enum ApprovalPurpose {
     /// Requests pre-approval. No session waits, and the statements can be run once the request is
     /// approved.
     Ahead(Box<PreApproval>),
+    /// The statement is a run of an approved template.
+    Template(Arc<ApprovedTemplate>),
+    /// Proposes a template. No session waits.
+    Proposal(Box<PreApproval>, Box<Template>),
 }
 
 /// A request for approval of a statement or a change.
@@ -76,6 +85,8 @@ pub struct ApprovalSubmission {
     pub epoch: Epoch,
     /// The purpose of the request.
     pub purpose: ApprovalPurpose,
+    /// The impact report, unless the statement is already approved.
+    pub impact: Option<Impact>,
 }
 
 /// An action that the I/O shell must perform for the session.
@@ -90,6 +101,8 @@ pub enum Effect {
     Sync(u64),
     /// Ask for an approval; answer with [`crate::session::Session::on_approval`].
     RequestApproval(Box<ApprovalSubmission>),
+    /// Run a statement and roll it back; answer with [`crate::session::Session::on_dry_run`].
+    DryRun(Box<DryRunRequest>),
     /// Use the grant; answer with [`crate::session::Session::on_approval`].
     UseGrant {
         /// The statement's number.

@@ -67,6 +67,17 @@ pub struct ColumnDescription {
     pub untrusted: bool,
 }
 
+/// An approved template, which is offered as a tool.
+#[derive(Debug, Clone)]
+pub struct TemplateTool {
+    /// The database in which it runs.
+    pub database: String,
+    /// Its SQL.
+    pub sql: String,
+    /// Its terms.
+    pub terms: writ_model::approval::template::Template,
+}
+
 /// A session's approval request, as the control plane knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldRequest {
@@ -76,8 +87,10 @@ pub struct HeldRequest {
     pub statement: String,
     /// The person whose confirmation is still missing.
     pub confirmer: Option<String>,
-    /// The groups that may approve.
-    pub approvers: Vec<String>,
+    /// The approvers, such as "owners, then dba". Empty if a confirmation is enough.
+    pub approvers: String,
+    /// The impact report.
+    pub impact: Option<serde_json::Value>,
     /// The reason that policy holds the statement.
     pub reason: String,
     /// The time until the request expires.
@@ -140,6 +153,12 @@ pub trait Gateway: Send + Sync {
         database_and_search: (&str, &str),
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal>;
+    /// Returns the approved templates that the caller may use.
+    fn templates(&self, caller: &Caller) -> Vec<TemplateTool>;
+
+    /// Returns a template's SQL with these values as literals. `None` among them is NULL.
+    fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String>;
+
     /// Starts a session. The stream continues the PostgreSQL protocol after the startup message.
     fn connect(&self, caller: &Caller, request: SessionRequest<'_>) -> DuplexStream;
     /// Cancels the running or held statement of the session with this cancel key.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, Extensions, Implementation,
-    JsonObject, ListToolsResult, PaginatedRequestParams, ServerCapabilities, ServerConfig,
+    JsonObject, ListToolsResult, PaginatedRequestParams, ServerCapabilities, ServerConfig, Tool,
 };
 use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler};
@@ -17,6 +17,9 @@ use crate::schemas;
 pub(crate) trait ToolRunner: Send + Sync {
     /// Runs one call. `extensions` has the HTTP request, if there is one.
     async fn run(&self, tool: &str, arguments: JsonObject, extensions: &Extensions) -> ToolOutput;
+
+    /// Returns the tools for the caller's approved templates.
+    async fn templates(&self, extensions: &Extensions) -> Vec<Tool>;
 }
 
 /// An MCP server that has tools and nothing else. It never asks the client for input, because a
@@ -34,9 +37,10 @@ impl ServerHandler for ToolServer {
     async fn list_tools(
         &self,
         _: Option<PaginatedRequestParams>,
-        _: RequestContext<RoleServer>,
+        context: RequestContext<RoleServer>,
     ) -> Result<ListToolsResult, ErrorData> {
-        Ok(ListToolsResult::with_all_items(schemas::tools()))
+        let templates = self.0.templates(&context.extensions).await;
+        Ok(ListToolsResult::with_all_items([schemas::tools(), templates].concat()))
     }
 
     async fn call_tool(

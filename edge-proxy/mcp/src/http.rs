@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::serve::ListenerExt;
 use axum::{Json, Router};
-use rmcp::model::{Extensions, JsonObject};
+use rmcp::model::{Extensions, JsonObject, Tool};
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
 use serde_json::json;
@@ -56,11 +56,20 @@ impl ServerSettings {
 #[async_trait::async_trait]
 impl ToolRunner for Tools {
     async fn run(&self, tool: &str, arguments: JsonObject, extensions: &Extensions) -> ToolOutput {
-        match extensions.get::<Parts>().and_then(|request| request.extensions.get::<Caller>()) {
+        match caller(extensions) {
             Some(caller) => self.call(caller, tool, &arguments).await,
             None => Refusal::invalid_token("the request has no token").into(),
         }
     }
+
+    async fn templates(&self, extensions: &Extensions) -> Vec<Tool> {
+        let templates = caller(extensions).map(|caller| self.gateway.templates(caller));
+        templates.iter().flatten().map(crate::schemas::template_tool).collect()
+    }
+}
+
+fn caller(extensions: &Extensions) -> Option<&Caller> {
+    extensions.get::<Parts>()?.extensions.get()
 }
 
 /// Serves MCP until `stop` completes. Proposed changes are tracked in `directory`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rmcp::ServiceExt;
-use rmcp::model::{Extensions, JsonObject};
+use rmcp::model::{Extensions, JsonObject, Tool};
 use serde_json::{Value, json};
 use writ_model::Secret;
 use writ_node::error_chain;
@@ -26,11 +26,10 @@ struct EdgeClient {
 impl EdgeClient {
     async fn post(
         &self,
-        tool: &str,
-        arguments: JsonObject,
+        method: &str,
+        params: Value,
     ) -> reqwest::Result<(reqwest::StatusCode, Value)> {
-        let params = json!({ "name": tool, "arguments": arguments });
-        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
         let request = self.http.post(&self.url).bearer_auth(self.token.expose());
         let request = request
             .header("accept", "application/json, text/event-stream")
@@ -45,7 +44,8 @@ impl EdgeClient {
 #[async_trait::async_trait]
 impl ToolRunner for EdgeClient {
     async fn run(&self, tool: &str, arguments: JsonObject, _: &Extensions) -> ToolOutput {
-        let (status, mut reply) = match self.post(tool, arguments).await {
+        let params = json!({ "name": tool, "arguments": arguments });
+        let (status, mut reply) = match self.post("tools/call", params).await {
             Ok(answer) => answer,
             Err(error) => {
                 return Refusal::unavailable(&format!(
@@ -70,6 +70,15 @@ impl ToolRunner for EdgeClient {
             false => Refusal::unavailable(&message),
         };
         refusal.unwrap_or_else(other).into()
+    }
+
+    /// If the edge does not answer, the client still gets the built-in tools.
+    async fn templates(&self, _: &Extensions) -> Vec<Tool> {
+        let reply =
+            self.post("tools/list", json!({})).await.map(|(_, reply)| reply).unwrap_or_default();
+        let all: Vec<Tool> =
+            serde_json::from_value(reply["result"]["tools"].clone()).unwrap_or_default();
+        all.into_iter().skip(crate::schemas::tools().len()).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The six tools.
+//! The six built-in tools, and the tools for approved templates.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -86,6 +86,16 @@ impl Arguments<'_> {
             )
         };
         Some(self.text(name)?).filter(|text| !text.trim().is_empty()).ok_or_else(missing)
+    }
+
+    /// Returns the text of a template's parameter, or `None` for null.
+    fn value(&self, name: &str) -> Result<Option<String>, Refusal> {
+        match self.0.get(name) {
+            Some(Value::Null) => Ok(None),
+            Some(scalar @ (Value::Number(_) | Value::Bool(_))) => Ok(Some(scalar.to_string())),
+            Some(_) => self.text(name).map(|text| Some(text.to_owned())),
+            None => self.required(name).map(|_| None),
+        }
     }
 
     fn patience(&self) -> Result<Duration, Refusal> {
@@ -186,13 +196,36 @@ impl Tools {
                 output.0.as_object_mut().map(|fields| fields.shift_remove("error"));
                 Ok(output)
             }
-            _ => Err(Refusal::by_server(
+            _ => self.run_template(caller, tool, arguments).await,
+        }
+    }
+
+    /// Proposes a template's statement. Its session decides it like any other.
+    async fn run_template(
+        &self,
+        caller: &Caller,
+        name: &str,
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        let template = self.gateway.templates(caller).into_iter().find(|it| it.terms.name == name);
+        let template = template.ok_or_else(|| {
+            Refusal::by_server(
                 "unknown_tool",
                 sqlstate::NOT_SUPPORTED.0,
                 "there is no such tool",
                 "list the tools",
-            )),
-        }
+            )
+        })?;
+        let mut names: Vec<&str> = template.terms.parameters.iter().map(String::as_str).collect();
+        let values =
+            names.iter().map(|name| arguments.value(name)).collect::<Result<Vec<_>, _>>()?;
+        names.push("idempotency_key");
+        arguments.only(&names)?;
+        let sql = self
+            .gateway
+            .fill_template(&template, &values)
+            .ok_or_else(|| Refusal::unavailable("the template is not valid"))?;
+        self.propose(caller, (template.database, &sql), arguments).await
     }
 
     /// Returns the database that a call names, or the only one.
@@ -293,9 +326,18 @@ impl Tools {
         caller: &Caller,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        let began = tokio::time::Instant::now();
         arguments.only(&["database", "sql", "idempotency_key"])?;
         let (sql, database) = (arguments.required("sql")?, self.database(caller, arguments)?);
+        self.propose(caller, (database, sql), arguments).await
+    }
+
+    async fn propose(
+        &self,
+        caller: &Caller,
+        (database, sql): (String, &str),
+        arguments: &Arguments<'_>,
+    ) -> Result<ToolOutput, Refusal> {
+        let began = tokio::time::Instant::now();
         let key = ChangeKey::new(
             &caller.delegation.id,
             &[&database, sql.trim(), arguments.text("idempotency_key")?],

@@ -122,7 +122,7 @@ async fn explain(
     planned_rows(rows?)
 }
 
-fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
+pub(super) fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
     let json = only_text(rows)?;
     let explained: Vec<ExplainOutput> =
         serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
@@ -132,7 +132,7 @@ fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
 
 /// Returns SQL that sets the session's search path and role, so that names resolve as in the
 /// session and planning runs no code as another role.
-fn begin_as(request: EstimateRequest<'_>) -> String {
+pub(super) fn begin_as(request: EstimateRequest<'_>) -> String {
     let path = set_search_path(request.search_path);
     match request.role {
         Some(role) => format!("{path}; SET LOCAL ROLE {}", quoted(role)),

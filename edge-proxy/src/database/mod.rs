@@ -5,6 +5,7 @@ mod catalog_reader;
 mod census;
 pub mod classifier;
 pub mod ddl_tracker;
+pub(crate) mod dry_run;
 mod estimate;
 mod grants;
 pub mod override_bindings;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use writ_edge_core::approval_support::ApprovedTemplate;
 use writ_edge_core::gate::CatalogFreshness;
 use writ_edge_core::policy_gate::DatabaseStateSource;
 use writ_edge_core::policy_gate::sensitivity::KnownColumns;
@@ -25,7 +26,9 @@ use writ_node::{Clock, LastContact};
 use writ_policy::Policies;
 use writ_proto::v1;
 
+use crate::control_plane::approvals::templates::approved_template;
 use crate::database::ddl_tracker::DdlTracker;
+use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
 use crate::telemetry::metrics::EdgeMetrics;
@@ -65,6 +68,8 @@ pub struct DatabaseRegistry {
     applied: Arc<Mutex<Option<AppliedConfig>>>,
     last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
+    /// The approved templates.
+    templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
     classify: ColumnClassifierFn,
     detect: Arc<dyn ValueDetector>,
@@ -88,6 +93,8 @@ pub struct DatabaseHandle {
     applied: Arc<Mutex<Option<AppliedConfig>>>,
     last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
+    /// The approved templates.
+    templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
     detect: Arc<dyn ValueDetector>,
     /// The inputs of the current state. The lock also serializes rebuilds.
@@ -99,6 +106,7 @@ pub struct DatabaseHandle {
     pool: Option<Arc<ConnectionPool>>,
     redefinitions: Arc<DdlTracker>,
     spoken: Mutex<OverrideBindingStore>,
+    pub(crate) dry_runs: DryRuns,
 }
 
 impl Drop for DatabaseHandle {
@@ -130,6 +138,7 @@ impl DatabaseRegistry {
             applied: Arc::default(),
             last_heard: Arc::new(ArcSwap::from_pointee(LastContact::never())),
             changes: Arc::default(),
+            templates: Arc::default(),
             ledger: Arc::default(),
             classify,
             detect,
@@ -221,6 +230,8 @@ impl DatabaseRegistry {
             applied: Arc::clone(&self.applied),
             last_heard: Arc::clone(&self.last_heard),
             changes: Arc::clone(&self.changes),
+            templates: Arc::clone(&self.templates),
+            dry_runs: DryRuns::default(),
             ledger: Arc::clone(&self.ledger),
             detect: Arc::clone(&self.detect),
             built_of: Mutex::new(None),
@@ -255,10 +266,19 @@ impl DatabaseRegistry {
         self.last_heard.store(Arc::new(heard));
     }
 
-    /// Replaces the set of approved changes that may run.
-    pub fn may_run(&self, changes: v1::ApprovedChanges) {
-        let changes = changes.changes.into_iter().filter_map(approved_change);
-        self.changes.store(Arc::new(changes.map(Arc::new).collect()));
+    /// Replaces the approved changes and templates that may run.
+    pub fn may_run(&self, v1::ApprovedChanges { changes, templates }: v1::ApprovedChanges) {
+        self.changes.store(Arc::new(
+            changes.into_iter().filter_map(approved_change).map(Arc::new).collect(),
+        ));
+        self.templates.store(Arc::new(
+            templates.into_iter().filter_map(approved_template).map(Arc::new).collect(),
+        ));
+    }
+
+    /// Returns the approved templates of all databases.
+    pub(crate) fn templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
+        self.templates.load_full()
     }
 
     /// Returns the current configuration.
@@ -516,6 +536,10 @@ impl DatabaseStateSource for DatabaseHandle {
 
     fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
         self.changes.load_full()
+    }
+
+    fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
+        self.templates.load_full()
     }
 
     fn ledger(&self) -> Arc<UsageLedger> {

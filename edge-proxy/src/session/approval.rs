@@ -1,14 +1,16 @@
 //! The parts of a session that handle a statement that is held for approval or runs under one.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use writ_edge_core::approval_support::DryRunRequest;
 use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext};
+use writ_model::approval::impact::{DryRunResult, WriteCause};
 use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch, sqlstate};
 
 use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
 use crate::database::estimate_rows;
+use crate::session::registry::SessionEvent;
 use crate::session::task::SessionTask;
 
 /// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
@@ -21,30 +23,9 @@ fn table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
 }
 
 /// Returns the tables that foreign key actions may change because of the statement's writes.
-fn cascades(ask: &ApprovalSubmission, catalog: &Catalog) -> Vec<String> {
-    let only_adds = |kind: &&str| !matches!(*kind, "update" | "delete" | "merge");
-    if ask.kinds.iter().all(only_adds) {
-        return Vec::new();
-    }
-    // A DELETE writes every column. `None` stands for any column of a table that a cascade reached.
-    let written = ask.touched.iter().filter(|it| it.written);
-    let written = written
-        .filter_map(|it| Some((catalog.relation(&it.schema, &it.relation)?, Some(&it.column))));
-    let (mut next, mut found): (Vec<_>, _) = (written.collect(), BTreeSet::new());
-    while let Some((table, column)) = next.pop() {
-        let children = catalog.children(table.oid).iter();
-        next.extend(children.filter_map(|oid| Some((catalog.relation_by_oid(*oid)?, column))));
-        let number = column.and_then(|name| table.column(name)).map(|it| it.number);
-        for key in catalog.keys(table.oid).filter(|key| key.acts && key.referenced == table.oid) {
-            if number.is_none_or(|number| key.referenced_columns.contains(&number))
-                && let Some(other) = catalog.relation_by_oid(key.relation)
-                && found.insert(format!("{}.{}", other.schema, other.name))
-            {
-                next.push((other, None));
-            }
-        }
-    }
-    found.into_iter().collect()
+fn cascades(ask: &ApprovalSubmission) -> Vec<String> {
+    let writes = ask.impact.iter().flat_map(|impact| &impact.writes);
+    writes.filter(|it| it.cause == WriteCause::ForeignKey).map(|it| it.table.clone()).collect()
 }
 
 impl SessionTask {
@@ -53,7 +34,7 @@ impl SessionTask {
     }
 
     pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
-        ask.objects.extend(cascades(&ask, self.session.gate_mut().catalog()));
+        ask.objects.extend(cascades(&ask));
         let requester = ApprovalRequester {
             profile: self.session.profile().clone(),
             database_owner: self.served.database().owner.clone(),
@@ -65,7 +46,7 @@ impl SessionTask {
         let path = ask.binding.search_path.clone();
         let text = String::from_utf8_lossy(&ask.sent).into_owned();
         let bind = ask.binding.bind.clone();
-        let runs_now = !matches!(ask.purpose, ApprovalPurpose::Ahead(_));
+        let runs_now = ask.purpose == ApprovalPurpose::Waits;
         let rows = async move {
             if !runs_now {
                 return None;
@@ -82,6 +63,23 @@ impl SessionTask {
         };
         let news = self.news_of(ask.number);
         self.asking = Some(self.shared.approvals.ask(ask, requester, rows, news));
+    }
+
+    pub(crate) fn dry_run(&mut self, request: Box<DryRunRequest>) {
+        let (served, events) = (Arc::clone(&self.served), self.events.clone());
+        let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
+        let (catalog, is_restricted) = (Arc::clone(&gate.state().catalog), gate.is_restricted());
+        let shared = served.dry_runs.share(&request);
+        self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
+        self.shared.background.spawn(async move {
+            let run = async || match served.session_target(is_restricted) {
+                Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
+                None => DryRunResult::not_measured("the database has no restricted role"),
+            };
+            let result = Box::new(shared.get_or_init(run).await.clone());
+            // Sending fails only if the session has ended.
+            let _ = events.send(SessionEvent::DryRun(request.number, result));
+        });
     }
 
     pub(crate) fn use_grant(
@@ -138,6 +136,7 @@ impl SessionTask {
             }
             (false, Some(since)) => {
                 self.held = None;
+                self.dry_run = None;
                 metrics.held.add(-1);
                 metrics.approval_wait.observe_since(since);
             }

@@ -29,6 +29,8 @@ pub enum SessionEvent {
     Cancel(oneshot::Sender<()>),
     /// The planner's row estimate is ready.
     Estimate(Option<u64>),
+    /// The dry run with this number is over.
+    DryRun(u64, Box<writ_model::approval::impact::DryRunResult>),
     /// The delay of a rate-limited statement has elapsed.
     Wake,
     /// A cancel request that the session itself sent to the server has finished.
@@ -346,6 +348,7 @@ pub(crate) mod testing {
             on_behalf_of: None,
             disabled,
             token_generation: 0,
+            temporary: Vec::new(),
         };
         EdgeConfig { principals: [(id, principal)].into(), ..EdgeConfig::default() }
     }

@@ -32,7 +32,7 @@ pub struct RetirementTask {
     /// Ends the sessions.
     pub drain: Arc<DrainController>,
     /// The client acceptor, which reports logins in progress.
-    pub door: Arc<ClientAcceptor>,
+    pub acceptor: Arc<ClientAcceptor>,
     /// The time for which sessions stay open after the takeover, before they are drained.
     pub keep_sessions: Duration,
     /// The time that sessions then get to finish their work.
@@ -55,7 +55,7 @@ impl RetirementTask {
         );
         let passed_on = Arc::clone(&self.cancels).serve(wire);
         let drained = async {
-            settle(&self.door).await;
+            settle(&self.acceptor).await;
             let _ = tokio::time::timeout(self.keep_sessions, self.drain.empty()).await;
             self.drain.end(self.patience).await;
         };
@@ -75,12 +75,12 @@ impl RetirementTask {
 
 /// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
 /// starts within [`STARTUP_TIMEOUT`].
-async fn settle(door: &ClientAcceptor) {
+async fn settle(acceptor: &ClientAcceptor) {
     let began = Instant::now();
     let mut quiet_since = began;
     while quiet_since.elapsed() < SETTLE && began.elapsed() < STARTUP_TIMEOUT + SETTLE {
         tokio::time::sleep(LOOK_EVERY).await;
-        if door.logging_in() > 0 {
+        if acceptor.logging_in() > 0 {
             quiet_since = Instant::now();
         }
     }

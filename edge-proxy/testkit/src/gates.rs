@@ -43,6 +43,7 @@ pub fn principal(id: &str, groups: &[&str], behind: Option<&str>) -> Principal {
         on_behalf_of: behind.map(|b| b.parse().expect("id")),
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     }
 }
 

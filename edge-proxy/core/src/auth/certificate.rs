@@ -92,6 +92,7 @@ mod tests {
                 on_behalf_of: None,
                 disabled: false,
                 token_generation: 0,
+                temporary: Vec::new(),
             };
             (id, principal)
         });

@@ -155,6 +155,7 @@ impl BasisDigestBuilder {
                 display_name: _,
                 disabled: _,
                 token_generation: _,
+                temporary: _,
             } = principal;
             self.add(&("principal", id, groups, on_behalf_of));
         }
@@ -189,7 +190,7 @@ impl BasisInputs<'_> {
         }
         parts.add_chain(self.actor);
         let reached = reached(&texts, facts, self.catalog, self.names);
-        self.describe(&reached, &mut |_, _, _, part| parts.add(part));
+        describe(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
         self.add_sensitive(&reached, &mut parts);
         parts.digest()
     }
@@ -210,7 +211,9 @@ impl BasisInputs<'_> {
         let mut parts = pre_approval::DependencyDigestBuilder::default();
         let mut reached = reached(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
-        self.describe(&reached, &mut |sort, thing, name, part| parts.add(sort, thing, name, part));
+        describe(self.catalog, &reached, &mut |sort, thing, name, part| {
+            parts.add(sort, thing, name, part)
+        });
         let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
         let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
         parts.add(
@@ -225,47 +228,6 @@ impl BasisInputs<'_> {
             parts.add(DependencyAspect::Lookup, &("temporary", name), "", &"");
         }
         parts.footing()
-    }
-
-    /// Calls `tell` with each part of each dependency.
-    fn describe(&self, reached: &CatalogDependencies<'_>, tell: DependencyVisitor<'_>) {
-        let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
-        let behind = self.catalog.behind();
-        for (oid, relation) in relations {
-            let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
-            describe_relation(relation, &thing, tell);
-            let version = behind.versions.relations.get(oid).map_or("", String::as_str);
-            let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
-            if !code.is_empty() {
-                tell(DependencyAspect::Code, &thing, name, &("code", oid, code));
-            }
-            if !defaults.is_empty() {
-                tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
-            }
-            self.catalog
-                .hooks(*oid)
-                .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
-            let own = self.catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
-            for key in own {
-                // Exclude the row count, which comes from statistics.
-                let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
-                tell(DependencyAspect::Shape, &thing, name, &key);
-            }
-        }
-        for (oid, function) in functions {
-            let version = behind.versions.functions.get(oid);
-            tell(
-                DependencyAspect::Code,
-                &oid,
-                &function.name,
-                &(function, self.catalog.body(*oid), version),
-            );
-        }
-        operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));
-        casts.iter().for_each(|cast| tell(DependencyAspect::Code, cast, "", cast));
-        domains
-            .iter()
-            .for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
     }
 
     fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut BasisDigestBuilder) {
@@ -290,6 +252,53 @@ impl BasisInputs<'_> {
         let named = named_relations(&text, self.catalog, self.names);
         named.chunks(LOCKED_AT_ONCE_MAX).map(select_from).collect()
     }
+}
+
+/// Calls `tell` with each part of each dependency.
+fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: DependencyVisitor<'_>) {
+    let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
+    let behind = catalog.behind();
+    for (oid, relation) in relations {
+        let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
+        describe_relation(relation, &thing, tell);
+        let version = behind.versions.relations.get(oid).map_or("", String::as_str);
+        let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
+        if !code.is_empty() {
+            tell(DependencyAspect::Code, &thing, name, &("code", oid, code));
+        }
+        if !defaults.is_empty() {
+            tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
+        }
+        catalog.hooks(*oid).for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
+        let own = catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
+        for key in own {
+            // Exclude the row count, which comes from statistics.
+            let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
+            tell(DependencyAspect::Shape, &thing, name, &key);
+        }
+    }
+    for (oid, function) in functions {
+        let version = behind.versions.functions.get(oid);
+        tell(
+            DependencyAspect::Code,
+            &oid,
+            &function.name,
+            &(function, catalog.body(*oid), version),
+        );
+    }
+    operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));
+    casts.iter().for_each(|cast| tell(DependencyAspect::Code, cast, "", cast));
+    domains.iter().for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
+}
+
+/// Returns one digest of the definitions that `sql` may use under `search_path`.
+#[must_use]
+pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) -> [u8; 32] {
+    let names = NameContext { search_path: search_path.to_vec(), ..NameContext::default() };
+    let mut parts = BasisDigestBuilder::default();
+    let reached = reached(&[sql], &StatementFacts::default(), catalog, &names);
+    describe(catalog, &reached, &mut |_, _, _, part| parts.add(part));
+    parts.digest().0
 }
 
 /// Reports a relation's definition, excluding the planner's row estimate.

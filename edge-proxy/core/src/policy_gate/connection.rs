@@ -24,7 +24,7 @@ pub(super) fn may_connect(
     usage: Usage,
 ) -> Result<(Actor, Limits), Denial> {
     let actor = key
-        .actor(&state.config)
+        .actor(&state.config, now)
         .map_err(|e| Denial { reason: e.to_string(), next_step: "ask an administrator".into() })?;
     let limits = connect(&state.policies, &state.subject(&actor), &key.context(now, usage))?;
     Ok((actor, limits))

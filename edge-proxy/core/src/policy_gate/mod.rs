@@ -1,6 +1,7 @@
 //! The gate that decides by policy. It caches the decisions of `writ-decision` together with their
 //! audit records.
 
+mod approvals;
 mod basis;
 mod budgets;
 mod cache_budget;
@@ -23,6 +24,7 @@ mod statement_profile;
 
 use std::sync::Arc;
 
+pub use basis::definitions_digest;
 use connection::{database_gone, may_connect};
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;

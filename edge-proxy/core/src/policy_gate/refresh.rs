@@ -22,7 +22,9 @@ impl PolicyGate {
         }
         self.now = now;
         let stale = self.staleness(now);
-        let as_before = period(&self.state, now) == self.key.period && stale == self.stale;
+        let as_before = period(&self.state, now) == self.key.period
+            && stale == self.stale
+            && !self.actor.has_lost_access(now);
         if as_before && self.current.is_newest(&self.state) {
             return Ok(());
         }
@@ -65,6 +67,6 @@ impl PolicyGate {
     fn goes_on_under(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
             && state.decides_as(&self.state)
-            && self.key.actor(&state.config).is_ok_and(|actor| actor == self.actor)
+            && self.key.actor(&state.config, self.now).is_ok_and(|actor| actor == self.actor)
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use writ_model::{AuthenticationFacts, DelegatedContext, DurationMs, PrincipalId, Timestamp};
 
 use super::state::DatabaseState;
+use crate::approval_support::ApprovedTemplate;
 use crate::gate::CatalogFreshness;
 use crate::pre_approval::ApprovedChange;
 use crate::screen::ValueDetector;
@@ -42,6 +43,11 @@ pub trait DatabaseStateSource: Send + Sync {
     fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
         Arc::default()
     }
+    /// Returns the approved templates in this edge's environment.
+    fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
+        Arc::default()
+    }
+
     /// Returns the detector for sensitive values in results, or `None` if results are not screened.
     fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
         None

@@ -7,26 +7,25 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect as RecordEffect};
-use writ_model::approval::{BASIS_CHANGED, GrantBinding};
+use writ_model::approval::BASIS_CHANGED;
 use writ_model::facts::SessionEffect;
-use writ_model::{ApprovalId, BasisDigest, Decision, Verdict, sqlstate};
+use writ_model::{ApprovalId, Verdict, sqlstate};
 
 use super::approval::approval_recheck::RecheckState;
 use super::approval::hold::{CHANGED, HeldStatement, HoldKind, HoldStage, approval_ended};
-use super::approval::pre_approval;
-use super::approval::pre_approval::ChangeSubmission;
 use super::recording::IntentParts;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
-use crate::approver_view::ApproverView;
 use crate::gate::{Gate, Permit, StatementDecision};
-use crate::outbox::{ApprovalPurpose, ApprovalSubmission, Effect};
+use crate::outbox::Effect;
+use crate::session::approval::dry_run;
+use crate::session::approval::request;
 use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
 
 /// The maximum number of times that approval is requested again for a held statement because its
 /// basis changed.
-const ASKED_AGAIN_MAX: u32 = 16;
+pub(super) const ASKED_AGAIN_MAX: u32 = 16;
 
 /// A statement whose admission is not finished.
 #[derive(Debug)]
@@ -105,7 +104,7 @@ impl<G: Gate> Session<G> {
                     }
                     (Verdict::Allow, None) => {
                         self.charge_offered(ruling, cx);
-                        self.record(number, ruling, protocol, bind, None, cx)
+                        self.record(number, (ruling, ruling), protocol, bind, None, cx)
                     }
                     (Verdict::Deny(_), _) => self.refuse(number, ruling, protocol, bind, cx),
                     (Verdict::Hold(_), None) => self.hold(number, ruling, protocol, bind, cx),
@@ -138,6 +137,7 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
         cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason: BASIS_CHANGED });
+        dry_run::abandon(self, cx);
         // Do not wait for a new approval while holding locks that block other sessions.
         if matches!(ruling.decision.verdict, Verdict::Hold(_))
             && held.seal == RecheckState::Open
@@ -169,7 +169,8 @@ impl<G: Gate> Session<G> {
             return asked;
         }
         if held.has_no_place() {
-            // The statement is not covered by a pre-approved change, so it needs its own approval.
+            // No pre-approved change or template covers the statement, so it needs its own approval.
+            held.explain_unused_template(self.freshness.charset, cx.out);
             let number = self.recorder.next_number();
             let mut shown = self.shown(ruling, bind);
             let purpose = self.wait_or_leave(ruling, bind, &mut shown);
@@ -188,24 +189,17 @@ impl<G: Gate> Session<G> {
             return self.refuse(held.number, ruling, protocol, bind, cx);
         }
         match &held.stage {
-            HoldStage::Asked | HoldStage::Waiting | HoldStage::Using => {}
+            HoldStage::Asked => request::send_when_measured(self, &mut held, ruling, bind, cx),
+            HoldStage::Waiting | HoldStage::Using => {}
             HoldStage::Granted => {
-                if let Some(id) = held.id.clone() {
-                    let digest = self.binding(ruling, bind, held.asked_on.basis).digest();
-                    cx.out.effects.push(Effect::UseGrant {
-                        number: held.number,
-                        id,
-                        digest,
-                        epoch: held.ruling.decision.epoch,
-                    });
-                    held.stage = HoldStage::Using;
+                if let Some(asked_again) = request::use_grant(self, &mut held, ruling, bind, cx) {
+                    return asked_again;
                 }
             }
             HoldStage::Used => match self.sealed(&mut held.seal, ruling, protocol, cx) {
                 None => {}
                 Some(Ok(())) => {
-                    self.charge_offered(ruling, cx);
-                    return self.record(held.number, ruling, protocol, bind, held.id.as_ref(), cx);
+                    return request::record_approved(self, &held, ruling, protocol, bind, cx);
                 }
                 Some(Err(reason)) => {
                     let message = not_run(ruling, held.id.as_ref(), &reason);
@@ -257,124 +251,12 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    fn shown(&self, ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> ApproverView {
-        let executes = self.executed_texts(ruling);
-        let bind = bind.unwrap_or_default();
-        let mut shown = ApproverView::new(&ruling.text, &executes, bind, ruling.redact_binds);
-        shown.statement.insert_str(0, &self.apart.changes.otherwise.shown());
-        shown
-    }
-
-    fn ask(
-        &mut self,
-        number: u64,
-        ruling: &Arc<StatementDecision>,
-        bind: Option<BindParameters<'_>>,
-        (purpose, shown): (ApprovalPurpose, ApproverView),
-        asked_again: u32,
-        cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome {
-        let Verdict::Hold(terms) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
-        let asked = HoldKind::from(&purpose);
-        let asked_on = self.asked_on(ruling);
-        let binding = self.binding(ruling, bind, asked_on.basis);
-        let ask = ApprovalSubmission {
-            number,
-            statement_id: self.recorder.statement_id(number),
-            digest: binding.digest(),
-            binding,
-            sent: ruling.sent().to_vec(),
-            terms: terms.clone(),
-            rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
-            kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
-            touched: ruling.touched.to_vec(),
-            objects: ruling.facts.changed_objects().collect(),
-            shown,
-            epoch: ruling.decision.epoch,
-            purpose,
-        };
-        cx.out.effects.push(Effect::RequestApproval(Box::new(ask)));
-        let ruling = Arc::clone(ruling);
-        let (stage, seal) = (HoldStage::Asked, RecheckState::Open);
-        let held =
-            HeldStatement { id: None, number, ruling, asked, stage, asked_again, asked_on, seal };
-        self.admission = Some(PendingAdmission::Held(Box::new(held)));
-        AdmissionOutcome::Wait
-    }
-
-    /// Requests pre-approval of a change.
-    pub(crate) fn send_change(
-        &mut self,
-        number: u64,
-        ruling: &Arc<StatementDecision>,
-        change: ChangeSubmission,
-        cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome {
-        let asked_on = self.asked_on(ruling);
-        let binding = self.binding(ruling, None, asked_on.basis);
-        let ChangeSubmission { ahead, terms, rules, kinds, touched, objects, shown } = change;
-        let decision = Decision {
-            verdict: Verdict::Hold(terms.clone()),
-            rules: rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
-            ..Decision::clone(&ruling.decision)
-        };
-        cx.out.effects.push(Effect::RequestApproval(Box::new(ApprovalSubmission {
-            number,
-            statement_id: self.recorder.statement_id(number),
-            digest: binding.digest(),
-            binding,
-            sent: Vec::new(),
-            terms,
-            rules,
-            kinds,
-            touched,
-            objects,
-            shown,
-            epoch: ruling.decision.epoch,
-            purpose: ApprovalPurpose::Ahead(ahead),
-        })));
-        // Record the request as held, not as denied.
-        let ruling = self.gate.asking(ruling, decision);
-        let (asked, stage, seal) = (HoldKind::Change, HoldStage::Asked, RecheckState::Open);
-        let held = HeldStatement {
-            id: None,
-            number,
-            ruling,
-            asked,
-            stage,
-            asked_again: 0,
-            asked_on,
-            seal,
-        };
-        self.admission = Some(PendingAdmission::Held(Box::new(held)));
-        AdmissionOutcome::Wait
-    }
-
-    fn binding(
-        &self,
-        ruling: &StatementDecision,
-        bind: Option<BindParameters<'_>>,
-        basis: BasisDigest,
-    ) -> GrantBinding {
-        let names = self.gate.names();
-        GrantBinding {
-            principal: self.recorder.profile.principal.clone(),
-            session: self.recorder.profile.session.clone(),
-            database: self.recorder.profile.database.clone(),
-            role: names.role.clone(),
-            search_path: names.search_path.clone(),
-            statement: ruling.text.to_vec(),
-            bind: bind.unwrap_or_default().tail.to_vec(),
-            basis,
-        }
-    }
-
     /// Writes the intent, and admits the statement once the record is as durable as its class
-    /// requires.
-    fn record(
+    /// requires. The record has the decision `recorded`.
+    pub(super) fn record(
         &mut self,
         number: u64,
-        ruling: &Arc<StatementDecision>,
+        (ruling, recorded): (&Arc<StatementDecision>, &StatementDecision),
         protocol: ProtocolKind,
         bind: Option<BindParameters<'_>>,
         approval: Option<&ApprovalId>,
@@ -383,7 +265,7 @@ impl<G: Gate> Session<G> {
         let parts = IntentParts { protocol, effect: RecordEffect::Forwarded, approval, bind };
         let run = self.run(number, ruling, None, cx);
         self.gate.note_forwarded(&ruling.facts, cx.now);
-        match self.recorder.write_intent(number, ruling, &parts, cx) {
+        match self.recorder.write_intent(number, recorded, &parts, cx) {
             Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
             // E6: a strict statement waits for its record; an approved one is strict by definition.
             Ok(seq) if ruling.decision.strict || approval.is_some() => {
@@ -410,7 +292,7 @@ impl<G: Gate> Session<G> {
         let number = self.recorder.next_number();
         match ruling.decision.verdict {
             Verdict::Deny(_) => self.refuse(number, ruling, ProtocolKind::Execute, Some(bind), cx),
-            _ => self.record(number, ruling, ProtocolKind::Execute, Some(bind), None, cx),
+            _ => self.record(number, (ruling, ruling), ProtocolKind::Execute, Some(bind), None, cx),
         }
     }
 
@@ -437,8 +319,8 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         let Verdict::Deny(denial) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
-        if let Some(change) = pre_approval::asked_for(&ruling.text) {
-            return self.ask_for_change(number, (ruling, protocol), &change, cx);
+        if let Some(change) = request::judge_submission(self, &ruling.text, cx.now) {
+            return self.ask_for_change(number, (ruling, protocol), change, cx);
         }
         let mut message = DiagnosticMessage::error(
             ruling.sqlstate,
@@ -464,6 +346,7 @@ impl<G: Gate> Session<G> {
         message: DiagnosticMessage,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
+        dry_run::abandon(self, cx);
         let parts = IntentParts { protocol, effect: RecordEffect::Withheld, approval, bind };
         let run = self.run(number, ruling, Some(message), cx);
         match self.recorder.write_intent(number, ruling, &parts, cx) {
@@ -507,6 +390,7 @@ impl<G: Gate> Session<G> {
                 None
             }
             Some(PendingAdmission::Held(held)) => {
+                dry_run::abandon(self, cx);
                 let message = approval_ended(&held.ruling, held.id.as_ref(), reason);
                 cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason });
                 let parts = IntentParts {

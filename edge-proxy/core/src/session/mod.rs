@@ -17,11 +17,13 @@ mod running;
 
 pub use activity::{ActivitySnapshot, SessionState};
 use admission::PendingAdmission;
+use approval::dry_run::DryRunStep;
 use approval::pre_approval::ChangeTracker;
 pub use approval::settings::is_meaningful;
 use bind_admission::RecordedBinds;
 use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
 use freshness::{CatalogReloadState, FreshnessTracker};
+use limits::approved_rows::ApprovedLimits;
 use limits::throttle::StatementThrottle;
 use limits::usage::SessionUsage;
 use masking::rollback_oracle::UncommittedGuesses;
@@ -40,6 +42,7 @@ use writ_model::{SessionId, Timestamp};
 
 use crate::gate::Gate;
 use crate::outbox::{ApprovalUpdate, Effect, EndReason, Journal, Outbox};
+use crate::session::approval::dry_run;
 use crate::wire::write::DiagnosticMessage;
 
 /// The largest Query or Parse message, in bytes.
@@ -97,6 +100,8 @@ pub struct Session<G> {
 pub(crate) struct ColdSessionData {
     pub(crate) changes: ChangeTracker,
     pub(crate) planned: RecordedBinds,
+    pub(crate) dry_run: Option<Box<DryRunStep>>,
+    pub(crate) approved: Box<ApprovedLimits>,
     pub(crate) described: Option<Box<CheckedDescriptions>>,
     /// The masked columns that the client has had a notice about.
     pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
@@ -198,6 +203,7 @@ impl<G: Gate> Session<G> {
             Some(PendingAdmission::Recorded { seq, .. }) if seq > self.recorder.durable => {
                 Some(seq)
             }
+            Some(PendingAdmission::Held(_)) => dry_run::unrecorded_intent(self),
             Some(_) | None => None,
         }
     }

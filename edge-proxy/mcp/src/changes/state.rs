@@ -80,7 +80,7 @@ impl ChangeState {
 
 fn waiting(id: &str, request: Option<&HeldRequest>, console: Option<&str>) -> ToolOutput {
     let approval = request.filter(|it| !it.approvers.is_empty());
-    let approval = approval.map(|it| format!("approval by {}", it.approvers.join(" or ")));
+    let approval = approval.map(|it| format!("approval by {}", it.approvers));
     let confirmer = request.and_then(|it| it.confirmer.as_deref());
     let steps: Vec<_> =
         confirmer.map(|id| format!("confirmation by {id}")).into_iter().chain(approval).collect();
@@ -96,7 +96,7 @@ fn waiting(id: &str, request: Option<&HeldRequest>, console: Option<&str>) -> To
     let fields = json!({ "status": "waiting", "request": id, "waiting_for": waiting_for, "next_step": next_step });
     let terms = request.map_or(
         Value::Null,
-        |it| json!({ "reason": shortened(&it.reason, 600), "expires_in_seconds": it.seconds_left }),
+        |it| json!({ "reason": shortened(&it.reason, 600), "expires_in_seconds": it.seconds_left, "impact": it.impact }),
     );
     ToolOutput(fields).with(link).with(terms)
 }
@@ -112,7 +112,8 @@ mod tests {
                 id: "apr-1".into(),
                 statement: "s-1".into(),
                 confirmer: None,
-                approvers: vec![],
+                approvers: String::new(),
+                impact: None,
                 reason: String::new(),
                 seconds_left: 1,
                 stage: stage.clone(),

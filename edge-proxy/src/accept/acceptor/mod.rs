@@ -88,7 +88,7 @@ pub struct ClientAcceptor {
     /// The key for hash masks.
     pub mask_key: MaskKey,
     /// The services that all sessions share.
-    pub shared: SessionServices,
+    pub shared: Arc<SessionServices>,
     /// Generates session ids.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
@@ -283,7 +283,7 @@ impl ClientAcceptor {
         let buffers = BufferShare::new(self.limits.buffers());
         let parts =
             SessionTaskParts { session: core, client: stream, link, served, events, buffers };
-        let connection = SessionTask::new(parts, self.shared.clone());
+        let connection = SessionTask::new(parts, Arc::clone(&self.shared));
         Some(EstablishedSession { connection, session, at, place, room: (room, seat, ending) })
     }
 

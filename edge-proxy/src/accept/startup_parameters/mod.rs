@@ -79,7 +79,7 @@ impl ClientParameters {
     /// Returns the settings that can make the same SQL behave differently than in other sessions.
     pub(crate) fn meaningful(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
-        all.filter(|(name, _)| !OF_DRIVERS.contains(&name.as_str()) && is_meaningful(name))
+        all.filter(|(name, _)| is_meaningful(name))
     }
 
     /// Returns true if the client set `search_path`.
@@ -123,10 +123,6 @@ impl ClientParameters {
 fn is_temporary(path: &str) -> bool {
     path.to_ascii_lowercase().contains("pg_temp")
 }
-
-/// Settings that drivers send automatically. They do not prevent a session from running approved
-/// changes.
-const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
 /// Returns true if a client's setting may be forwarded. The edge sends each setting as a startup
 /// parameter, so it must exclude the names that select the login or contain further options.

@@ -21,6 +21,7 @@ use crate::session::mailbox::EventSender;
 use crate::session::registry::SessionEvent;
 
 mod request;
+pub(crate) mod templates;
 
 /// Time after a request's deadline at which the edge expires the request itself, if the control
 /// plane has not.
@@ -195,7 +196,12 @@ impl ApprovalClient {
         let key = request.idempotency_key.clone();
         let for_later = !request.statements.is_empty();
         self.begin(&mut client).await?;
+        let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
         let ticket = call(client.request_approval(request)).await?;
+        if has_steps && !ticket.knows_steps {
+            self.withdraw(&ticket.id, &key, "the control plane is too old").await;
+            return Err("the control plane does not support this request; upgrade it".into());
+        }
         let id = approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
         news.tell(ApprovalUpdate::Pending { id: id.clone(), expires });
@@ -219,8 +225,8 @@ impl ApprovalClient {
                     let Some(state) = state else {
                         return unknown(&followed);
                     };
-                    if state.confirmed_at_micros != 0 {
-                        // A confirmation gives the approvers more time.
+                    if state.confirmed_at_micros != 0 || !state.votes.is_empty() {
+                        // A confirmation or a completed step gives the next approvers more time.
                         let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }

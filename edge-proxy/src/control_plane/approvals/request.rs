@@ -1,5 +1,6 @@
 //! Builds the message that requests an approval.
 
+use writ_edge_core::gate::TouchedColumn;
 use writ_edge_core::{ApprovalPurpose, ApprovalSubmission};
 use writ_proto::v1;
 
@@ -16,7 +17,12 @@ pub(super) fn request(
         ApprovalPurpose::Approved { change, place, places_after } => {
             (None, Some((change.to_string(), *place, *places_after)))
         }
-        ApprovalPurpose::Ahead(ahead) => (Some(ahead), None),
+        ApprovalPurpose::Template(template) => (None, Some((template.id.to_string(), 0, 0))),
+        ApprovalPurpose::Ahead(ahead) | ApprovalPurpose::Proposal(ahead, _) => (Some(ahead), None),
+    };
+    let template = match &ask.purpose {
+        ApprovalPurpose::Proposal(_, template) => Some((&**template).into()),
+        _ => None,
     };
     // A request for approval in advance has no waiting session, so other sessions cannot join it.
     let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
@@ -34,17 +40,7 @@ pub(super) fn request(
         statement_text: ask.shown.statement.clone(),
         bind_summary: ask.shown.values.clone(),
         kinds: ask.kinds.iter().map(ToString::to_string).collect(),
-        columns: ask
-            .touched
-            .iter()
-            .map(|c| v1::TouchedColumn {
-                schema: c.schema.clone(),
-                relation: c.relation.clone(),
-                column: c.column.clone(),
-                tag: c.tag.clone(),
-                written: c.written,
-            })
-            .collect(),
+        columns: ask.touched.iter().cloned().map(column).collect(),
         rows_estimate,
         approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
         quorum: ask.terms.quorum,
@@ -65,5 +61,16 @@ pub(super) fn request(
         confirm: ask.terms.confirm,
         delegation: profile.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
         purpose: profile.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
+        earlier_steps: ask.terms.earlier_steps.iter().map(Into::into).collect(),
+        template,
+        impact_json: String::new(),
+        access: None,
     }
+    .with_impact(ask.impact.as_ref())
+}
+
+fn column(
+    TouchedColumn { schema, relation, column, tag, written }: TouchedColumn,
+) -> v1::TouchedColumn {
+    v1::TouchedColumn { schema, relation, column, tag, written }
 }

@@ -73,7 +73,11 @@ impl EdgeService for Fake {
         &self,
         _: Request<v1::ApprovalRequest>,
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
-        Ok(Response::new(v1::ApprovalTicket { id: "apr-1".into(), expires_at_micros: i64::MAX }))
+        Ok(Response::new(v1::ApprovalTicket {
+            id: "apr-1".into(),
+            expires_at_micros: i64::MAX,
+            knows_steps: true,
+        }))
     }
 
     async fn watch_approval(
@@ -103,6 +107,13 @@ impl EdgeService for Fake {
         _: Request<v1::CancelApprovalRequest>,
     ) -> Result<Response<v1::CancelApprovalReply>, Status> {
         Ok(Response::new(v1::CancelApprovalReply {}))
+    }
+
+    async fn suspend_template(
+        &self,
+        _: Request<v1::SuspendTemplateRequest>,
+    ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
+        unused()
     }
 
     async fn find_approvals(

@@ -40,6 +40,9 @@ impl SessionTask {
                 }
             }
             SessionEvent::Estimate(rows) => self.session.on_estimate(rows),
+            SessionEvent::DryRun(number, result) => {
+                self.session.on_dry_run(number, *result, &mut cx)
+            }
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),
@@ -95,23 +98,13 @@ impl SessionTask {
             Effect::StopAcquiring => self.stop_acquiring(),
             Effect::Wake { at, refused } => self.wake_at(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
+            Effect::DryRun(request) => self.dry_run(request),
             Effect::UseGrant { number, id, digest, epoch } => {
-                self.use_grant(number, id, digest, epoch);
+                self.use_grant(number, id, digest, epoch)
             }
             Effect::CancelApproval { reason, .. } => self.give_up_approval(reason),
             Effect::Estimate { search_path, text, parameters } => {
-                let served = Arc::clone(&self.served);
-                let role = self.session.gate_mut().role().map(str::to_owned);
-                let is_restricted = self.session.gate_mut().is_restricted();
-                let events = self.events.clone();
-                self.shared.background.spawn(async move {
-                    let rows = async {
-                        let (target, role) =
-                            (served.session_target(is_restricted)?, role.as_deref());
-                        expected_rows(target, role, &search_path, &text, parameters).await
-                    };
-                    let _ = events.send(SessionEvent::Estimate(rows.await));
-                });
+                self.estimate(search_path, text, parameters)
             }
             Effect::CancelUpstream => {
                 let events = self.events.clone();
@@ -148,6 +141,20 @@ impl SessionTask {
                 self.session.note_unrun(&self.client.inbox, &mut cx);
             }
         }
+    }
+
+    fn estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
+        let served = Arc::clone(&self.served);
+        let role = self.session.gate_mut().role().map(str::to_owned);
+        let is_restricted = self.session.gate_mut().is_restricted();
+        let events = self.events.clone();
+        self.shared.background.spawn(async move {
+            let rows = async {
+                let (target, role) = (served.session_target(is_restricted)?, role.as_deref());
+                expected_rows(target, role, &search_path, &text, parameters).await
+            };
+            let _ = events.send(SessionEvent::Estimate(rows.await));
+        });
     }
 
     /// Sends a cancel request to the server, then calls `then` whether or not the request

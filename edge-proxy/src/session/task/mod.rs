@@ -18,6 +18,7 @@ use crate::accept::acceptor::ClientRefusal;
 use crate::accept::handshake::ClientStream;
 use crate::control_plane::approvals::{ApprovalClient, ApprovalHandle};
 use crate::database::ddl_tracker::DdlGuard;
+use crate::database::dry_run::SharedDryRun;
 use crate::database::registry::DatabaseHandle;
 use crate::limits::BufferShare;
 use crate::session::buffer_pool::lend;
@@ -137,12 +138,14 @@ pub(crate) struct SessionTask {
     pub(crate) client: BufferedPeer<ClientStream>,
     pub(crate) link: UpstreamLink,
     pub(crate) outbox: Outbox,
-    pub(crate) shared: SessionServices,
+    pub(crate) shared: Arc<SessionServices>,
     pub(crate) served: Arc<DatabaseHandle>,
     pub(crate) events: EventSender,
     incoming: EventReceiver,
     pub(crate) journal: SpoolJournal,
     pub(crate) asking: Option<Box<ApprovalHandle>>,
+    /// Keeps the held statement's dry run available to other sessions.
+    pub(crate) dry_run: Option<SharedDryRun>,
     draining: bool,
     pub(crate) held: Option<Instant>,
     pub(crate) buffers: BufferShare,
@@ -162,7 +165,7 @@ pub(crate) struct SessionSummary {
 
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
-    pub(crate) fn new(parts: SessionTaskParts, shared: SessionServices) -> Box<Self> {
+    pub(crate) fn new(parts: SessionTaskParts, shared: Arc<SessionServices>) -> Box<Self> {
         let SessionTaskParts { session, client, link, served, events: (events, incoming), buffers } =
             parts;
         let mut journal = shared.journal.of_session(session.profile());
@@ -180,6 +183,7 @@ impl SessionTask {
             incoming,
             journal,
             asking: None,
+            dry_run: None,
             draining: false,
             held: None,
             buffers,

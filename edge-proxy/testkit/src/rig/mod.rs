@@ -148,6 +148,7 @@ pub fn verdict(word: &str) -> Verdict {
             confirm: false,
             expires: DurationMs(300_000),
             reason: "it deletes everything".into(),
+            ..HoldTerms::default()
         }),
         _ => Verdict::Allow,
     }
@@ -303,6 +304,8 @@ impl WordGate {
         })
     }
 }
+
+impl writ_edge_core::approval_support::ApprovalSupport for WordGate {}
 
 impl DdlWatch for WordGate {
     fn definitions(&self, _own: bool) -> CatalogFreshness {

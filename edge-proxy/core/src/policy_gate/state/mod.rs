@@ -273,9 +273,9 @@ impl ScopeKey {
         self.delegated.as_ref().map(|it| &it.delegation.person)
     }
 
-    /// Resolves the session's principal and its chain.
-    pub(super) fn actor(&self, config: &EdgeConfig) -> Result<Actor, ActorError> {
-        resolve_delegated(config, &self.principal, self.person())
+    /// Resolves the session's principal and its chain, with the groups that they have at `now`.
+    pub(super) fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
+        Ok(resolve_delegated(config, &self.principal, self.person())?.at(now))
     }
 
     pub(super) fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {

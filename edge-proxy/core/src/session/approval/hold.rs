@@ -4,14 +4,16 @@
 use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
-use writ_model::{ApprovalId, HoldTerms, Verdict};
+use writ_model::{ApprovalId, ApprovalStep, HoldTerms, Verdict};
 use writ_sql::Charset;
 
 use super::approval_recheck::{ApprovalBasis, RecheckState};
 use super::pre_approval;
+use crate::approval_support::ApprovedTemplate;
 use crate::gate::StatementDecision;
-use crate::outbox::{ApprovalPurpose, ApprovalUpdate, Outbox};
+use crate::outbox::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, Outbox};
 use crate::session::admission::detail;
+use crate::session::limits::approved_rows::RowLimit;
 use crate::wire::write::DiagnosticMessage;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +34,7 @@ pub(in crate::session) enum HoldStage {
 pub(in crate::session) enum HoldKind {
     /// Approval of this statement, which is held.
     Waiting,
-    /// Use of this statement's position in a pre-approved change.
+    /// Use of this statement's position in a pre-approved change, or of a template.
     Approved,
     /// Pre-approval of this statement, because holding its transaction would block other sessions.
     Later,
@@ -44,8 +46,9 @@ impl From<&ApprovalPurpose> for HoldKind {
     fn from(purpose: &ApprovalPurpose) -> Self {
         match purpose {
             ApprovalPurpose::Waits => Self::Waiting,
-            ApprovalPurpose::Approved { .. } => Self::Approved,
+            ApprovalPurpose::Approved { .. } | ApprovalPurpose::Template(_) => Self::Approved,
             ApprovalPurpose::Ahead(_) => Self::Later,
+            ApprovalPurpose::Proposal(..) => Self::Change,
         }
     }
 }
@@ -62,9 +65,54 @@ pub(crate) struct HeldStatement {
     pub(in crate::session) asked_again: u32,
     pub(in crate::session) asked_on: ApprovalBasis,
     pub(in crate::session) seal: RecheckState,
+    /// The request, while it waits for its dry run.
+    pub(super) unsent: Option<Box<ApprovalSubmission>>,
+    /// The limit that an approval puts on the statement.
+    pub(super) limit: Option<RowLimit>,
 }
 
 impl HeldStatement {
+    pub(super) fn new(
+        number: u64,
+        ruling: Arc<StatementDecision>,
+        asked: HoldKind,
+        asked_on: ApprovalBasis,
+    ) -> Self {
+        let (stage, seal) = (HoldStage::Asked, RecheckState::Open);
+        Self {
+            id: None,
+            number,
+            ruling,
+            asked,
+            stage,
+            asked_again: 0,
+            asked_on,
+            seal,
+            unsent: None,
+            limit: None,
+        }
+    }
+
+    /// Returns the template under which the statement is to run.
+    pub(super) fn template(&self) -> Option<&ApprovedTemplate> {
+        match self.limit.as_ref()? {
+            RowLimit::Template(template) => Some(template),
+            RowLimit::Measured(..) => None,
+        }
+    }
+
+    /// Tells the client why the template that matches its statement was not used.
+    pub(in crate::session) fn explain_unused_template(&self, charset: Charset, out: &mut Outbox) {
+        if let (Some(template), HoldStage::Ended(reason)) = (self.template(), &self.stage) {
+            let message = format!("template {} does not apply: {reason}", template.terms.name);
+            notice(&self.ruling, None, message, String::new()).put_in(
+                charset,
+                b'N',
+                &mut out.to_client,
+            );
+        }
+    }
+
     pub(crate) fn news(&mut self, news: ApprovalUpdate, charset: Charset, out: &mut Outbox) {
         match (&self.stage, news) {
             // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
@@ -83,7 +131,7 @@ impl HeldStatement {
             }
             (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
                 if let Verdict::Hold(terms) = &self.ruling.decision.verdict {
-                    let notice = notice(&self.ruling, terms, &id, expires.0 / 1_000);
+                    let notice = waiting(&self.ruling, terms, &id, expires.0 / 1_000);
                     notice.put_in(charset, b'N', &mut out.to_client);
                 }
                 self.id = Some(id);
@@ -131,13 +179,13 @@ impl HeldStatement {
     }
 }
 
-fn notice(
+fn waiting(
     ruling: &StatementDecision,
     terms: &HoldTerms,
     id: &ApprovalId,
     seconds: u64,
 ) -> DiagnosticMessage {
-    let (approvers, reason) = (groups(&terms.approvers), &terms.reason);
+    let (approvers, reason) = (ApprovalStep::describe_all(&terms.steps()), &terms.reason);
     let (what, command) = match (terms.confirm, terms.quorum) {
         (false, _) => (format!("approval {id} by {approvers}"), "approve"),
         (true, 0) => (format!("confirmation {id} by the responsible user"), "confirm"),
@@ -146,18 +194,25 @@ fn notice(
             "confirm",
         ),
     };
+    let hint = format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)");
+    notice(ruling, Some(id), format!("waiting for {what}, for {seconds} s: {reason}"), hint)
+}
+
+pub(super) fn notice(
+    ruling: &StatementDecision,
+    id: Option<&ApprovalId>,
+    message: String,
+    hint: String,
+) -> DiagnosticMessage {
+    let detail = detail(ruling, id);
     DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),
-        message: format!("waiting for {what}, for {seconds} s: {reason}"),
-        detail: detail(ruling, Some(id)),
-        hint: format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)"),
+        message,
+        detail,
+        hint,
         routine: "",
     }
-}
-
-fn groups(groups: &[writ_model::GroupName]) -> String {
-    groups.iter().map(|g| g.as_str()).collect::<Vec<_>>().join(" or ")
 }
 
 /// The reason given when an approval is void because its basis changed.

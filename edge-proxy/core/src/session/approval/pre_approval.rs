@@ -9,11 +9,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use writ_audit::ProtocolKind;
+use writ_model::approval::impact::Impact;
 use writ_model::facts::{SessionEffect, ValueRetention};
-use writ_model::pre_approval::{
-    DigestList, FOOTING_MAX, PreApproval, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE,
-};
+use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
 use writ_model::{
     ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
 };
@@ -24,10 +22,11 @@ use crate::approver_view::ApproverView;
 use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
 use crate::outbox::ApprovalPurpose;
 use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
-use crate::session::admission::{AdmissionOutcome, detail};
+use crate::session::Session;
+use crate::session::admission::detail;
+use crate::session::approval::template;
 use crate::session::limits::metering::changes_rows;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::session::{Session, StepContext};
 use crate::wire::frame;
 use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
@@ -45,6 +44,8 @@ pub(crate) struct ChangeTracker {
     defined: Vec<Arc<StatementDecision>>,
     /// True if the open transaction may hold locks that block other sessions.
     locks: bool,
+    /// True if the open transaction, or one still in flight, has done more than read.
+    pub(super) has_run: bool,
     /// The progress through each available change, newest first.
     begun: Vec<ChangeProgress>,
     /// The last DDL statement, until its resulting definitions have been read.
@@ -76,6 +77,7 @@ impl ChangeTracker {
     fn end_followed(&mut self, failed: bool, settled: bool) {
         self.defined.clear();
         self.locks = false;
+        self.has_run &= !settled;
         if failed || std::mem::take(&mut self.undone) {
             self.note_undone();
             self.undone = false;
@@ -83,7 +85,8 @@ impl ChangeTracker {
             self.committed = self.ran.is_some();
             self.begun.iter_mut().for_each(ChangeProgress::keep);
         }
-        self.follows = self.ran.is_some() || !(self.begun.is_empty() && self.early.is_empty());
+        self.follows =
+            self.has_run || self.ran.is_some() || !(self.begun.is_empty() && self.early.is_empty());
     }
 
     /// Records that part of the transaction was rolled back or did not run. The extent is not
@@ -160,11 +163,15 @@ fn digests(ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> Opti
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())
 }
 
+/// Settings that drivers send automatically. They do not prevent a session from running approved
+/// changes.
+const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
+
 impl<G: Gate> Session<G> {
     /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
     pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
-        self.apart.changes.otherwise.note(&text);
+        self.apart.changes.otherwise.note_startup(name, &text, OF_DRIVERS.contains(&name));
     }
 
     /// Returns true if this session may run any pre-approved change.
@@ -256,7 +263,10 @@ impl<G: Gate> Session<G> {
             let places_after = u32::try_from(after).unwrap_or(u32::MAX);
             return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
-        self.wait_or_leave(ruling, bind, shown)
+        match template::covering(self, ruling, bind) {
+            Some(template) => ApprovalPurpose::Template(template),
+            None => self.wait_or_leave(ruling, bind, shown),
+        }
     }
 
     /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
@@ -304,6 +314,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn note_change(&mut self, ruling: &Arc<StatementDecision>, now: Timestamp) {
         let facts = &ruling.facts;
         self.apart.changes.follows = true;
+        self.apart.changes.has_run = true;
         if facts.session.contains(&SessionEffect::Undo) {
             self.apart.changes.note_undone();
         }
@@ -343,9 +354,10 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// The content of a pre-approval request for a whole change.
+/// The content of a pre-approval request for a whole change, or of a proposed template.
 pub(crate) struct ChangeSubmission {
-    pub(crate) ahead: Box<PreApproval>,
+    pub(crate) purpose: ApprovalPurpose,
+    pub(crate) impact: Option<Impact>,
     pub(crate) terms: HoldTerms,
     pub(crate) rules: Vec<String>,
     pub(crate) kinds: Vec<&'static str>,
@@ -354,17 +366,10 @@ pub(crate) struct ChangeSubmission {
     pub(crate) shown: ApproverView,
 }
 
-/// Returns the SQL of the change if `text` is a pre-approval request.
-pub(crate) fn asked_for(text: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(text).ok()?;
-    let quoted = text.trim_end_matches(';').strip_prefix(REQUEST_START)?;
-    Some(quoted.strip_suffix(REQUEST_END)?.replace("''", "'"))
-}
-
 impl<G: Gate> Session<G> {
     /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
     /// that the objects created by earlier statements exist.
-    pub(crate) fn judge_change(
+    pub(super) fn judge_change(
         &mut self,
         file: &str,
         now: Timestamp,
@@ -507,7 +512,11 @@ impl<G: Gate> Session<G> {
             }
         }
         Ok(ChangeSubmission {
-            ahead: Box::new(PreApproval { statements: DigestList(statements), footing }),
+            purpose: ApprovalPurpose::Ahead(Box::new(PreApproval {
+                statements: DigestList(statements),
+                footing,
+            })),
+            impact: self.gate.impact(&all),
             terms,
             rules: rules.into_iter().collect(),
             kinds: kinds.into_iter().collect(),
@@ -529,11 +538,10 @@ pub(crate) fn works_on_masks(ruling: &StatementDecision) -> bool {
         && ruling.facts.kinds.iter().any(stores)
 }
 
-/// Merges the terms of several rules into one request: the approver groups that they have in
-/// common, if any, and the largest quorum.
+/// Merges the terms of several statements into those of one request.
 fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
     match all {
-        Some(all) => _ = all.merge(&one),
+        Some(all) => all.merge(&one),
         None => *all = Some(one),
     }
 }
@@ -560,23 +568,4 @@ pub(crate) fn asked(ruling: &StatementDecision, id: &ApprovalId) -> DiagnosticMe
     );
     message.detail = detail(ruling, Some(id));
     message
-}
-
-impl<G: Gate> Session<G> {
-    /// Requests pre-approval of a whole change, or refuses it with the reason.
-    pub(crate) fn ask_for_change(
-        &mut self,
-        number: u64,
-        (ruling, protocol): (&Arc<StatementDecision>, ProtocolKind),
-        file: &str,
-        cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome {
-        match self.judge_change(file, cx.now) {
-            Ok(asked) => self.send_change(number, ruling, asked, cx),
-            Err(mut message) => {
-                message.detail = detail(ruling, None);
-                self.withhold(number, ruling, protocol, None, None, message, cx)
-            }
-        }
-    }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use writ_model::StatementFacts;
 use writ_model::facts::RelationUse;
+use writ_model::{StatementFacts, StatementKind};
 
 /// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
 /// and those that the approval is bound to. Any other setting can.
@@ -116,6 +116,25 @@ pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
     facts.functions.iter().any(calls) || facts.reads.iter().any(shows)
 }
 
+/// The settings that only affect how values are written. Drivers set them, and templates ignore them.
+const FORMATS: [&str; 2] = ["bytea_output", "extra_float_digits"];
+
+/// The settings that affect how dates and times are read and computed. Drivers set these too.
+const OF_TIME: [&str; 3] = ["datestyle", "intervalstyle", "timezone"];
+
+/// The words of a SET statement that gives one of [`OF_TIME`] its default or a standard value.
+const STANDARD_TIME: [&str; 13] = [
+    "set", "session", "local", "time", "zone", "to", "default", "etc", "utc", "iso", "mdy",
+    "iso_8601", "postgres",
+];
+
+fn is_standard_time(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let mut words =
+        text.split([' ', '=', '\'', '"', ',', '/', ';']).filter(|word| !word.is_empty());
+    words.all(|word| STANDARD_TIME.contains(&word) || OF_TIME.contains(&word))
+}
+
 /// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
 const SETTERS: [&str; 2] = ["set_limit", "isn_weak"];
 /// The maximum number of setting statements to show to approvers. The newest are kept.
@@ -123,6 +142,30 @@ const SHOWN_MAX: usize = 16;
 /// The maximum length in bytes of a setting statement to show. For a longer one, only its length is
 /// shown.
 const TEXT_BYTES_MAX: usize = 1_024;
+
+/// The extent to which a session's settings can change a template's meaning.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SettingChange {
+    /// Not at all.
+    #[default]
+    None,
+    /// Only for a statement that uses dates or times.
+    Time,
+    /// For any statement.
+    Any,
+}
+
+impl SettingChange {
+    /// Classifies `text`, a plain SET statement for the setting `name`.
+    fn of(name: &str, text: &str) -> Self {
+        match name {
+            _ if FORMATS.contains(&name) => Self::None,
+            _ if !OF_TIME.contains(&name) => Self::Any,
+            _ if is_standard_time(text) => Self::None,
+            _ => Self::Time,
+        }
+    }
+}
 
 /// The statements in a session that changed a meaningful setting.
 ///
@@ -132,7 +175,10 @@ const TEXT_BYTES_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct MeaningfulSettings {
     /// The distinct statements, ordered by their last occurrence.
-    texts: VecDeque<Box<str>>,
+    /// The flag is true for a plain SET, which is safe to repeat on another connection.
+    texts: VecDeque<(Box<str>, bool)>,
+    /// The largest change among them.
+    change: SettingChange,
     /// True if older statements were dropped.
     more: bool,
 }
@@ -156,18 +202,46 @@ impl MeaningfulSettings {
             |name: &String| name.rsplit('.').next().is_some_and(|last| SETTERS.contains(&last));
         let means = facts.settings.iter().any(|name| is_meaningful(name));
         if means || facts.functions.iter().any(sets) {
-            self.note(&String::from_utf8_lossy(text));
+            let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
+            let text = String::from_utf8_lossy(text);
+            let changed = facts.settings.iter().filter(|name| is_meaningful(name));
+            let change =
+                changed.map(|name| SettingChange::of(name, &text)).max().filter(|_| is_plain);
+            self.change = self.change.max(change.unwrap_or(SettingChange::Any));
+            self.note(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
         }
     }
 
-    /// Records a statement that changes a meaningful setting.
-    pub(crate) fn note(&mut self, text: &str) {
+    /// Records a startup parameter. `text` is the SET statement with the same effect. Approvers do not
+    /// see a setting that drivers send by themselves.
+    pub(crate) fn note_startup(&mut self, name: &str, text: &str, is_of_drivers: bool) {
+        let change = SettingChange::of(&name.to_ascii_lowercase(), text);
+        self.change = self.change.max(change);
+        if !is_of_drivers {
+            self.note(text, change != SettingChange::Any && !text.contains('\\'));
+        }
+    }
+
+    pub(crate) fn change(&self) -> SettingChange {
+        self.change
+    }
+
+    /// Returns the plain SET statements, oldest first.
+    pub(crate) fn plain_statements(&self) -> Vec<String> {
+        self.texts
+            .iter()
+            .filter(|(_, is_plain)| *is_plain)
+            .map(|(text, _)| text.to_string())
+            .collect()
+    }
+
+    fn note(&mut self, text: &str, is_plain: bool) {
         let text: Box<str> = match text.len() {
             0..=TEXT_BYTES_MAX => text.trim_end_matches([';', ' ', '\n']).into(),
             long => format!("-- settings changed by a statement of {long} bytes").into(),
         };
-        self.texts.retain(|known| *known != text);
-        self.texts.push_back(text);
+        self.texts.retain(|(known, _)| *known != text);
+        self.texts.push_back((text, is_plain));
         if self.texts.len() > SHOWN_MAX {
             self.texts.pop_front();
             self.more = true;
@@ -180,7 +254,7 @@ impl MeaningfulSettings {
             return String::new();
         }
         let more = if self.more { "-- and earlier ones, which are not shown\n" } else { "" };
-        let texts: Vec<&str> = self.texts.iter().map(|text| &**text).collect();
+        let texts: Vec<&str> = self.texts.iter().map(|(text, _)| &**text).collect();
         format!(
             "-- earlier settings in this session that affect what statements do:\n{more}{};\n\n",
             texts.join(";\n")
@@ -201,6 +275,20 @@ mod tests {
         }
         for setting in ["lock_timeout", "enable_seqscan", "search_path"] {
             assert!(!is_meaningful(setting), "{setting}");
+        }
+    }
+
+    #[test]
+    fn only_standard_time_settings_leave_templates_unaffected() {
+        for (name, text, change) in [
+            ("timezone", "SET TIME ZONE 'UTC';", SettingChange::None),
+            ("datestyle", "SET datestyle TO 'ISO, MDY'", SettingChange::None),
+            ("timezone", "SET timezone = 'UTC-167'", SettingChange::Time),
+            ("timezone", "SET TIME ZONE 9", SettingChange::Time),
+            ("datestyle", "SET datestyle = dmy", SettingChange::Time),
+            ("app.tenant", "SET app.tenant = utc", SettingChange::Any),
+        ] {
+            assert_eq!(SettingChange::of(name, text), change, "{text}");
         }
     }
 

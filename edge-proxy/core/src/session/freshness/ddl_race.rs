@@ -15,7 +15,7 @@ use crate::outbox::{Effect, EndReason};
 use crate::pre_approval::DependencyDigests;
 use crate::session::admission::detail;
 use crate::session::compact_timestamp::CompactTimestamp;
-use crate::session::limits::metering::CutoffReason;
+use crate::session::limits::cutoff::CutoffReason;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};

@@ -12,6 +12,7 @@ use crate::catalog::{
 };
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::{Effect, EndReason};
+use crate::session::limits::approved_rows;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -20,7 +21,7 @@ use crate::wire::{frame, write};
 pub(crate) const PROBE: &[u8] = b"writ_probe";
 
 /// The number of replies to each probe statement: one each for Parse, Bind, Execute and two Closes.
-const REPLIES: usize = 5;
+pub(crate) const REPLIES: usize = 5;
 
 /// The SQLSTATE of a statement that was cancelled.
 const CANCELLED: &[u8] = b"57014";
@@ -60,6 +61,15 @@ impl Probe {
         Self { what: ProbeKind::Lock, texts: &[], rows: vec![], answered: 0, cancelled: false }
     }
 
+    /// Creates a probe that reads the counts of changed rows.
+    pub(crate) fn row_counts() -> Self {
+        Self { what: ProbeKind::RowCounts, ..Self::lock() }
+    }
+
+    pub(crate) fn counts_rows(&self) -> bool {
+        self.what == ProbeKind::RowCounts
+    }
+
     pub(crate) fn locks(&self) -> bool {
         self.what == ProbeKind::Lock
     }
@@ -78,6 +88,8 @@ enum ProbeKind {
     Undo,
     /// Locks the objects that an approved statement uses.
     Lock,
+    /// Reads the rows that the transaction has changed.
+    RowCounts,
 }
 
 impl ProbeKind {
@@ -91,17 +103,26 @@ impl ProbeKind {
             (ProbeKind::Catalog, false) => &*IN_SERIES,
             (ProbeKind::Catalog, true) => &*IN_BLOCK,
             (ProbeKind::Undo, _) => &[BACK_TO_MARK, DROP_MARK],
-            (ProbeKind::Lock, _) => &[],
+            (ProbeKind::Lock | ProbeKind::RowCounts, _) => &[],
         }
     }
 
     /// Returns the index of the row that has the result.
     fn answer(self) -> usize {
         match self {
-            ProbeKind::Names | ProbeKind::Undo | ProbeKind::Lock => 0,
+            ProbeKind::Names | ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts => 0,
             ProbeKind::Catalog => 1,
         }
     }
+}
+
+/// Writes the messages that run `text` under a name, and close it again.
+pub(crate) fn write_probe(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
+    write::parse(name, text.as_bytes(), &[], out);
+    write::bind_plain(name, name, out);
+    write::execute(name, out);
+    write::close(b'P', name, out);
+    write::close(b'S', name, out);
 }
 
 /// Returns true if a probe statement returns a row.
@@ -239,13 +260,7 @@ impl<G: Gate> Session<G> {
             write::close(b'P', PROBE, out);
             write::close(b'S', PROBE, out);
         }
-        for text in texts {
-            write::parse(PROBE, text.as_bytes(), &[], out);
-            write::bind_plain(PROBE, PROBE, out);
-            write::execute(PROBE, out);
-            write::close(b'P', PROBE, out);
-            write::close(b'S', PROBE, out);
-        }
+        texts.iter().for_each(|text| write_probe(PROBE, text, out));
         // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
         write::bare(if in_series { b'H' } else { b'S' }, out);
         for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
@@ -322,6 +337,9 @@ impl<G: Gate> Session<G> {
         if asked.as_ref().is_some_and(Probe::locks) {
             return;
         }
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
+            return approved_rows::on_row(self, probe.rows.last().map(Vec::as_slice), cx);
+        }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.cancelled) {
             if probe.is_marked() {
                 self.ask_server(ProbeKind::Undo, cx);
@@ -380,7 +398,7 @@ impl<G: Gate> Session<G> {
                 self.gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
                 self.freshness.stale.catalog = false;
             }
-            ProbeKind::Undo | ProbeKind::Lock => {}
+            ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts => {}
         }
         Ok(())
     }

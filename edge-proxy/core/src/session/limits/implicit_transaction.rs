@@ -6,6 +6,7 @@ use bytes::BytesMut;
 
 use super::metering::FrameAction;
 use crate::gate::{Gate, Permit};
+use crate::session::limits::approved_rows;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -132,6 +133,7 @@ impl<G: Gate> Session<G> {
             (ImplicitTransaction::Begin(permit), b'T') => {
                 let ruling = std::sync::Arc::clone(&run.ruling);
                 self.note_sent(cx.now);
+                approved_rows::count_before(self, cx);
                 write::query(self.bytes_of(&ruling), cx.out.statement(permit));
                 self.note_effects(&ruling, cx);
                 self.set_wrap(ImplicitTransaction::Inside(BytesMut::new()));

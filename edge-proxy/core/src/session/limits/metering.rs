@@ -10,16 +10,15 @@
 //! Nothing is forwarded until the cancel request has completed, because it could hit the next
 //! statement.
 
-use writ_model::approval::RUN_AGAIN_HINT;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
-use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind, sqlstate};
+use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind};
 
+use super::approved_rows::{RowCheck, RowLimit};
+use super::cutoff::{CutoffReason, used_up};
 use super::implicit_transaction::ImplicitTransaction;
 use crate::gate::{BudgetBalance, Gate, RemainingBudgets, StatementDecision};
 use crate::outbox::Effect;
-use crate::session::admission::detail;
-use crate::session::freshness::ddl_race::ddl_race_error;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::running::RunningStatement;
@@ -58,6 +57,8 @@ pub(crate) struct StatementMeter {
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
     pub(crate) wrap: ImplicitTransaction,
+    /// The check against the rows that an approval covers.
+    pub(crate) check: Option<RowCheck>,
 }
 
 /// The action to take on a frame from the server.
@@ -65,105 +66,6 @@ pub(crate) struct StatementMeter {
 pub(crate) enum FrameAction {
     Pass,
     Drop,
-}
-
-/// The reason for ending a metered statement.
-pub(in crate::session) enum CutoffReason {
-    Rows(u64),
-    Bytes(u64),
-    /// A budget of rows is used up.
-    RowsOf(BudgetWindow),
-    /// A budget of bytes is used up.
-    BytesOf(BudgetWindow),
-    Affected {
-        /// The maximum number of rows that the statement may change.
-        max: u64,
-        /// The number of rows that foreign key cascades may change for each changed row.
-        along: u32,
-        /// True if a retry would be held for approval.
-        asks_next: bool,
-    },
-    /// The changed rows exceed the rest of the delegation's budget.
-    ChangedOfDelegation,
-    /// The rows are fetched in batches, so the number of changed rows would arrive too late.
-    Uncounted,
-    /// Concurrent DDL changed the objects that the statement uses.
-    DdlRace,
-}
-
-impl CutoffReason {
-    fn message(&self, run: &RunningStatement) -> DiagnosticMessage {
-        let (what, next) = match self {
-            Self::DdlRace => {
-                return ddl_race_error(&run.ruling, !ends_transactions(&run.ruling.facts));
-            }
-            Self::Rows(max) => (
-                format!("the statement returns more than {max} rows, the limit set by policy"),
-                "ask for fewer rows with WHERE or LIMIT",
-            ),
-            Self::Bytes(max) => (
-                format!("the statement returns more than {max} bytes, the limit set by policy"),
-                "ask for fewer rows or columns",
-            ),
-            Self::RowsOf(span) => return used_up("rows", *span, &run.ruling),
-            Self::BytesOf(span) => return used_up("bytes", *span, &run.ruling),
-            Self::ChangedOfDelegation => {
-                let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
-                return delegation_limit(what.to_owned(), &run.ruling);
-            }
-            Self::Affected { max, along, asks_next } => (
-                match along {
-                    0 => format!(
-                        "the statement changes more than {max} rows, the limit set by policy"
-                    ),
-                    along => format!(
-                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {along} more rows for each"
-                    ),
-                },
-                if *asks_next {
-                    RUN_AGAIN_HINT
-                } else {
-                    "nothing was changed; narrow the WHERE clause"
-                },
-            ),
-            Self::Uncounted => (
-                "changed rows cannot be counted when the result is fetched in batches".to_owned(),
-                "nothing was changed; execute it without a limit on rows",
-            ),
-        };
-        limit_reached(what, next, &run.ruling)
-    }
-}
-
-fn limit_reached(what: String, next: &str, ruling: &StatementDecision) -> DiagnosticMessage {
-    let hint = format!("{next}, or ask a policy author about the named rules");
-    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = detail(ruling, None);
-    message
-}
-
-fn delegation_limit(what: String, ruling: &StatementDecision) -> DiagnosticMessage {
-    let hint = "ask the person you act for to start a delegation with a larger budget";
-    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = format!("rule=delegation.budget epoch={}", ruling.decision.epoch);
-    message
-}
-
-/// Returns the error for an exhausted budget.
-fn used_up(what: &str, span: BudgetWindow, ruling: &StatementDecision) -> DiagnosticMessage {
-    let (span, next) = match span {
-        BudgetWindow::Delegation => {
-            return delegation_limit(
-                format!("the delegation's budget of {what} is used up"),
-                ruling,
-            );
-        }
-        BudgetWindow::Hour => {
-            ("an hour", "wait for the budget to refill every five minutes over the next hour")
-        }
-        BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
-    };
-    limit_reached(format!("this principal's budget of {what} for {span} is used up"), next, ruling)
 }
 
 /// Returns true if a statement may return rows to the client.
@@ -281,6 +183,12 @@ impl<G: Gate> Session<G> {
     ) {
         let facts = &run.ruling.facts;
         let mut limits = run.ruling.decision.limits.clone();
+        let approved = self.apart.approved.of(&run.ruling);
+        let check = approved.and_then(|it| RowCheck::new(it, &run.ruling));
+        if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
+            limits.rows_max = least(limits.rows_max, Some(template.terms.rows_max));
+            portal.into_iter().for_each(|portal| self.usage.open_cursor(portal, &limits, false));
+        }
         let (mut rows_left, mut bytes_left) = (limits.rows_max, limits.bytes_max);
         let names: Vec<Box<[u8]>> = self.cursors_of(facts, portal).map(Into::into).collect();
         for cursor in names.iter().filter_map(|name| self.usage.cursors.get(name)) {
@@ -303,6 +211,7 @@ impl<G: Gate> Session<G> {
             rows: 0,
             bytes: 0,
             wrap: ImplicitTransaction::No,
+            check,
         }));
     }
 
@@ -315,7 +224,7 @@ impl<G: Gate> Session<G> {
     ) -> FrameAction {
         let Some(meter) = &mut self.usage.meter else { return FrameAction::Pass };
         // A notice can carry data, so it counts as a row.
-        let is_data = matches!(header.tag, b'D' | b'd' | b'N');
+        let is_data = matches!(header.tag, b'D' | b'd' | b'N') && self.freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
             let silent = is_data || matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c');
             return if silent { FrameAction::Drop } else { FrameAction::Pass };
@@ -353,9 +262,9 @@ impl<G: Gate> Session<G> {
     fn cut(&mut self, excess: &CutoffReason) {
         self.apart.changes.note_undone();
         match excess {
-            CutoffReason::Affected { .. } | CutoffReason::ChangedOfDelegation => {
-                self.note_guess_too_large()
-            }
+            CutoffReason::Affected { .. }
+            | CutoffReason::ChangedOfDelegation
+            | CutoffReason::Approved(_) => self.note_guess_too_large(),
             _ => self.note_guess_failed(),
         }
         if let Some(meter) = &mut self.usage.meter {
@@ -424,6 +333,9 @@ impl<G: Gate> Session<G> {
     /// Checks the limit on changed rows. `suspended` means that the portal has unfetched rows.
     fn changed_too_many(&mut self, suspended: bool, cx: &StepContext<'_>) -> Option<CutoffReason> {
         let meter = self.usage.meter.as_ref()?;
+        if let Some(check) = meter.check.as_ref().filter(|check| check.is_within != Some(true)) {
+            return Some(CutoffReason::Approved(check.statement.limit.clone()));
+        }
         let (max, affected) = (meter.limits.rows_affected_max?, meter.affected);
         let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
             self.replies.pending.front()

@@ -1,5 +1,7 @@
 //! Enforces limits on rows, bytes and statement rates.
 
+pub(super) mod approved_rows;
+pub(super) mod cutoff;
 pub(super) mod implicit_transaction;
 pub(super) mod indirect_data;
 pub(super) mod metering;

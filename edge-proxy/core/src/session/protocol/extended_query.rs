@@ -14,6 +14,7 @@ use super::prepared_names::{Portal, PreparedStatement, portal_name};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
 use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::limits::approved_rows;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, Session, StepContext};
@@ -294,7 +295,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
         // A suspended portal resumes even if its names have been redefined in the meantime.
         let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
-        ruled.metered = suspends || session.is_metered(facts, &decision.limits, Some(self.portal));
+        ruled.metered = suspends
+            || session.is_metered(facts, &decision.limits, Some(self.portal))
+            || session.apart.approved.of(&ruled.ruling).is_some();
         if ruled.metered
             && let Some((what, next)) = session.unboundable(facts, &decision.limits)
         {
@@ -335,8 +338,10 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         run.row_limit = self.row_limit;
-        if metered {
+        // Admission may have set a limit since `bounds` ran.
+        if metered || session.apart.approved.of(&ruling).is_some() {
             session.start_meter(&run, Some(self.portal), cx);
+            approved_rows::count_before(session, cx);
         }
         if let Some(portal) = session.prepared.portals.get_mut(self.portal) {
             portal.granted = matches!(ruling.decision.verdict, Verdict::Hold(_));

@@ -211,6 +211,8 @@ impl<G: Gate> Session<G> {
             .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
             .unwrap_or(self.replies.pending.len());
         self.replies.skipping = end == self.replies.pending.len();
+        // A reading of row counts is skipped with its statement.
+        self.freshness.probe.take_if(|probe| probe.counts_rows());
         let (mut runs, mut skips_query) = (Vec::new(), false);
         for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
             if let Some(undo) = pending.undo() {

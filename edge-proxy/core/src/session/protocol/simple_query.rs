@@ -8,6 +8,7 @@ use writ_model::{Verdict, sqlstate};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::limits::approved_rows;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -52,7 +53,9 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     ) -> LimitCheck {
         let decision = &ruled.ruling.decision;
         let denied = matches!(decision.verdict, Verdict::Deny(_));
-        ruled.metered = !denied && session.is_metered(&ruled.ruling.facts, &decision.limits, None);
+        ruled.metered = !denied
+            && (session.is_metered(&ruled.ruling.facts, &decision.limits, None)
+                || session.apart.approved.of(&ruled.ruling).is_some());
         match ruled.metered.then(|| session.unwrappable(&ruled.ruling)).flatten() {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(decision.verdict, Verdict::Allow) => {
@@ -80,11 +83,13 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         session.tell_written_back(&ruling, &[], cx);
-        if metered {
+        // Admission may have set a limit since `bounds` ran.
+        if metered || session.apart.approved.of(&ruling).is_some() {
             session.start_meter(&run, None, cx);
             if session.needs_wrap(&ruling.facts) {
                 return session.begin_wrap(permit, run, cx);
             }
+            approved_rows::count_before(session, cx);
         }
         session.vacate_for(&ruling.facts, cx);
         session.note_unnamed_dropped();

@@ -10,6 +10,8 @@ use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
 use crate::outbox::EndReason;
+use crate::session::freshness::probe::Probe;
+use crate::session::limits::approved_rows;
 use crate::session::limits::indirect_data::shortened_error;
 use crate::session::limits::metering::FrameAction;
 use crate::session::masking::mask_notices::masks_as_data;
@@ -236,6 +238,11 @@ impl<G: Gate> Session<G> {
     fn reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
         match (tag, self.replies.pending.front()) {
+            (b'N' | b'E', Some(PendingReply::Own { .. }))
+                if self.freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
+            {
+                approved_rows::on_message(self, tag, whole, cx)
+            }
             (b'N', _) => self.notice(whole, body, cx),
             (b'A', _) => self.notification(whole, body, cx),
             (b'S', _) => self.parameter_status(whole, body, cx),
@@ -308,7 +315,16 @@ impl<G: Gate> Session<G> {
     }
 
     /// CommandComplete, EmptyQueryResponse or PortalSuspended.
-    fn completed(&mut self, tag: u8, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn completed(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        if self.usage.meter.is_some() && approved_rows::defers_completion(self, whole, cx) {
+            return;
+        }
         self.replies.copy_in = CopyInState::No;
         let mut rest = body;
         let command =
@@ -365,7 +381,7 @@ impl<G: Gate> Session<G> {
         self.put(whole, cx);
     }
 
-    fn error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let code = frame::error_field(body, b'C').unwrap_or_default();
         self.replies.copy_in = CopyInState::No;
         self.freshness.stale.transaction_may_end();
@@ -494,7 +510,10 @@ impl<G: Gate> Session<G> {
     }
 
     fn ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        if self.usage.meter.is_some() && self.meter_ready(body, cx) == FrameAction::Drop {
+        if self.usage.meter.is_some()
+            && (approved_rows::defers_ready(self, cx)
+                || self.meter_ready(body, cx) == FrameAction::Drop)
+        {
             return;
         }
         match self.replies.pending.front() {

@@ -138,6 +138,8 @@ impl FuzzGate {
     }
 }
 
+impl writ_edge_core::approval_support::ApprovalSupport for FuzzGate {}
+
 impl DdlWatch for FuzzGate {}
 
 impl Gate for FuzzGate {

@@ -184,6 +184,8 @@ impl World {
                 todo.asks.clear();
                 todo.uses.clear();
             }
+            // The fuzzer's gate permits no dry run.
+            Effect::DryRun(_) => {}
             Effect::Estimate { text, .. } => todo.estimates.push(text),
             Effect::CancelUpstream => todo.cancels += 1,
             Effect::RefreshDatabase => todo.refreshes += 1,

@@ -1,0 +1,133 @@
+//! The part of a gate that only held statements need: impact reports, dry runs and templates.
+
+use std::sync::Arc;
+
+use writ_model::approval::impact::{Impact, RowChanges, RowCounts};
+use writ_model::approval::template::Template;
+use writ_model::{ApprovalId, Catalog, DatabaseName, JointDigest, Timestamp};
+
+pub use writ_sql::{DryRunObstacle, fill_template};
+
+use crate::gate::StatementDecision;
+
+/// A query for the rows that this connection has changed, for [`parse_row_counts`]. The counts can
+/// include earlier transactions, so only the difference between two readings in one transaction has a
+/// meaning. Every name is qualified, because the query runs in clients' sessions.
+pub const ROW_COUNTS_QUERY: &str = "SELECT pg_catalog.current_setting('track_counts'), \
+    pg_catalog.array_agg(ARRAY[o, i, u, d])::pg_catalog.text \
+    FROM (SELECT c.oid::pg_catalog.int8, pg_catalog.pg_stat_get_xact_tuples_inserted(c.oid), \
+    pg_catalog.pg_stat_get_xact_tuples_updated(c.oid), pg_catalog.pg_stat_get_xact_tuples_deleted(c.oid) \
+    FROM pg_catalog.pg_class c WHERE c.relkind OPERATOR(pg_catalog.=) 'r' \
+    AND c.oid OPERATOR(pg_catalog.>=) '16384') t (o, i, u, d) \
+    WHERE (i OPERATOR(pg_catalog.+) u OPERATOR(pg_catalog.+) d) OPERATOR(pg_catalog.>) '0'";
+
+/// Runs the deferred constraints and triggers, whose errors and writes belong to a statement's effect.
+pub const RUN_DEFERRED: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+
+/// The most levels of partitioning that are followed.
+const PARTITION_DEPTH_MAX: usize = 32;
+
+/// Parses the row of [`ROW_COUNTS_QUERY`]. A partition counts as its topmost parent. Returns `None` if
+/// the server does not count rows.
+#[must_use]
+pub fn parse_row_counts(row: &[Option<&[u8]>], catalog: &Catalog) -> Option<RowCounts> {
+    let [Some(b"on"), list] = row else { return None };
+    let list = std::str::from_utf8(list.unwrap_or_default()).ok()?;
+    let numbers = list.split(['{', '}', ',']).filter(|number| !number.is_empty());
+    let numbers: Vec<u64> = numbers.map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    let mut counts = RowCounts::default();
+    for [oid, inserted, updated, deleted] in numbers.as_chunks().0 {
+        let table = catalog.relation_by_oid(u32::try_from(*oid).ok()?);
+        let parents =
+            std::iter::successors(table, |it| catalog.relation_by_oid(*it.parents.first()?));
+        let root = parents.take(PARTITION_DEPTH_MAX).last();
+        let name =
+            root.map_or_else(|| format!("oid_{oid}"), |it| format!("{}.{}", it.schema, it.name));
+        let known = counts.0.entry(name).or_default();
+        *known = RowChanges {
+            inserted: known.inserted.saturating_add(*inserted),
+            updated: known.updated.saturating_add(*updated),
+            deleted: known.deleted.saturating_add(*deleted),
+        };
+    }
+    Some(counts)
+}
+
+/// A statement to run on a separate connection and roll back. Its intent record is durable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DryRunRequest {
+    /// The number of its audit record in the session.
+    pub number: u64,
+    /// Sessions with the same digest may share one dry run.
+    pub digest: JointDigest,
+    /// True if this repeats a dry run after the approval. It must not reuse an earlier result.
+    pub is_recheck: bool,
+    /// The SQL, with masks applied.
+    pub sql: String,
+    /// The formats and values of its Bind message.
+    pub bind: Vec<u8>,
+    /// The OIDs of its parameters' types, where known.
+    pub types: Vec<u32>,
+    /// The session's name resolution state.
+    pub names: Arc<crate::SessionNames>,
+    /// The session's SET statements that can change the statement's meaning.
+    pub settings: Vec<String>,
+    /// The conditions to check first.
+    pub obstacles: Vec<DryRunObstacle>,
+}
+
+/// A template that may run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApprovedTemplate {
+    /// The id of its approval request.
+    pub id: ApprovalId,
+    /// The database in which it may run.
+    pub database: DatabaseName,
+    /// Its SQL.
+    pub sql: String,
+    /// Its terms.
+    pub terms: Template,
+    /// The time at which it expires.
+    pub usable_until: Timestamp,
+}
+
+impl ApprovedTemplate {
+    /// Returns true if the objects that the template uses are defined in `catalog` as they were approved.
+    #[must_use]
+    pub fn is_intact(&self, catalog: &Catalog) -> bool {
+        let now =
+            crate::policy_gate::definitions_digest(&self.sql, &self.terms.search_path, catalog);
+        self.terms.definitions.0 == [now]
+    }
+}
+
+/// Analyses of held statements. The defaults describe a gate that has none.
+pub trait ApprovalSupport {
+    /// Returns the impact of these statements, without a dry run.
+    fn impact(&self, _rulings: &[&StatementDecision]) -> Option<Impact> {
+        None
+    }
+
+    /// Returns [`DryRunRequest::obstacles`], or the reason why the statement must have no dry run.
+    fn check_dry_run(&self, _ruling: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
+        Err("this edge cannot measure statements".to_owned())
+    }
+
+    /// Calls [`parse_row_counts`] with the session's catalog.
+    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
+        parse_row_counts(row, &Catalog::default())
+    }
+
+    /// Returns the template that covers a held statement of this session, if there is one.
+    fn matching_template(&self, _ruling: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
+        None
+    }
+
+    /// Returns true if the time zone or the date style could change the statement's meaning.
+    fn may_use_time(&self, _ruling: &StatementDecision) -> bool {
+        true
+    }
+
+    /// Binds a proposed template to the session's search path, and to the definitions that `sql` uses.
+    fn bind_template(&self, _sql: &str, _template: &mut Template) {}
+}

@@ -1,0 +1,121 @@
+//! Impact reports, the conditions for a dry run, and template matching for [`PolicyGate`].
+
+use std::sync::Arc;
+
+use writ_model::approval::impact::{Impact, RowCounts};
+use writ_model::approval::template::Template;
+use writ_model::facts::WriteExtent;
+use writ_model::pre_approval::DigestList;
+use writ_model::{ColumnRef, StatementFacts, StatementKind, Verdict};
+use writ_sql::{DryRunObstacle, ImpactContext};
+
+use super::{PolicyGate, definitions_digest};
+use crate::approval_support::{ApprovalSupport, ApprovedTemplate, parse_row_counts};
+use crate::gate::StatementDecision;
+
+impl PolicyGate {
+    fn analyze<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
+        let (masks, sensitive) = (self.scope.masks.as_deref().ok()?, self.sensitive());
+        let tag_of = |column: &ColumnRef| sensitive.tag(column).map(ToString::to_string);
+        Some(with(ImpactContext {
+            catalog: self.catalog(),
+            names: &self.sql_names,
+            masks,
+            tag_of: &tag_of,
+        }))
+    }
+
+    /// Returns the search path without the session's temporary schema.
+    fn permanent_path(&self) -> Vec<String> {
+        self.names.search_path.iter().filter(|it| !it.starts_with("pg_temp")).cloned().collect()
+    }
+
+    /// Returns true if a name in the statement could refer to a temporary relation or its type.
+    fn may_name_temporary(&self, ruling: &StatementDecision) -> bool {
+        let text = String::from_utf8_lossy(&ruling.text).to_lowercase();
+        let is_named = |name: &String| text.contains(&name.to_lowercase()) || text.contains("u&");
+        self.names.temp_relations.iter().any(is_named)
+    }
+
+    /// Returns the templates that this principal may use in this database now.
+    #[must_use]
+    pub fn templates(&self) -> Vec<Arc<ApprovedTemplate>> {
+        let is_usable = |it: &&Arc<ApprovedTemplate>| {
+            it.database == self.state.database.name
+                && self.now < it.usable_until
+                && it.terms.is_for(&self.actor)
+        };
+        self.current.approved_templates().iter().filter(is_usable).cloned().collect()
+    }
+}
+
+impl ApprovalSupport for PolicyGate {
+    fn impact(&self, rulings: &[&StatementDecision]) -> Option<Impact> {
+        let texts =
+            rulings.iter().filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
+        self.analyze(|context| writ_sql::impact(&texts.collect::<Vec<_>>(), context))
+    }
+
+    fn check_dry_run(&self, ruling: &StatementDecision) -> Result<Vec<DryRunObstacle>, String> {
+        if self.may_name_temporary(ruling) {
+            return Err(
+                "it may use a temporary table, which no other connection can see".to_owned()
+            );
+        }
+        let text = String::from_utf8_lossy(&ruling.text);
+        let scope = self.analyze(|context| writ_sql::dry_run_scope(&text, &ruling.facts, context));
+        let scope = scope.ok_or("the requester's masks are not known")??;
+        if ruling.guesses > 0 {
+            return Err("it changes or tests columns that are masked for the requester".to_owned());
+        }
+        // A count answers a query, so the requester must be allowed to run that query unapproved.
+        let query = StatementFacts {
+            kinds: [StatementKind::Select].into(),
+            statements: 1,
+            reads: scope.reads.clone(),
+            extent: WriteExtent::Bounded,
+            ..StatementFacts::default()
+        };
+        let (subject, context) =
+            (self.state.subject(&self.actor), self.key.context(self.now, self.usage(self.now)));
+        match self
+            .state
+            .policies
+            .decide(&subject, &context, &query, &self.sensitive().used(&query))
+            .verdict
+        {
+            Verdict::Allow => Ok(scope.obstacles()),
+            _ => Err("its counts would reveal rows that the requester may not read".to_owned()),
+        }
+    }
+
+    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
+        parse_row_counts(row, self.catalog())
+    }
+
+    fn matching_template(&self, ruling: &StatementDecision) -> Option<Arc<ApprovedTemplate>> {
+        let text = std::str::from_utf8(&ruling.text).ok()?;
+        let covers = |it: &Arc<ApprovedTemplate>| {
+            self.names.standard_conforming_strings
+                && writ_sql::matches_template(&it.sql, text)
+                && it.terms.search_path == self.permanent_path()
+                && !self.may_name_temporary(ruling)
+                && it.is_intact(self.catalog())
+        };
+        self.templates().into_iter().find(covers)
+    }
+
+    fn may_use_time(&self, ruling: &StatementDecision) -> bool {
+        writ_sql::may_use_time(
+            &String::from_utf8_lossy(&ruling.text),
+            &ruling.facts,
+            self.catalog(),
+        )
+    }
+
+    fn bind_template(&self, sql: &str, template: &mut Template) {
+        template.search_path = self.permanent_path();
+        template.definitions =
+            DigestList(vec![definitions_digest(sql, &template.search_path, self.catalog())]);
+    }
+}

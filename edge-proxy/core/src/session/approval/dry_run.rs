@@ -1,0 +1,163 @@
+//! The dry run of a held statement. The shell runs it on a separate connection and rolls it back.
+//!
+//! A dry run is an execution. It is decided on a freshly read catalog, and its intent record is durable
+//! before it starts (E6).
+
+use writ_audit::{OutcomeRef, ProtocolKind, StatementEffect};
+use writ_model::approval::impact::DryRunResult;
+use writ_model::{JointDigest, Timestamp};
+
+use crate::approval_support::DryRunRequest;
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::Effect;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::recording::IntentParts;
+use crate::session::{Session, StepContext};
+use crate::wire::frame::{self, BindParameters};
+
+/// The progress of a dry run.
+#[derive(Debug)]
+pub(crate) enum DryRunStep {
+    /// The catalog is being read.
+    Refreshing,
+    /// The intent record `seq` is not durable yet.
+    Recording {
+        seq: u64,
+        request: Box<DryRunRequest>,
+    },
+    Running {
+        number: u64,
+        started: Timestamp,
+    },
+    Done(DryRunResult),
+}
+
+impl<G: Gate> Session<G> {
+    /// Delivers the result of [`Effect::DryRun`]. Call [`Session::on_client`] afterwards.
+    pub fn on_dry_run(&mut self, of: u64, result: DryRunResult, cx: &mut StepContext<'_>) {
+        if let Some(&DryRunStep::Running { number, started }) = self.apart.dry_run.as_deref()
+            && number == of
+        {
+            let rows = result
+                .counts()
+                .map(|counts| counts.0.values().map(|it| it.total()).fold(0, u64::saturating_add));
+            finish(self, (number, started), rows, cx);
+            self.apart.dry_run = Some(Box::new(DryRunStep::Done(result)));
+        }
+    }
+}
+
+/// Advances the dry run, and returns its result once it is over. Called again after each event.
+/// The flag beside the digest is [`DryRunRequest::is_recheck`].
+pub(super) fn advance<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+    purpose: (JointDigest, bool),
+    cx: &mut StepContext<'_>,
+) -> Option<DryRunResult> {
+    let next = match session.apart.dry_run.take().map(|step| *step) {
+        Some(DryRunStep::Done(result)) => return Some(result),
+        None if has_open_transaction(session) => {
+            return Some(DryRunResult::not_measured("the client has an open transaction"));
+        }
+        None => {
+            session.freshness.stale.awaiting_database = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+            DryRunStep::Refreshing
+        }
+        Some(DryRunStep::Refreshing) if !session.freshness.stale.awaiting_database => {
+            match record(session, ruling, bind, purpose, cx) {
+                Ok(step) => step,
+                Err(reason) => return Some(DryRunResult::not_measured(reason)),
+            }
+        }
+        Some(DryRunStep::Recording { seq, request }) if seq <= session.recorder.durable => {
+            let number = request.number;
+            cx.out.effects.push(Effect::DryRun(request));
+            DryRunStep::Running { number, started: cx.now }
+        }
+        Some(unchanged) => unchanged,
+    };
+    session.apart.dry_run = Some(Box::new(next));
+    None
+}
+
+/// Returns true if the statement may follow work that no other connection can see.
+fn has_open_transaction<G: Gate>(session: &Session<G>) -> bool {
+    session.replies.transaction != TransactionStatus::Idle
+        || session.apart.changes.has_run
+        || session.prepared.portals.values().any(|portal| portal.granted)
+}
+
+fn record<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+    (digest, is_recheck): (JointDigest, bool),
+    cx: &mut StepContext<'_>,
+) -> Result<DryRunStep, String> {
+    let obstacles = session.gate.check_dry_run(ruling)?;
+    let (number, values) = (session.recorder.next_number(), bind.unwrap_or_default());
+    let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
+    let parts = IntentParts { protocol, effect: StatementEffect::DryRun, approval: None, bind };
+    let seq = session.recorder.write_intent(number, ruling, &parts, cx);
+    let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
+    cx.out.effects.push(Effect::Sync(seq));
+    let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
+    let request = DryRunRequest {
+        sql: String::from_utf8_lossy(ruling.sent()).into_owned(),
+        bind: values.tail.to_vec(),
+        types: (0..count).map(|index| values.type_at(index)).collect(),
+        names: std::sync::Arc::clone(session.gate.names()),
+        settings: session.apart.changes.otherwise.plain_statements(),
+        number,
+        digest,
+        is_recheck,
+        obstacles,
+    };
+    Ok(DryRunStep::Recording { seq, request: Box::new(request) })
+}
+
+/// Returns the sequence number of a dry run's intent, unless it is durable.
+pub(in crate::session) fn unrecorded_intent<G: Gate>(session: &Session<G>) -> Option<u64> {
+    match session.apart.dry_run.as_deref()? {
+        DryRunStep::Recording { seq, .. } => {
+            Some(*seq).filter(|seq| *seq > session.recorder.durable)
+        }
+        _ => None,
+    }
+}
+
+/// Ends the dry run of a statement that is no longer held.
+pub(in crate::session) fn abandon<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+    match session.apart.dry_run.take().map(|step| *step) {
+        Some(DryRunStep::Recording { request, .. }) => {
+            finish(session, (request.number, cx.now), None, cx)
+        }
+        Some(DryRunStep::Running { number, started }) => {
+            finish(session, (number, started), None, cx)
+        }
+        _ => {}
+    }
+}
+
+/// Writes the outcome. `rows` is the number of rows changed in all tables, if it was measured.
+fn finish<G: Gate>(
+    session: &mut Session<G>,
+    (number, started): (u64, Timestamp),
+    rows: Option<u64>,
+    cx: &mut StepContext<'_>,
+) {
+    session.recorder.scratch.name(number);
+    let outcome = OutcomeRef {
+        statement: &session.recorder.scratch.id,
+        sqlstate: None,
+        rows: rows.unwrap_or(0),
+        bytes_out: 0,
+        duration_us: u64::try_from(cx.now.0.saturating_sub(started.0)).unwrap_or(0),
+        cancelled: rows.is_none(),
+        command_tag: "ROLLBACK",
+    };
+    cx.journal.outcome(cx.now, &outcome);
+}

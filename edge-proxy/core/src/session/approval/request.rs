@@ -1,0 +1,256 @@
+//! Builds approval requests, and uses their grants (C4).
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::approval::impact::{DryRunResult, Impact};
+use writ_model::approval::template::{PROPOSAL_START, RULE_PREFIX};
+use writ_model::approval::{EFFECT_GREW, GrantBinding};
+use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
+use writ_model::{BasisDigest, Decision, Timestamp, Verdict};
+
+use super::dry_run::DryRunStep;
+use super::hold::{HeldStatement, HoldKind, HoldStage, notice};
+use super::pre_approval::ChangeSubmission;
+use crate::approver_view::ApproverView;
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::{ApprovalPurpose, ApprovalSubmission, Effect};
+use crate::session::admission::{ASKED_AGAIN_MAX, AdmissionOutcome, PendingAdmission, detail};
+use crate::session::approval::dry_run;
+use crate::session::approval::template;
+use crate::session::limits::approved_rows;
+use crate::session::limits::approved_rows::RowLimit;
+use crate::session::{Session, StepContext};
+use crate::wire::frame::BindParameters;
+use crate::wire::write::DiagnosticMessage;
+
+impl<G: Gate> Session<G> {
+    pub(in crate::session) fn shown(
+        &self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+    ) -> ApproverView {
+        let executes = self.executed_texts(ruling);
+        let bind = bind.unwrap_or_default();
+        let mut shown = ApproverView::new(&ruling.text, &executes, bind, ruling.redact_binds);
+        shown.statement.insert_str(0, &self.apart.changes.otherwise.shown());
+        shown
+    }
+
+    /// Holds a statement, and requests its approval as soon as its dry run is over.
+    pub(in crate::session) fn ask(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        bind: Option<BindParameters<'_>>,
+        (purpose, shown): (ApprovalPurpose, ApproverView),
+        asked_again: u32,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let Verdict::Hold(terms) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
+        let asked_on = self.asked_on(ruling);
+        let binding = self.binding(ruling, bind, asked_on.basis);
+        let mut held =
+            HeldStatement::new(number, Arc::clone(ruling), HoldKind::from(&purpose), asked_on);
+        held.asked_again = asked_again;
+        if let ApprovalPurpose::Template(template) = &purpose {
+            held.limit = Some(RowLimit::Template(Arc::clone(template)));
+        }
+        held.unsent = Some(Box::new(ApprovalSubmission {
+            number,
+            statement_id: self.recorder.statement_id(number),
+            digest: binding.digest(),
+            binding,
+            sent: ruling.sent().to_vec(),
+            terms: terms.clone(),
+            rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
+            kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
+            touched: ruling.touched.to_vec(),
+            objects: ruling.facts.changed_objects().collect(),
+            shown,
+            epoch: ruling.decision.epoch,
+            purpose,
+            impact: None,
+        }));
+        send_when_measured(self, &mut held, ruling, bind, cx);
+        self.admission = Some(PendingAdmission::Held(Box::new(held)));
+        AdmissionOutcome::Wait
+    }
+
+    /// Sends the request that [`judge_submission`] has built, or refuses the call.
+    pub(in crate::session) fn ask_for_change(
+        &mut self,
+        number: u64,
+        (ruling, protocol): (&Arc<StatementDecision>, ProtocolKind),
+        judged: Result<ChangeSubmission, DiagnosticMessage>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        match judged {
+            Ok(asked) => send_change(self, number, ruling, asked, cx),
+            Err(mut message) => {
+                message.detail = detail(ruling, None);
+                self.withhold(number, ruling, protocol, None, None, message, cx)
+            }
+        }
+    }
+
+    fn binding(
+        &self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+        basis: BasisDigest,
+    ) -> GrantBinding {
+        let names = self.gate.names();
+        GrantBinding {
+            principal: self.recorder.profile.principal.clone(),
+            session: self.recorder.profile.session.clone(),
+            database: self.recorder.profile.database.clone(),
+            role: names.role.clone(),
+            search_path: names.search_path.clone(),
+            statement: ruling.text.to_vec(),
+            bind: bind.unwrap_or_default().tail.to_vec(),
+            basis,
+        }
+    }
+}
+
+/// Advances the dry run of a request that has not been sent, and then sends it with its impact.
+pub(in crate::session) fn send_when_measured<G: Gate>(
+    session: &mut Session<G>,
+    held: &mut HeldStatement,
+    ruling: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+    cx: &mut StepContext<'_>,
+) {
+    let Some(mut ask) = held.unsent.take() else { return };
+    if held.asked != HoldKind::Approved {
+        let mut dry_run = None;
+        if ask.terms.dry_run {
+            let digest = ask.binding.joint_digest();
+            let Some(mut result) = dry_run::advance(session, ruling, bind, (digest, false), cx)
+            else {
+                held.unsent = Some(ask);
+                return;
+            };
+            if let DryRunResult::Measured { tables } = &mut result {
+                // The real run may differ from a dry run for good, as under another time zone.
+                if let Some(counts) = session.apart.approved.measured_excess(digest) {
+                    tables.raise_to(counts);
+                }
+                held.limit = Some(RowLimit::Measured(tables.clone(), digest));
+            }
+            dry_run = Some(result);
+        }
+        session.apart.approved.forget_excess();
+        ask.impact = session.gate.impact(&[ruling]).map(|impact| Impact { dry_run, ..impact });
+    }
+    cx.out.effects.push(Effect::RequestApproval(ask));
+}
+
+/// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval
+/// instead and returns the outcome of that.
+pub(in crate::session) fn use_grant<G: Gate>(
+    session: &mut Session<G>,
+    held: &mut HeldStatement,
+    ruling: &Arc<StatementDecision>,
+    bind: Option<BindParameters<'_>>,
+    cx: &mut StepContext<'_>,
+) -> Option<AdmissionOutcome> {
+    let (id, binding) = (held.id.clone()?, session.binding(ruling, bind, held.asked_on.basis));
+    // This check only spares the client an error. The run itself is checked before it commits.
+    if let Some(RowLimit::Measured(approved, _)) = &held.limit
+        && held.asked_again < ASKED_AGAIN_MAX
+    {
+        let result = dry_run::advance(session, ruling, bind, (binding.joint_digest(), true), cx)?;
+        if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
+            cx.out
+                .effects
+                .push(Effect::CancelApproval { id: Some(id.clone()), reason: EFFECT_GREW });
+            let hint =
+                "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
+            let message =
+                notice(ruling, Some(&id), format!("{EFFECT_GREW}; asking again"), hint.to_owned());
+            message.put_in(session.freshness.charset, b'N', &mut cx.out.to_client);
+            session.apart.dry_run = Some(Box::new(DryRunStep::Done(result)));
+            let (number, what) = (
+                session.recorder.next_number(),
+                (ApprovalPurpose::Waits, session.shown(ruling, bind)),
+            );
+            return Some(session.ask(number, ruling, bind, what, held.asked_again + 1, cx));
+        }
+    }
+    let (number, epoch) = (held.number, held.ruling.decision.epoch);
+    cx.out.effects.push(Effect::UseGrant { number, id, digest: binding.digest(), epoch });
+    held.stage = HoldStage::Using;
+    None
+}
+
+/// Records a statement whose grant is used, and applies the approval's row limit to it.
+pub(in crate::session) fn record_approved<G: Gate>(
+    session: &mut Session<G>,
+    held: &HeldStatement,
+    ruling: &Arc<StatementDecision>,
+    protocol: ProtocolKind,
+    bind: Option<BindParameters<'_>>,
+    cx: &mut StepContext<'_>,
+) -> AdmissionOutcome {
+    session.charge_offered(ruling, cx);
+    approved_rows::set_limit(session, ruling, bind, held.limit.clone());
+    let rule =
+        held.template().and_then(|it| format!("{RULE_PREFIX}{}", it.terms.name).parse().ok());
+    let allowed = rule.and_then(|rule| ruling.allowed_by(rule));
+    let rulings = (ruling, allowed.as_ref().unwrap_or(ruling));
+    session.record(held.number, rulings, protocol, bind, held.id.as_ref(), cx)
+}
+
+fn send_change<G: Gate>(
+    session: &mut Session<G>,
+    number: u64,
+    ruling: &Arc<StatementDecision>,
+    change: ChangeSubmission,
+    cx: &mut StepContext<'_>,
+) -> AdmissionOutcome {
+    let asked_on = session.asked_on(ruling);
+    let binding = session.binding(ruling, None, asked_on.basis);
+    let ChangeSubmission { purpose, terms, rules, kinds, touched, objects, shown, impact } = change;
+    let decision = Decision {
+        verdict: Verdict::Hold(terms.clone()),
+        rules: rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
+        ..Decision::clone(&ruling.decision)
+    };
+    cx.out.effects.push(Effect::RequestApproval(Box::new(ApprovalSubmission {
+        number,
+        statement_id: session.recorder.statement_id(number),
+        digest: binding.digest(),
+        sent: Vec::new(),
+        epoch: ruling.decision.epoch,
+        binding,
+        terms,
+        rules,
+        kinds,
+        touched,
+        objects,
+        shown,
+        purpose,
+        impact,
+    })));
+    // Record the request as held, not as denied.
+    let ruling = session.gate.asking(ruling, decision);
+    let held = HeldStatement::new(number, ruling, HoldKind::Change, asked_on);
+    session.admission = Some(PendingAdmission::Held(Box::new(held)));
+    AdmissionOutcome::Wait
+}
+
+/// Evaluates `text` if it is a call that submits a change or a template.
+pub(in crate::session) fn judge_submission<G: Gate>(
+    session: &mut Session<G>,
+    text: &[u8],
+    now: Timestamp,
+) -> Option<Result<ChangeSubmission, DiagnosticMessage>> {
+    let call = std::str::from_utf8(text).ok()?.trim_end_matches(';').strip_suffix(REQUEST_END)?;
+    let argument = |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
+    match argument(REQUEST_START) {
+        Some(file) => Some(session.judge_change(&file, now)),
+        None => argument(PROPOSAL_START).map(|json| template::judge(session, &json, now)),
+    }
+}

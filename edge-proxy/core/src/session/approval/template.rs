@@ -1,0 +1,119 @@
+//! Proposes templates, and finds the approved template that covers a held statement.
+
+use std::sync::Arc;
+
+use writ_model::approval::template::TemplateProposal;
+use writ_model::facts::SessionEffect;
+use writ_model::pre_approval::{DigestList, PreApproval, USABLE};
+use writ_model::{
+    HoldTerms, PrincipalKind, StatementFacts, StatementKind as Kind, Timestamp, Verdict, sqlstate,
+};
+
+use super::pre_approval::ChangeSubmission;
+use super::settings::{SettingChange, reads_session};
+use crate::approval_support::ApprovedTemplate;
+use crate::approver_view::ApproverView;
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::ApprovalPurpose;
+use crate::session::Session;
+use crate::wire::frame::BindParameters;
+use crate::wire::write::DiagnosticMessage;
+
+/// The group that approves a template whose statement no rule holds for its proposer.
+const DEFAULT_APPROVERS: &str = "dba";
+
+/// The rule id that such a request names.
+const DEFAULT_RULE: &str = "template-proposal";
+
+/// Returns true for one query or row change whose meaning follows from its text.
+fn can_be_template(facts: &StatementFacts) -> bool {
+    let kinds = [Kind::Select, Kind::Insert, Kind::Update, Kind::Delete, Kind::Merge];
+    facts.statements == 1
+        && facts.kinds.iter().all(|kind| kinds.contains(kind))
+        && facts.opaque.is_empty()
+        && facts.settings.is_empty()
+        && facts.session.iter().all(|effect| *effect == SessionEffect::RowLocks)
+        && !reads_session(facts)
+}
+
+/// Returns the template under which a held statement may run. A statement that has just exceeded
+/// its template's row limit gets none, so that people can approve it.
+pub(super) fn covering<G: Gate>(
+    session: &Session<G>,
+    ruling: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+) -> Option<Arc<ApprovedTemplate>> {
+    let may_match = matches!(&ruling.decision.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
+        && can_be_template(&ruling.facts)
+        && match session.apart.changes.otherwise.change() {
+            SettingChange::None => true,
+            SettingChange::Time => !session.gate.may_use_time(ruling),
+            SettingChange::Any => false,
+        }
+        && !session.apart.approved.has_exceeded(ruling, bind);
+    may_match.then(|| session.gate.matching_template(ruling))?
+}
+
+/// Checks a proposed template. Its approvers are those that its statement would need.
+pub(super) fn judge<G: Gate>(
+    session: &mut Session<G>,
+    json: &str,
+    now: Timestamp,
+) -> Result<ChangeSubmission, DiagnosticMessage> {
+    let refused =
+        |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
+    let invalid = |why: String| {
+        refused(format!("invalid template: {why}"), "correct the file, and propose it again")
+    };
+    if session.recorder.profile.principal.kind() == PrincipalKind::Agent {
+        return Err(refused(
+            "an agent cannot propose a template".to_owned(),
+            "ask the person you act for",
+        ));
+    }
+    let TemplateProposal { sql, mut template } =
+        serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
+    let shown = ApproverView::new(sql.as_bytes(), &[], BindParameters::default(), false);
+    shown.refusal().map_or(Ok(()), Err)?;
+    template.check().map_err(invalid)?;
+    let ruling = session.gate.rule(sql.as_bytes(), now);
+    let (terms, rules) = match &ruling.decision.verdict {
+        Verdict::Deny(denial) => {
+            return Err(refused(
+                format!("the template's statement would be refused: {}", denial.reason),
+                &denial.next_step,
+            ));
+        }
+        Verdict::Hold(terms) if terms.quorum > 0 => {
+            (terms.clone(), ruling.decision.rules.iter().map(ToString::to_string).collect())
+        }
+        Verdict::Hold(_) | Verdict::Allow => {
+            let (approvers, reason) = (
+                DEFAULT_APPROVERS.parse().into_iter().collect(),
+                "every template needs an approval".to_owned(),
+            );
+            (
+                HoldTerms { approvers, quorum: 1, expires: USABLE, reason, ..HoldTerms::default() },
+                vec![DEFAULT_RULE.to_owned()],
+            )
+        }
+    };
+    if !can_be_template(&ruling.facts) {
+        let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
+        return Err(invalid(why.to_owned()));
+    }
+    writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
+    session.gate.bind_template(&sql, &mut template);
+    let statements = DigestList(vec![crate::pre_approval::statement(&sql, &[], &[])]);
+    let ahead = Box::new(PreApproval { statements, footing: DigestList::default() });
+    Ok(ChangeSubmission {
+        purpose: ApprovalPurpose::Proposal(ahead, Box::new(template)),
+        kinds: ruling.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
+        touched: ruling.touched.to_vec(),
+        objects: ruling.facts.changed_objects().collect(),
+        impact: session.gate.impact(&[&ruling]),
+        terms,
+        rules,
+        shown,
+    })
+}

@@ -1,0 +1,118 @@
+//! The reasons for ending a metered statement, and the errors that report them.
+
+use writ_model::approval::RUN_AGAIN_HINT;
+use writ_model::{BudgetWindow, sqlstate};
+
+use super::approved_rows::RowLimit;
+use super::metering::ends_transactions;
+use crate::gate::StatementDecision;
+use crate::session::admission::detail;
+use crate::session::freshness::ddl_race::ddl_race_error;
+use crate::session::running::RunningStatement;
+use crate::wire::write::DiagnosticMessage;
+
+/// The reason for ending a metered statement.
+pub(in crate::session) enum CutoffReason {
+    Rows(u64),
+    Bytes(u64),
+    /// A budget of rows is used up.
+    RowsOf(BudgetWindow),
+    /// A budget of bytes is used up.
+    BytesOf(BudgetWindow),
+    Affected {
+        /// The maximum number of rows that the statement may change.
+        max: u64,
+        /// The number of rows that foreign key cascades may change for each changed row.
+        along: u32,
+        /// True if a retry would be held for approval.
+        asks_next: bool,
+    },
+    /// The changed rows exceed the rest of the delegation's budget.
+    ChangedOfDelegation,
+    /// The rows are fetched in batches, so the number of changed rows would arrive too late.
+    Uncounted,
+    /// Concurrent DDL changed the objects that the statement uses.
+    DdlRace,
+    /// The changed rows exceed those that an approval covers.
+    Approved(RowLimit),
+}
+
+impl CutoffReason {
+    pub(super) fn message(&self, run: &RunningStatement) -> DiagnosticMessage {
+        let (what, next) = match self {
+            Self::Approved(limit) => return limit.error(&run.ruling),
+            Self::DdlRace => {
+                return ddl_race_error(&run.ruling, !ends_transactions(&run.ruling.facts));
+            }
+            Self::Rows(max) => (
+                format!("the statement returns more than {max} rows, the limit set by policy"),
+                "ask for fewer rows with WHERE or LIMIT",
+            ),
+            Self::Bytes(max) => (
+                format!("the statement returns more than {max} bytes, the limit set by policy"),
+                "ask for fewer rows or columns",
+            ),
+            Self::RowsOf(span) => return used_up("rows", *span, &run.ruling),
+            Self::BytesOf(span) => return used_up("bytes", *span, &run.ruling),
+            Self::ChangedOfDelegation => {
+                let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
+                return delegation_limit(what.to_owned(), &run.ruling);
+            }
+            Self::Affected { max, along, asks_next } => (
+                match along {
+                    0 => format!(
+                        "the statement changes more than {max} rows, the limit set by policy"
+                    ),
+                    along => format!(
+                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {along} more rows for each"
+                    ),
+                },
+                if *asks_next {
+                    RUN_AGAIN_HINT
+                } else {
+                    "nothing was changed; narrow the WHERE clause"
+                },
+            ),
+            Self::Uncounted => (
+                "changed rows cannot be counted when the result is fetched in batches".to_owned(),
+                "nothing was changed; execute it without a limit on rows",
+            ),
+        };
+        limit_reached(what, next, &run.ruling)
+    }
+}
+
+fn limit_reached(what: String, next: &str, ruling: &StatementDecision) -> DiagnosticMessage {
+    let hint = format!("{next}, or ask a policy author about the named rules");
+    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
+    message.detail = detail(ruling, None);
+    message
+}
+
+fn delegation_limit(what: String, ruling: &StatementDecision) -> DiagnosticMessage {
+    let hint = "ask the person you act for to start a delegation with a larger budget";
+    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
+    message.detail = format!("rule=delegation.budget epoch={}", ruling.decision.epoch);
+    message
+}
+
+/// Returns the error for an exhausted budget.
+pub(super) fn used_up(
+    what: &str,
+    span: BudgetWindow,
+    ruling: &StatementDecision,
+) -> DiagnosticMessage {
+    let (span, next) = match span {
+        BudgetWindow::Delegation => {
+            return delegation_limit(
+                format!("the delegation's budget of {what} is used up"),
+                ruling,
+            );
+        }
+        BudgetWindow::Hour => {
+            ("an hour", "wait for the budget to refill every five minutes over the next hour")
+        }
+        BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
+    };
+    limit_reached(format!("this principal's budget of {what} for {span} is used up"), next, ruling)
+}

@@ -1,0 +1,70 @@
+//! Receives approved templates, and suspends those whose objects have changed.
+//!
+//! A session checks the definitions itself before each run. This task only makes the suspension
+//! permanent and visible, without waiting for a run.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use writ_edge_core::approval_support::ApprovedTemplate;
+use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_model::{ApprovalId, Catalog, Timestamp};
+use writ_proto::v1;
+
+use super::{ApprovalClient, call};
+use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Converts a template from protobuf. Returns `None` if this version cannot parse it.
+pub(crate) fn approved_template(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
+    let v1::ApprovedTemplate { id, database, sql, template, usable_until_micros } = wire;
+    let (id, database, terms) =
+        (id.parse().ok()?, database.parse().ok()?, template?.try_into().ok()?);
+    Some(ApprovedTemplate {
+        id,
+        database,
+        sql,
+        terms,
+        usable_until: Timestamp(usable_until_micros),
+    })
+}
+
+fn catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
+    database.state().map(|state| Arc::clone(&state.catalog))
+}
+
+impl ApprovalClient {
+    /// Checks each template whenever its database's catalog changes. Never returns.
+    pub(crate) async fn suspend_changed_templates(self, databases: Arc<DatabaseRegistry>) {
+        let mut intact: HashMap<ApprovalId, Arc<Catalog>> = HashMap::new();
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let before = std::mem::take(&mut intact);
+            for template in databases.templates().iter() {
+                let Some(database) = databases.get(&template.database) else { continue };
+                let Some(now) = catalog(&database) else { continue };
+                if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
+                    || template.is_intact(&now)
+                {
+                    intact.insert(template.id.clone(), now);
+                    continue;
+                }
+                // This edge's catalog may be older than the template.
+                if database.refresh().await
+                    && catalog(&database).is_some_and(|it| !template.is_intact(&it))
+                {
+                    self.suspend(&template.id).await;
+                }
+            }
+        }
+    }
+
+    async fn suspend(&self, id: &ApprovalId) {
+        let request = v1::SuspendTemplateRequest { id: id.to_string() };
+        if let Err(reason) = async { call(self.client()?.suspend_template(request)).await }.await {
+            tracing::debug!(approval = %id, %reason, "could not suspend a template; will try again");
+        }
+    }
+}

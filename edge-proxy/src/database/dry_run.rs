@@ -1,0 +1,167 @@
+//! Runs a held statement on a connection of its own, counts the rows that it changes, and rolls back.
+//!
+//! The connection is closed afterwards, so no lock is held while a person decides. A dry run waits only
+//! briefly for a lock, so in a deadlock it gives way to real work.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use writ_edge_core::approval_support::{
+    DryRunRequest, ROW_COUNTS_QUERY, RUN_DEFERRED, parse_row_counts,
+};
+use writ_model::approval::impact::{DryRunResult, RowCounts};
+use writ_model::text::grouped;
+use writ_model::{Catalog, JointDigest, PrincipalId};
+
+use super::estimate::{EstimateRequest, begin_as, planned_rows};
+use super::{CONNECT, DatabaseReadError, ask, open};
+use crate::upstream::{ConnectTarget, QueryError, QueryParameters, UpstreamConnection};
+
+/// The `statement_timeout` of a dry run.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The longest that a dry run may take with all its steps. Code in the database can ignore a timeout.
+const TOTAL_TIME_MAX: Duration = Duration::from_secs(12);
+
+/// The most rows that the planner may expect. Rolled-back rows take space until the next VACUUM.
+const ROWS_MAX: u32 = 100_000;
+
+/// The longest wait for other dry runs on the same database.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// The time that one principal's dry runs may take in any [`BUDGET_WINDOW`].
+const BUDGET: Duration = Duration::from_secs(20);
+const BUDGET_WINDOW: Duration = Duration::from_secs(60);
+
+/// The result of a dry run. Sessions that wait with the same statement share it while one of them keeps
+/// it alive, so that they show approvers the same counts and can join one request.
+pub(crate) type SharedDryRun = Arc<OnceCell<DryRunResult>>;
+
+/// A statement's digest, and whether the dry run follows its approval.
+type DryRunKey = (JointDigest, bool);
+
+/// The principal, the end and the length of each recent dry run.
+type RecentDryRuns = VecDeque<(PrincipalId, Instant, Duration)>;
+
+/// The dry runs of one database. They run one at a time.
+#[derive(Default)]
+pub(crate) struct DryRuns {
+    shared: Mutex<HashMap<DryRunKey, Weak<OnceCell<DryRunResult>>>>,
+    turn: tokio::sync::Mutex<RecentDryRuns>,
+}
+
+impl DryRuns {
+    /// Returns the place for a request's result. It may already have one.
+    pub(crate) fn share(&self, request: &DryRunRequest) -> SharedDryRun {
+        let mut shared = self.shared.lock();
+        shared.retain(|_, result| result.strong_count() > 0);
+        let known = shared.entry((request.digest, request.is_recheck)).or_default();
+        let result = known
+            .upgrade()
+            .filter(|it| !(request.is_recheck && it.initialized()))
+            .unwrap_or_default();
+        *known = Arc::downgrade(&result);
+        result
+    }
+
+    /// Waits for a turn, and runs `request` for `principal`.
+    pub(crate) async fn run(
+        &self,
+        target: ConnectTarget<'_>,
+        (principal, catalog): (&PrincipalId, &Catalog),
+        request: &DryRunRequest,
+    ) -> DryRunResult {
+        let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.turn.lock()).await else {
+            return DryRunResult::not_measured("too many dry runs are waiting for this database");
+        };
+        recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
+        let own = recent.iter().filter(|(who, ..)| who == principal);
+        if own.map(|(.., took)| *took).sum::<Duration>() >= BUDGET {
+            return DryRunResult::not_measured(
+                "the requester's dry runs have used up their time for this minute",
+            );
+        }
+        let began = Instant::now();
+        let work = async {
+            let mut upstream = open(target, &CONNECT, TIME_MAX).await?;
+            let result = measure(&mut upstream, catalog, request).await;
+            // Closing would roll back too, but the locks must be gone before anybody is asked.
+            let _ = ask(&mut upstream, "ROLLBACK").await;
+            upstream.close().await;
+            result
+        };
+        let result = tokio::time::timeout(TOTAL_TIME_MAX, work)
+            .await
+            .unwrap_or(Err(DatabaseReadError::Silent));
+        recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
+        result.unwrap_or_else(|error| DryRunResult::not_measured(reason(&error)))
+    }
+}
+
+/// Describes a failure. The server's message is left out, because it can quote rows.
+fn reason(error: &DatabaseReadError) -> String {
+    let DatabaseReadError::Query(QueryError::Server(said)) = error else {
+        tracing::warn!(%error, "a dry run could not reach the database");
+        return "the database did not answer".to_owned();
+    };
+    match said.sqlstate.as_str() {
+        "55P03" | "40P01" => "another session holds a lock that the statement needs".to_owned(),
+        "57014" => format!("the dry run took longer than {} seconds", TIME_MAX.as_secs()),
+        code if code.starts_with("23") => {
+            format!("the dry run violated a constraint (SQLSTATE {code})")
+        }
+        code => format!("the dry run failed with SQLSTATE {code}"),
+    }
+}
+
+async fn measure(
+    upstream: &mut UpstreamConnection,
+    catalog: &Catalog,
+    request: &DryRunRequest,
+) -> Result<DryRunResult, DatabaseReadError> {
+    let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
+    for obstacle in obstacles {
+        if !ask(upstream, &obstacle.query).await?.is_empty() {
+            return Ok(DryRunResult::not_measured(obstacle.reason));
+        }
+    }
+    for setting in settings {
+        // It may have failed in the client's session too. As an extended query, it is one statement.
+        let _ = upstream.query_with(setting, QueryParameters::default()).await;
+    }
+    let parameters = QueryParameters { types, bind_tail: bind };
+    let session = EstimateRequest {
+        search_path: &names.search_path,
+        role: Some(&names.role),
+        sql,
+        parameters,
+    };
+    let strings =
+        format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
+    ask(upstream, &format!("BEGIN READ WRITE; {}; {strings}", begin_as(session))).await?;
+    let plan = upstream.query_with(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
+    if planned_rows(plan)? > f64::from(ROWS_MAX) {
+        let reason = format!("the planner expects more than {} rows", grouped(ROWS_MAX.into()));
+        return Ok(DryRunResult::not_measured(reason));
+    }
+    let Some(before) = row_counts(upstream, catalog).await? else {
+        return Ok(DryRunResult::not_measured("track_counts is off in the database"));
+    };
+    // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
+    upstream.query_with(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters).await?;
+    ask(upstream, RUN_DEFERRED).await?;
+    let after = row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
+    Ok(DryRunResult::Measured { tables: after.beyond(&before) })
+}
+
+async fn row_counts(
+    upstream: &mut UpstreamConnection,
+    catalog: &Catalog,
+) -> Result<Option<RowCounts>, DatabaseReadError> {
+    let rows = ask(upstream, ROW_COUNTS_QUERY).await?;
+    let row: Vec<Option<&[u8]>> = rows.iter().flatten().map(Option::as_deref).collect();
+    Ok(parse_row_counts(&row, catalog))
+}
