@@ -156,6 +156,7 @@ mod tests {
                 on_behalf_of: None,
                 disabled: false,
                 token_generation: 0,
+                temporary: Vec::new(),
             };
             let config = EdgeConfig {
                 epoch: Epoch(1),

@@ -81,6 +81,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-console",
         &[
             "writ-model",
+            "writ-sql",
             "writ-audit",
             "writ-evidence",
             "writ-proto",

@@ -148,7 +148,8 @@ FROM (
       WHEN statement_kinds LIKE '%select%' OR statement_kinds LIKE '%copy_out%' THEN 1
       ELSE 99 END AS activity_id,
     CASE WHEN decision = 'deny' THEN 3 WHEN decision = 'hold' THEN 2 ELSE 1 END AS severity_id,
-    CASE WHEN effect = 'withheld' OR sqlstate IS NOT NULL THEN 2
+    CASE WHEN effect = 'dry_run' THEN 99
+      WHEN effect = 'withheld' OR sqlstate IS NOT NULL THEN 2
       WHEN ended_at IS NULL THEN 0 ELSE 1 END AS status_id,
     CASE WHEN effect = 'withheld' THEN 2 ELSE 1 END AS disposition_id,
     "time", actor_user AS actor_user_name, actor_kind AS actor_user_type,

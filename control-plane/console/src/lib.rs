@@ -27,7 +27,7 @@ use writ_model::Timestamp;
 
 use crate::error::PageError;
 use crate::pages::{
-    access, agents, audit, compliance, dashboard, data, inbox, request, statement, system,
+    access, agents, audit, compliance, dashboard, data, inbox, request, rules, statement, system,
 };
 use crate::session::SessionStore;
 
@@ -104,6 +104,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/agents", get(agents::show))
         .route("/agents/stop", post(agents::stop))
         .route(oauth::consent::PATH, get(oauth::consent::show).post(oauth::consent::decide))
+        .route("/rules", get(rules::show))
         .route("/data", get(data::columns))
         .route("/data/readers", get(data::readers))
         .route("/access", get(access::sessions))

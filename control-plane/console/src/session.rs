@@ -15,6 +15,7 @@ use crate::error::PageResult;
 use crate::evidence_export::EvidenceExport;
 use crate::lake::LakePool;
 use crate::login::PendingVote;
+use crate::pages::impact::RecentUsersLookup;
 
 /// The maximum lifetime of a session.
 pub(crate) const SESSION_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
@@ -49,6 +50,8 @@ pub(crate) struct BrowserSession {
     started_at: Timestamp,
     tokens: Arc<tokio::sync::Mutex<SessionTokens>>,
     pub(crate) lake: LakePool,
+    /// The recent users of the tables in the request that was opened last.
+    pub(crate) recent_users: Mutex<Option<RecentUsersLookup>>,
     pub(crate) pending_vote: Mutex<Option<PendingVote>>,
     pub(crate) export: Mutex<Option<Arc<EvidenceExport>>>,
 }
@@ -108,6 +111,7 @@ impl Console {
             started_at: now,
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),
+            recent_users: Mutex::default(),
             pending_vote: Mutex::default(),
             export: Mutex::default(),
         };

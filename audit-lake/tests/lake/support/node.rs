@@ -47,6 +47,7 @@ fn principal(id: &str, groups: &[&str], on_behalf_of: &str) -> v1::resource::Kin
         on_behalf_of: on_behalf_of.into(),
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     })
 }
 
@@ -154,6 +155,7 @@ impl Authority {
             on_behalf_of: None,
             disabled: false,
             token_generation: 0,
+            temporary: Vec::new(),
         };
         let actor = Actor { principal, chain: Vec::new() };
         let pkcs8 = self.token_key.to_pkcs8().expect("pkcs8");

@@ -137,7 +137,10 @@ pub(crate) async fn principals(
     let mut principals = identities(&user).await?;
     principals.retain(|it| {
         it.id.starts_with(kind)
-            && contains(&query.search, &[&it.id, &it.display_name, &it.groups.join(" ")])
+            && contains(
+                &query.search,
+                &[&it.id, &it.display_name, &it.shown_groups(user.now()).join(" ")],
+            )
     });
     let url = |page: &str| {
         link("/access/principals", &[("kind", kind), ("search", &query.search), ("page", page)])
@@ -147,7 +150,7 @@ pub(crate) async fn principals(
         @for it in shown {
             tr {
                 th.name scope="row" { (text::actor(&it.id, &it.on_behalf_of)) small { (Excerpt(&it.display_name, 80)) } }
-                td.wide { @for group in &it.groups { code.chip { (Untrusted(group)) } " " } }
+                td.wide { @for group in &it.shown_groups(user.now()) { code.chip { (Untrusted(group)) } " " } }
                 td { (if it.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }) }
                 td.actions {
                     a.button.small href=(link("/audit", &[("person", &it.id)])) { "Activity" } " "
@@ -232,7 +235,7 @@ pub(crate) async fn confirm_disable(
             dl.facts {
                 (fact("Account", &text::actor(&principal.id, &principal.on_behalf_of)))
                 (text_fact("Name", &principal.display_name))
-                (text_fact("Groups", &principal.groups.join(", ")))
+                (text_fact("Groups", &principal.shown_groups(user.now()).join(", ")))
             }
             p { "Its sessions end and its tokens are revoked at once. Agents that act for it stop too. An administrator can undo this with " code { "writ identities enable" } "." }
             form.buttons method="post" action="/access/disable" {

@@ -109,7 +109,8 @@ async fn activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Marku
                 }
                 td { (decision_cell(row)) }
                 td {
-                    @if row.text("effect") != "forwarded" { span.muted { "Not run" } }
+                    @if row.text("effect") == "dry_run" { span.muted { "Dry run" } }
+                    @else if row.text("effect") != "forwarded" { span.muted { "Not run" } }
                     @else if row.text("sqlstate").is_empty() { (Untrusted(row.text("command_tag"))) }
                     @else { (badge(Tone::Neutral, "Failed")) small { "SQLSTATE " (Untrusted(row.text("sqlstate"))) } }
                 }

@@ -133,8 +133,10 @@ pub(crate) async fn statements(
             &html! { @for row in &rows { (statement_row(row)) } },
         ),
     };
-    let decisions =
-        [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
+    let decisions = [("", "All")]
+        .into_iter()
+        .chain(DECISIONS.map(|(name, label, _)| (name, label)))
+        .chain([("dry_run", "Dry runs")]);
     let fields = html! {
         (input("Person", "text", "person", &filter.person))
         (input("Table", "text", "table", &filter.table))
@@ -173,7 +175,7 @@ fn statement_row(row: &LakeRow) -> Markup {
 pub(super) fn decision_cell(row: &LakeRow) -> Markup {
     html! {
         (view::decision_badge(row.text("decision")))
-        @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else { "not run" } } }
+        @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else if row.text("effect") == "dry_run" { "dry run, rolled back" } @else { "not run" } } }
     }
 }
 

@@ -169,13 +169,16 @@ impl AuditFilter {
     /// Returns the table and the WHERE clause for the matching statements.
     pub(super) fn statements(&self) -> PageResult<String> {
         let (common, access) = (self.common()?, self.access()?);
-        let exact = [
-            ("actor_kind", &self.kind),
-            ("decision", &self.decision),
-            ("delegation_id", &self.delegation),
-        ];
+        let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
             [common.clone()].into_iter().chain(equalities(&exact)).collect();
+        // A dry run is a second record of a held statement, so it is listed only on request.
+        if self.decision == "dry_run" {
+            conditions.push("effect = 'dry_run'".to_owned());
+        } else {
+            conditions.push("effect <> 'dry_run'".to_owned());
+            conditions.extend(equalities(&[("decision", &self.decision)]));
+        }
         if !self.sensitive.is_empty() {
             conditions.push("effect = 'forwarded'".to_owned());
         }

@@ -7,8 +7,10 @@ mod audit_filter;
 pub(crate) mod compliance;
 pub(crate) mod dashboard;
 pub(crate) mod data;
+pub(crate) mod impact;
 pub(crate) mod inbox;
 pub(crate) mod request;
+pub(crate) mod rules;
 pub(crate) mod statement;
 pub(crate) mod system;
 

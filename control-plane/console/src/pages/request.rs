@@ -11,6 +11,7 @@ use serde::Deserialize;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
+use super::impact;
 use super::inbox::{self, InboxQuery, InboxView, is_own, waits_for_user};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, literal, timestamp};
@@ -115,7 +116,8 @@ async fn page(
     let decided_at =
         approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
     let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
-    let refresh = (runs.is_none() || (!is_known && is_recent)).then_some(2);
+    let users = impact::recent_users(user, &approval).await;
+    let refresh = (runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
     let form = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
     let details = html! {
         article.card.request aria-labelledby="summary" {
@@ -129,9 +131,12 @@ async fn page(
                 }
                 (facts(&approval, &request, user.now()))
             }))
-            h3 { "Statement" }
-            (sql_block(&request.statement_text))
+            @if request.access.is_none() {
+                h3 { "Statement" }
+                (sql_block(&request.statement_text))
+            }
             @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
+            (live("impact", &impact::report(&request, users.as_ref())))
             // A live update must not change what the button approves, so the form has one version.
             @if waits_for_user(&approval) {
                 div.live #decision data-version="form" { (vote_form(user, &approval, &request, &form)) }
@@ -155,18 +160,22 @@ fn leading_comment(sql: &str) -> Option<&str> {
 }
 
 fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
-    let is_pending = approval.status() == ApprovalStatus::Pending;
+    let is_pending = approval.status() == ApprovalStatus::Pending && !approval.awaits_review();
     let client = [&request.application_name, &request.client_address]
         .into_iter()
         .filter(|it| !it.is_empty());
     html! {
         dl.facts {
-            (text_fact("Why it is held", &request.reason))
+            (text_fact(if request.access.is_some() { "Requester's reason" } else { "Why it is held" }, &request.reason))
+            @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::moment(approval.access_ends_at_micros))) }
+            @if request.access.as_ref().is_some_and(|it| it.emergency) {
+                (fact("Activity", &html! { a href=(crate::view::link("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
+            }
             (text_fact("Agent's purpose", &request.purpose))
             @if let Some(comment) = leading_comment(&request.statement_text) {
                 (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
-            (fact("Sensitive columns", &sensitive_columns(request)))
+            @if request.access.is_none() { (fact("Sensitive columns", &sensitive_columns(request))) }
             (fact("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
             (fact(if is_pending { "Time left" } else { "Requested" }, &html! {
                 @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::moment(approval.requested_at_micros)) } }
@@ -176,7 +185,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                 (text::actor(&request.principal, &request.on_behalf_of.join(",")))
                 span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
             }))
-            (text_fact("Database", &format!("{} in {}", request.database, request.environment)))
+            @if request.access.is_none() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
             @if approval.waiting > 1 {
                 (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.waiting)))
             }
@@ -188,6 +197,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             }
             (fact("Approvers", &html! {
                 @if request.quorum == 0 { "None needed" } @else {
+                    @for step in &request.earlier_steps { (step.quorum) " from " (Untrusted(&step.approvers.join(" or "))) ", then " }
                     (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
                     @if request.step_up { ", after a fresh login" }
                 }
@@ -253,10 +263,15 @@ fn vote_form(
                 "Data that your agent has read may have misled it, so read the statement itself. "
                 @if request.quorum == 0 { "It runs as soon as you confirm it." } @else { "The approvers are asked after you confirm it." }
             }
+            @else if approval.awaits_review() { "The access started without an approval. Denying it also ends the access." }
+            @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
+            @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
+            @else if request.template.is_some() { "Matching statements then run without a hold." }
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
             @else { "The statement runs as soon as you approve it." }
-            @if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
+            @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the dry run did." }
+            @else if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
             @if request.step_up { " You will be asked to log in at your identity provider again." }
         }
     }
@@ -276,13 +291,29 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
     tokio::time::timeout(OUTCOME_WAIT, task).await.ok()?.ok()
 }
 
-fn outcome(
-    user: &SignedInUser,
-    approval: &v1::Approval,
-    runs: Option<PageResult<Vec<LakeRow>>>,
-) -> Markup {
+/// Returns the color, the title and the explanation of a request's state.
+fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
-    let (tone, title, detail) = match approval.status() {
+    match approval.status() {
+        ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
+            Tone::Warning,
+            "Waiting for review.",
+            "Another person must review this emergency access.",
+        ),
+        ApprovalStatus::Pending if approval.access().is_some() && is_own(approval, user) => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "To withdraw the request, run `writ access revoke`.",
+        ),
+        ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
+            (Tone::Good, "Approved.", "To end the access early, run `writ access revoke`.")
+        }
+        ApprovalStatus::Used if approval.access().is_some() => {
+            (Tone::Good, "Approved.", "The access has ended.")
+        }
+        ApprovalStatus::Denied if approval.access().is_some() => {
+            (Tone::Bad, "Denied.", "The requester does not have the access.")
+        }
         ApprovalStatus::Pending if approval.awaits_confirmation() => {
             (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote.as_str())
         }
@@ -312,7 +343,15 @@ fn outcome(
         ApprovalStatus::Cancelled | ApprovalStatus::Unspecified => {
             (Tone::Neutral, "Cancelled.", approval.ended_reason.as_str())
         }
-    };
+    }
+}
+
+fn outcome(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    runs: Option<PageResult<Vec<LakeRow>>>,
+) -> Markup {
+    let (tone, title, detail) = verdict(user, approval);
     html! {
         div class={ "notice outcome " (tone.class()) } {
             p { strong { (title) } " " (Message(detail)) }

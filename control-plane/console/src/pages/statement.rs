@@ -96,7 +96,7 @@ fn facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
                     a href={ "/approvals/" (row.text("approval_id")) } { (Untrusted(row.text("approval_id"))) }
                 }
             }))
-            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (result(row)) } @else { "Not sent to the database." } }))
+            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
             @if !matches!(row.text("bind_values"), "" | "[]") { (fact("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
             @if !row.text("delegation_id").is_empty() {
                 (fact("Purpose", &html! { a href=(view::link("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))

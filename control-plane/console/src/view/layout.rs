@@ -30,11 +30,12 @@ const fn entry(
     NavigationEntry { label, paths, groups, icon }
 }
 
-const NAVIGATION: [NavigationEntry; 8] = [
+const NAVIGATION: [NavigationEntry; 9] = [
     entry("Inbox", &["/inbox", "/approvals"], &[], "M3 11l2-7h10l2 7v5H3zM3 11h4l1 2h4l1-2h4"),
     entry("Dashboard", &["/dashboard"], &[], "M3 17h14M5 14V9M10 14V3M15 14V7"),
     entry("Audit log", &["/audit"], &[], "M4 3h12v14H4zM7 7h6M7 10h6M7 13h3"),
     entry("Agents", &["/agents"], &[], "M4 7h12v9H4zM10 3v4M7.5 11v1M12.5 11v1"),
+    entry("Rules", &["/rules"], OPERATORS, "M3 5h2M8 5h9M3 10h2M8 10h9M3 15h2M8 15h9"),
     entry("Data", &["/data"], OPERATORS, "M3 4h14v12H3zM3 8h14M8 4v12"),
     entry("Access", &["/access"], OPERATORS, "M7 6.5a3 3 0 106 0 3 3 0 10-6 0M4 17c0-6 12-6 12 0"),
     entry(

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
 use sha2::{Digest, Sha256};
+pub(crate) use writ_model::text::counted;
 use writ_model::text::grouped;
 
 use self::text::Untrusted;
@@ -166,11 +167,6 @@ pub(crate) fn empty(title: &str, advice: &str) -> Markup {
 /// Renders a number that links to the records behind it.
 pub(crate) fn count_link(count: u64, url: &str) -> Markup {
     html! { a.count.zero[count == 0] href=(url) { (grouped(count)) } }
-}
-
-/// Returns a count with its noun, such as "2 rows".
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
 }
 
 /// Renders a labelled drop-down list. Each option has a value and a label.

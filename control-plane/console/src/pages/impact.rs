@@ -1,0 +1,203 @@
+//! The impact report of a request: a lineage graph, the same facts as text, and the recent users of the
+//! tables.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use maud::{Markup, html};
+use writ_model::approval::impact::{Impact, WriteCause, display_name};
+use writ_proto::v1;
+
+use crate::error::PageResult;
+use crate::user::SignedInUser;
+use crate::view::text::{Excerpt, PrincipalName, Untrusted};
+use crate::view::{counted, fact, text_fact, time};
+
+/// The longest that the page waits for the lake. The next update shows a later answer.
+const LAKE_WAIT: Duration = Duration::from_millis(300);
+
+/// The most nodes and columns in the graph. The text below it has everything.
+const NODES_MAX: usize = 14;
+const COLUMNS_MAX: usize = 4;
+
+/// The size of a node, and the distance between the corners of neighbors, in pixels.
+const NODE: (usize, usize) = (164, 46);
+const STEP: (usize, usize) = (208, 58);
+
+/// The id of a request, and the list of its tables' users. One query serves all updates of the page.
+pub(crate) type RecentUsersLookup = (String, Shared<BoxFuture<'static, Option<Markup>>>);
+
+/// A table, a view or a sensitive column in the graph.
+struct GraphNode {
+    name: String,
+    caption: String,
+    class: &'static str,
+    column: usize,
+}
+
+/// The nodes, and the arrows between them by index.
+#[derive(Default)]
+struct LineageGraph {
+    nodes: Vec<GraphNode>,
+    arrows: Vec<(usize, usize)>,
+}
+
+impl LineageGraph {
+    fn of(impact: &Impact) -> Self {
+        let mut graph = Self::default();
+        for flow in impact.flows.iter().take(NODES_MAX / 3) {
+            let how = if flow.masked { "masked" } else { "unmasked" };
+            graph.add(&flow.column, format!("{}, {how}", flow.tag), "sensitive", None);
+            graph.add(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
+        }
+        // A table can be listed before the one that leads to it.
+        for _ in 0..COLUMNS_MAX {
+            for write in &impact.writes {
+                let (cause, class) = match write.cause {
+                    WriteCause::Direct => ("written", "direct"),
+                    WriteCause::ForeignKey => ("by foreign key", "indirect"),
+                    WriteCause::Trigger => ("by trigger", "indirect"),
+                };
+                let caption = impact
+                    .measured()
+                    .map_or_else(|| cause.to_owned(), |it| it.of(&write.table).describe());
+                graph.add(&write.table, caption, class, write.via.as_deref());
+            }
+            for view in &impact.views {
+                graph.add(&view.view, "view".to_owned(), "view", Some(&view.reads));
+            }
+        }
+        graph
+    }
+
+    fn find(&self, name: &str) -> Option<usize> {
+        self.nodes.iter().position(|node| node.name == name)
+    }
+
+    /// Adds a node to the right of `from`, unless it exists, and an arrow to it.
+    fn add(&mut self, name: &str, caption: String, class: &'static str, from: Option<&str>) {
+        let Some(from) = from.map_or(Some(None), |from| self.find(from).map(Some)) else { return };
+        let column = from.map_or(0, |from| self.nodes[from].column + 1);
+        if self.find(name).is_none() && self.nodes.len() < NODES_MAX && column < COLUMNS_MAX {
+            self.nodes.push(GraphNode { name: name.to_owned(), caption, class, column });
+        }
+        let arrow = from
+            .zip(self.find(name))
+            .filter(|(from, to)| self.nodes[*from].column < self.nodes[*to].column);
+        self.arrows.extend(arrow.filter(|arrow| !self.arrows.contains(arrow)));
+    }
+
+    /// Returns the top left corner of a node. Each column is centered.
+    fn corner(&self, index: usize) -> (usize, usize) {
+        let column = self.nodes[index].column;
+        let row = self.nodes[..index].iter().filter(|node| node.column == column).count();
+        (1 + column * STEP.0, 1 + row * STEP.1 + (self.rows() - self.rows_in(column)) * STEP.1 / 2)
+    }
+
+    fn rows_in(&self, column: usize) -> usize {
+        self.nodes.iter().filter(|node| node.column == column).count()
+    }
+
+    fn rows(&self) -> usize {
+        (0..COLUMNS_MAX).map(|column| self.rows_in(column)).max().unwrap_or(0)
+    }
+
+    fn render(&self) -> Markup {
+        let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
+        let (width, height) =
+            (last * STEP.0 + NODE.0 + 2, self.rows().saturating_sub(1) * STEP.1 + NODE.1 + 2);
+        let arrow = |(from, to): &(usize, usize)| {
+            let ((x1, y1), (x2, y2)) = (self.corner(*from), self.corner(*to));
+            let (x1, y1, x2, y2) = (x1 + NODE.0, y1 + NODE.1 / 2, x2 - 2, y2 + NODE.1 / 2);
+            let middle = x1.midpoint(x2);
+            format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
+        };
+        html! {
+            .scroll.lineage role="group" aria-label="Lineage graph" tabindex="0" {
+                svg aria-hidden="true" width=(width) viewBox={ "0 0 " (width) " " (height) } {
+                    @for it in &self.arrows { path d=(arrow(it)) {} }
+                    @for (index, node) in self.nodes.iter().enumerate() {
+                        @let (x, y) = self.corner(index);
+                        g class=(node.class) {
+                            rect x=(x) y=(y) width=(NODE.0) height=(NODE.1) rx="8" {}
+                            text.name x=(x + 10) y=(y + 19) { (clipped(&display_name(&node.name), 19)) }
+                            text x=(x + 10) y=(y + 36) { (clipped(&node.caption, 25)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn clipped(text: &str, chars_max: usize) -> String {
+    let kept = text.chars().take(chars_max - usize::from(text.chars().count() > chars_max));
+    kept.chain((text.chars().count() > chars_max).then_some('…')).collect()
+}
+
+/// Renders a template's terms and the impact report. `users` is the result of [`recent_users`].
+pub(super) fn report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> Markup {
+    html! {
+        @if let Some(template) = &request.template {
+            h3 { "Template " code { (Excerpt(&template.name, 60)) } }
+            dl.facts { @for (title, text) in request.template_facts() { (text_fact(title, &text)) } }
+        }
+        @if let Some(impact) = request.impact().filter(|impact| !impact.sections().is_empty()) {
+            @let graph = LineageGraph::of(&impact);
+            h3 { "Impact" }
+            @if !graph.arrows.is_empty() { (graph.render()) }
+            dl.facts {
+                @for (title, lines) in impact.sections() {
+                    (fact(title, &html! { @for line in &lines { div { (Untrusted(line)) } } }))
+                }
+                (text_fact("Owner", &request.database_owner))
+                @if !impact.writes.is_empty() {
+                    (fact("Used in 30 days", users.unwrap_or(&html! { span.muted { "Looking up…" } })))
+                }
+            }
+        }
+    }
+}
+
+/// Renders the principals that used the written tables. Returns `None` until the lake has answered.
+pub(super) async fn recent_users(user: &SignedInUser, approval: &v1::Approval) -> Option<Markup> {
+    let Some(query) = approval.request.as_ref().and_then(v1::ApprovalRequest::recent_users_query)
+    else {
+        return Some(html! {});
+    };
+    let lookup = {
+        let mut known = user.session.recent_users.lock();
+        let (_, lookup) = match known.take().filter(|(id, _)| *id == approval.id) {
+            Some(same) => known.insert(same),
+            None => {
+                let user = user.clone();
+                let task = tokio::spawn(async move { list_users(&user, query).await.ok() });
+                known.insert((
+                    approval.id.clone(),
+                    task.map(|done| done.ok().flatten()).boxed().shared(),
+                ))
+            }
+        };
+        lookup.clone()
+    };
+    let list = tokio::time::timeout(LAKE_WAIT, lookup).await.ok()?;
+    Some(list.unwrap_or_else(
+        || html! { span.muted { "Unknown. The lake is not available, or you may not read it." } },
+    ))
+}
+
+async fn list_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
+    let mut lake = user.lake().await?;
+    let rows = lake.rows(query).await?;
+    Ok(html! {
+        @if rows.is_empty() { div { "Nobody" } }
+        @for row in &rows {
+            div {
+                (PrincipalName(row.text("actor_user")))
+                span.muted { " · " (counted(row.number("statements"), "statement")) " · last " (time::optional(row.time("last_used"))) }
+            }
+        }
+        @if let Some(scope) = lake.scope() { small { "Counting only records " (Untrusted(scope)) "." } }
+    })
+}

@@ -1,0 +1,181 @@
+//! The Rules page: how often each rule decides, and which holds only cause fatigue.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use axum::Extension;
+use maud::{Markup, html};
+use writ_model::text::grouped;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use crate::error::PageResult;
+use crate::lake::{LakeRow, timestamp};
+use crate::user::CurrentUser;
+use crate::view::text::{Untrusted, sql_block};
+use crate::view::{self, Page, Tone, badge, counted, time};
+
+const PERIOD_DAYS: i64 = 30;
+
+/// The most recent requests that the page draws from.
+const REQUESTS_MAX: usize = 5_000;
+
+/// The number of approvals, without a denial, from which a rule or a statement counts as routine.
+const ROUTINE_MIN: usize = 3;
+
+/// A median time to decide below which approvers can hardly have read the requests.
+const UNREAD_WITHIN: i64 = 15 * time::SECOND;
+
+const SUGGESTIONS_MAX: usize = 5;
+
+/// The use of one rule.
+#[derive(Default)]
+struct RuleUsage {
+    hits: u64,
+    denied: usize,
+    approved: usize,
+    /// The time from each decided request to its decision, in microseconds.
+    waits: Vec<i64>,
+}
+
+impl RuleUsage {
+    fn add_request(&mut self, request: &LakeRow) {
+        let (granted_at, is_denied) =
+            (request.time("granted_at"), request.text("status") == "denied");
+        self.approved += usize::from(granted_at.is_some());
+        self.denied += usize::from(is_denied);
+        let decided_at = granted_at.or(request.time("last_event_at").filter(|_| is_denied));
+        self.waits
+            .extend(decided_at.zip(request.time("time")).map(|(decided, asked)| decided - asked));
+    }
+
+    fn median_wait(&self) -> Option<i64> {
+        let mut waits = self.waits.clone();
+        waits.sort_unstable();
+        waits.get(waits.len() / 2).copied()
+    }
+
+    fn is_always_approved(&self) -> bool {
+        self.approved >= ROUTINE_MIN && self.denied == 0
+    }
+}
+
+pub(crate) async fn show(Extension(user): CurrentUser) -> PageResult {
+    let mut rules = user.client().list_rules(v1::Empty {}).await?.into_inner().rules;
+    let (since, mut lake) = (timestamp(user.now() - PERIOD_DAYS * time::DAY), user.lake().await?);
+    let hits = format!(
+        "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
+    );
+    let requests = format!(
+        "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
+         WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
+    );
+    let (hits, requests) = (lake.rows(hits).await?, lake.rows(requests).await?);
+    let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
+    for row in &hits {
+        row.text("rules")
+            .split(',')
+            .for_each(|rule| usage.entry(rule).or_default().hits += row.number("n"));
+    }
+    let holds: BTreeSet<String> =
+        rules.iter().filter(|it| it.effect == "hold").map(|it| it.id.clone()).collect();
+    for request in &requests {
+        // A request for access has no statement that would count as a hit.
+        let is_for_access = request.text("session_id") == "all";
+        for rule in
+            request.text("rules").split(',').filter(|it| is_for_access || holds.contains(*it))
+        {
+            let usage = usage.entry(rule).or_default();
+            usage.hits += u64::from(is_for_access);
+            usage.add_request(request);
+        }
+    }
+    // The lake hides other people's SQL from approvers, but the control plane shows them their requests.
+    let listed = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals = user.client().list_approvals(listed).await?.into_inner().approvals;
+    let is_complete = lake.scope().is_none();
+    let unused = RuleUsage::default();
+    let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
+    rules.sort_by_key(|rule| {
+        (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
+    });
+    let rows = html! { @for rule in &rules { (rule_row(rule, usage_of(rule), is_complete)) } };
+    let content = html! {
+        (view::heading("Rules", &format!("How often each rule decided in the last {PERIOD_DAYS} days, and how approvers answered.")))
+        (view::scope_notice(lake.scope()))
+        @for (runs, template) in suggestions(&approvals) {
+            section.card.suggestion {
+                h2 { "This statement was approved " (counted(runs as u64, "time")) " and never denied" }
+                p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
+                (sql_block(&template))
+            }
+        }
+        section.card {
+            (view::table("Rules", &["Rule", "Effect", "#Hits", "#Approved", "#Median time to decide", "Finding"], &rows))
+            @if requests.len() == REQUESTS_MAX { p.hint { "Approval figures cover the newest " (grouped(REQUESTS_MAX as u64)) " requests." } }
+        }
+    };
+    Ok(Page::new("Rules", content))
+}
+
+/// `is_complete` is false if the user may read only some records, so that a rule may have hits elsewhere.
+fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
+    let (decided, wait) = (usage.approved + usage.denied, usage.median_wait());
+    html! {
+        tr {
+            td { code { (Untrusted(&rule.id)) } }
+            td { @match rule.effect.as_str() { "hold" => "Holds", "forbid" => "Forbids", _ => "Permits" } }
+            td.number { @if rule.is_recorded { (grouped(usage.hits)) } }
+            td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (grouped(decided as u64)) } }
+            td.number { @if let Some(wait) = wait { (time::duration(wait)) } }
+            td {
+                @if !rule.is_recorded { span.muted { "Not counted: audit records do not name it" } }
+                @else if usage.is_always_approved() && wait < Some(UNREAD_WITHIN) { (badge(Tone::Warning, "Always approved within seconds")) }
+                @else if usage.is_always_approved() { (badge(Tone::Info, "Always approved")) }
+                @else if usage.hits == 0 && decided == 0 { (badge(Tone::Neutral, if is_complete { "Never matched" } else { "No match in your records" })) }
+            }
+        }
+    }
+}
+
+/// Returns template files for the statements that keep being approved and have no template, each with
+/// its number of runs.
+fn suggestions(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
+    let (mut runs, mut excluded) =
+        (BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new(), BTreeSet::new());
+    for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {
+        // A listing cuts long statements off.
+        let key = writ_sql::template_key(&request.statement_text);
+        let Some(key) = key.filter(|_| !request.statement_text.ends_with('…')) else { continue };
+        let key = (&request.environment, &request.database, key);
+        match (approval.status(), request.template.is_some()) {
+            (ApprovalStatus::Used, false) => runs.entry(key).or_default().push(request),
+            (ApprovalStatus::Denied, _)
+            | (ApprovalStatus::Pending | ApprovalStatus::Granted, true) => {
+                excluded.insert(key);
+            }
+            _ => {}
+        }
+    }
+    runs.retain(|key, requests| requests.len() >= ROUTINE_MIN && !excluded.contains(key));
+    let mut found: Vec<_> =
+        runs.values().filter_map(|it| Some((it.len(), template_file(it)?))).collect();
+    found.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
+    found.truncate(SUGGESTIONS_MAX);
+    found
+}
+
+/// Returns the file of a template that covers all of `requests`.
+fn template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
+    let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
+    let ((sql, parameters), first) = (writ_sql::suggest_template(&texts)?, requests.first()?);
+    let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
+    // A template replaces the one with its name, so each suggestion needs a name of its own.
+    let mut hasher = DefaultHasher::new();
+    (&first.database, &sql).hash(&mut hasher);
+    let name = format!("{}_{:06x}", first.kinds.first()?, hasher.finish() & 0xff_ffff);
+    let (sql, parameters) = (sql.trim().replace(['\n', '\r'], "\n  "), parameters.join(", "));
+    let limits = "max_rows: 100\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]";
+    Some(format!(
+        "name: {name}\ndatabase: {database}\nsql: |\n  {sql}\nparameters: [{parameters}]\n{limits}"
+    ))
+}
