@@ -9,12 +9,12 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
 # A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab"
-FORMAT_1_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22"  # older packs are re-created with their own SQL
+KNOWN_SQL = "416ac4cad1d4aa42e43bf546e288d919b10f1a96e5429d7604859b7b0fec1664"
+EARLIER_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab"
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
-DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
+DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld", "dry_run"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
 LINE = re.compile(r'{"index":(0|[1-9]\d*)(?:,"count":([1-9]\d*)(?=,"hash":"\w+"}))?(?:,"hash":"(\w{64})")?(?:,"record":"([^"]*)")?}|.*', re.A)
@@ -350,7 +350,7 @@ def check(directory, options):
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
     sql = {name: (directory / name).read_bytes().decode() for name in names if name.startswith(("documents/", "queries/", "tables/"))}
-    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in (KNOWN_SQL, FORMAT_1_SQL):
+    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() not in (KNOWN_SQL, *EARLIER_SQL):
         return wrong("documents/, queries/ or tables/", "unrecognized SQL was not run; the pack was altered or needs another version of this script")
     # Table and column names come from the pinned SQL, never from the manifest.
     loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))

@@ -21,6 +21,6 @@ def test_a_format_1_pack_passes_only_with_records_only(tmp_path):
         return done.returncode, json.loads(done.stdout)
 
     code, result = verify()
-    assert code == 1 and not result["intact"] and "format 1" in result["findings"][0], result
+    assert code == 1 and not result["intact"] and "earlier format" in result["findings"][0], result
     code, result = verify("--records-only")
     assert code == 0 and "report.html" in result["unverified_files"], result

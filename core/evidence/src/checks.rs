@@ -79,6 +79,9 @@ impl TestDefinition {
 /// The tests that need a termination list.
 pub const OF_LEAVERS: [&str; 2] = ["leaver-disabled", "leaver-silent"];
 
+/// The kind of account change that break-glass access makes.
+pub(crate) const EMERGENCY_ACCESS: &str = "emergency_access";
+
 /// Counts the rows that satisfy `is_case` and collects their items.
 fn among<'t, R: 't>(
     rows: impl IntoIterator<Item = &'t R>,
@@ -407,12 +410,16 @@ pub const CHECKS: &[TestDefinition] = &[
         title: "Users did not change their own access",
         population: "account_changes",
         cases: "SELECT count(*) AS cases FROM account_changes",
-        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject",
+        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE actor = subject AND kind NOT IN ('emergency_access', 'access_revoked')",
         run: |tables| {
             among(
                 &tables.account_changes,
                 |_| true,
-                |row| (row.actor == row.subject).then(|| row.event_seq.to_string()),
+                |row| {
+                    // `break-glass` lists emergency access, and users may give up their own access.
+                    let is_exempt = matches!(&*row.kind, EMERGENCY_ACCESS | "access_revoked");
+                    (row.actor == row.subject && !is_exempt).then(|| row.event_seq.to_string())
+                },
             )
         },
     },
@@ -460,6 +467,21 @@ pub const CHECKS: &[TestDefinition] = &[
                 format!("{actor_user} {database}.{relation_name}.{column_name}")
             };
             among(&tables.access, is_case, |row| (!row.masked).then(|| column(row)))
+        },
+    },
+    TestDefinition {
+        id: "break-glass",
+        kind: TestKind::Review,
+        title: "Emergency access",
+        population: "account_changes",
+        cases: "SELECT count(*) AS cases FROM account_changes WHERE kind = 'emergency_access'",
+        sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE kind = 'emergency_access'",
+        run: |tables| {
+            among(
+                &tables.account_changes,
+                |row| &*row.kind == EMERGENCY_ACCESS,
+                |row| Some(row.event_seq.to_string()),
+            )
         },
     },
     TestDefinition {

@@ -109,6 +109,9 @@ impl DetailCollector<'_> {
             }
             "account_changes" => tables.account_changes.iter().for_each(|row| {
                 self.add(&row.event_seq.to_string(), row.time, &row.actor, || {
+                    if &*row.kind == checks::EMERGENCY_ACCESS {
+                        return format!("Group {}, {}", row.after, review(tables, &row.after));
+                    }
                     format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
                 });
             }),
@@ -149,6 +152,17 @@ impl DetailCollector<'_> {
             }),
             _ => {}
         }
+    }
+}
+
+/// Describes the review of emergency access. `change` ends with the id of its request.
+fn review(tables: &PopulationTables, change: &str) -> String {
+    let request =
+        tables.approvals.iter().find(|row| change.ends_with(&format!(" {}", row.approval_id)));
+    match request.map(|row| (&*row.status, row.approved_by.as_deref())) {
+        Some(("denied", _)) => "rejected in review".to_owned(),
+        None | Some(("pending", _) | (_, None)) => "not reviewed".to_owned(),
+        Some((_, Some(reviewers))) => format!("reviewed by {reviewers}"),
     }
 }
 

@@ -21,8 +21,8 @@ use crate::record_line::RecordLine;
 use crate::redaction;
 use crate::tables::SHAPES;
 
-/// The format version written. Format 1 can still be verified.
-pub const FORMAT: u32 = 2;
+/// The format version written. Earlier formats can still be verified.
+pub const FORMAT: u32 = 3;
 /// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.

@@ -45,6 +45,7 @@ INSERT INTO kinds VALUES
     ('named-actor', 'exception', 'statements'),
     ('encrypted', 'exception', 'sessions'),
     ('unmasked-reads', 'review', 'access'),
+    ('break-glass', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
     ('by-hand', 'review', 'statements'),
     ('bulk', 'review', 'statements'),
@@ -109,7 +110,12 @@ WITH candidates (population, test, item, time, user, object) AS (
         'Statement run under request ' || approval_id || ' (session ' || session_id || ')'
     FROM approval_uses uses LEFT JOIN approvals USING (approval_id)
     UNION ALL SELECT 'account_changes', NULL, event_seq || '', time, actor, 'Account ' || subject || ': ' || replace(kind, '_', ' ')
-    FROM account_changes
+    FROM account_changes WHERE kind <> 'emergency_access'
+    UNION ALL SELECT 'account_changes', NULL, event_seq || '', time, actor, 'Group ' || "after" || ', ' || coalesce((
+        SELECT CASE WHEN status = 'denied' THEN 'rejected in review' WHEN status <> 'pending' THEN 'reviewed by ' || approved_by END
+        FROM approvals WHERE substr(CAST("after" AS BLOB), -length(CAST(approval_id AS BLOB)) - 1) = CAST(' ' || approval_id AS BLOB)
+        ORDER BY approval_id LIMIT 1), 'not reviewed')
+    FROM account_changes WHERE kind = 'emergency_access'
     UNION ALL SELECT 'rule_changes', NULL, event_seq || '', time, actor, 'Configuration (' || replace(kind, '_', ' ') || '): ' || summary
     FROM rule_changes
     UNION ALL SELECT 'refused_commands', NULL, actor || ' ' || command, time, actor, 'Command: ' || command FROM refused_commands

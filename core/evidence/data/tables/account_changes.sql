@@ -1,6 +1,6 @@
 -- Account changes in the period, with author, old value and new value.
 CREATE TABLE account_changes AS
-SELECT time, event_seq, kind, id AS subject, actor,
+SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency') = TRUE, 'emergency_access', kind) AS kind, id AS subject, actor,
     CASE kind
         WHEN 'principal_groups_set' THEN coalesce((
             SELECT iif(kind = 'principal_added', said(payload, 'principal', 'groups'), said(payload, 'groups')) FROM events
@@ -8,6 +8,7 @@ SELECT time, event_seq, kind, id AS subject, actor,
         ), '')
         WHEN 'principal_disabled' THEN 'enabled'
         WHEN 'principal_enabled' THEN 'disabled'
+        WHEN 'access_revoked' THEN said(payload, 'group') || ' under request ' || said(payload, 'request')
         WHEN 'password_removed' THEN 'password ' || CAST(said(payload, 'number') AS INTEGER)
         ELSE ''
     END AS "before",
@@ -16,10 +17,12 @@ SELECT time, event_seq, kind, id AS subject, actor,
         WHEN 'principal_groups_set' THEN said(payload, 'groups')
         WHEN 'principal_disabled' THEN 'disabled'
         WHEN 'principal_enabled' THEN 'enabled'
+        WHEN 'access_granted' THEN said(payload, 'group') || ' under request ' || said(payload, 'request')
         WHEN 'password_set' THEN 'password ' || CAST(said(payload, 'number') AS INTEGER)
         ELSE ''
     END AS "after"
 FROM events e, settings
 WHERE time >= period_start
-  AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed')
+  AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed',
+               'access_granted', 'access_revoked')
 ORDER BY n;

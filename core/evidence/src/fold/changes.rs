@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::{TimedEvent, field, list};
+use crate::checks::EMERGENCY_ACCESS;
 use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
 use crate::text::{StringInterner, joined};
 
@@ -27,7 +28,7 @@ pub(super) fn changes(
             accounts.push(AccountChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
-                kind: names.get(kind),
+                kind: names.get(if is_emergency(kind, &payload) { EMERGENCY_ACCESS } else { kind }),
                 subject: names.get(&subject),
                 actor,
                 before: before.into(),
@@ -69,6 +70,10 @@ pub(super) fn refused(
     events.iter().filter(is_one).map(row).collect()
 }
 
+fn is_emergency(kind: &str, payload: &Value) -> bool {
+    kind == "access_granted" && payload.pointer("/emergency") == Some(&true.into())
+}
+
 /// Returns the changed account with its old and new value.
 fn account_change(
     kind: &str,
@@ -81,6 +86,8 @@ fn account_change(
         let number = payload.pointer("/number").and_then(Value::as_u64).unwrap_or_default();
         format!("password {number}")
     };
+    let access =
+        || format!("{} under request {}", field(payload, "/group"), field(payload, "/request"));
     Some(match kind {
         "principal_added" => {
             let id = field(payload, "/principal/id").to_owned();
@@ -97,6 +104,8 @@ fn account_change(
         "principal_enabled" => (id, enabled(false), enabled(true)),
         "password_set" => (id, String::new(), password()),
         "password_removed" => (id, password(), String::new()),
+        "access_granted" => (id, String::new(), access()),
+        "access_revoked" => (id, access(), String::new()),
         _ => return None,
     })
 }

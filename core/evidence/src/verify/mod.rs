@@ -2,7 +2,7 @@
 //! files by re-creating them.
 
 mod diff;
-mod format1;
+mod earlier_formats;
 mod gzip;
 
 use std::collections::BTreeSet;
@@ -21,7 +21,9 @@ use crate::checkpoints::CheckpointRange;
 use crate::evidence::Evidence;
 use crate::fold::RecordFold;
 use crate::oscal;
-use crate::pack::{MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash};
+use crate::pack::{
+    FORMAT, MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash,
+};
 use crate::record_line::{HashedLine, RecordLine};
 use crate::report::visible;
 
@@ -75,7 +77,7 @@ pub struct VerificationReport {
     pub findings: Vec<VerificationFailure>,
     /// The pack's content, if its records could be read.
     pub evidence: Option<Evidence>,
-    /// The documents of a format 1 pack. They were compared only with the unsigned manifest, not re-created from the records.
+    /// The documents of a pack in an earlier format. They were compared only with the unsigned manifest, not re-created from the records.
     pub unverified_files: Vec<String>,
 }
 
@@ -128,8 +130,8 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
             verdict.add(name, "file is listed in the manifest but does not belong to the pack");
         }
     }
-    if manifest.format == 1 {
-        format1::verify(files, &manifest.files, &evidence, &mut names, &mut verdict)?;
+    if manifest.format < FORMAT {
+        earlier_formats::verify(files, &manifest, &evidence, &mut names, &mut verdict)?;
     }
     compare_all(files, &evidence, &names, &manifest.files, &mut verdict)?;
     links(files, &manifest, &mut verdict)?;

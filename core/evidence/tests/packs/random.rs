@@ -68,6 +68,16 @@ fn approval_event(dice: &mut Dice) -> (String, Value) {
     (format!("approval_{step}"), payload)
 }
 
+fn access_event(dice: &mut Dice, lake: &mut Lake) {
+    let (id, request) = (dice.pick(PEOPLE), format!("apr-{}", dice.below(13)));
+    let payload = json!({"id": id, "group": dice.pick(TEXTS), "request": request, "emergency": !dice.one_in(3)});
+    lake.event(
+        dice.pick(&["access_granted", "access_granted", "access_revoked"]),
+        dice.pick(PEOPLE),
+        payload,
+    );
+}
+
 fn other_event(dice: &mut Dice) -> (String, Value) {
     let (id, text) = (dice.pick(PEOPLE), dice.pick(TEXTS));
     let edge = dice.pick(&["edge-2", "edge-3", "edge-4", "edge-5"]);
@@ -222,7 +232,7 @@ fn leavers(dice: &mut Dice) -> Vec<Leaver> {
 /// Returns a random pack that covers a few days, from a lake that also has earlier and later
 /// records.
 fn drawn(seed: u64) -> (Pack, Evidence) {
-    let dice = &mut Dice(seed);
+    let (dice, access_dice) = (&mut Dice(seed), &mut Dice(seed + 1));
     let mut lake = Lake::begin("2026-03-28");
     lake.apart = dice.one_in(2);
     let mut servers = [0, 1, 2].map(|number| Server {
@@ -243,6 +253,9 @@ fn drawn(seed: u64) -> (Pack, Evidence) {
         }
         let drawn = if dice.one_in(2) { approval_event(dice) } else { other_event(dice) };
         event(dice, &mut lake, drawn);
+        if access_dice.one_in(10) {
+            access_event(access_dice, &mut lake);
+        }
         traffic(dice, &mut lake);
         // The last server is read for a part of the period alone.
         let is_read = now > later("2026-04-02", 7) && now < later("2026-04-05", 3);

@@ -1,4 +1,4 @@
-//! Verification of format 1 packs, whose documents this version can no longer render.
+//! Verification of packs in earlier formats, whose documents this version can no longer render.
 //!
 //! Records, populations and test results are recomputed as for the current format, and the pack's SQL is pinned by its digest. The documents are
 //! compared only with the manifest, which is not signed, so they are reported as unverified. `verify-evidence.py` does re-create them, from the
@@ -12,12 +12,17 @@ use sha2::{Digest, Sha256};
 
 use super::{PackFiles, VerificationReport, WHOLE_BYTES_MAX};
 use crate::evidence::{Evidence, RESULTS};
-use crate::pack::{MANIFEST, ManifestEntry};
+use crate::pack::{MANIFEST, Manifest};
 
-/// Equal to `FORMAT_1_SQL` in `deploy/verify-evidence.py`.
-const SQL_DIGEST: &str = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22";
-/// The one file that format 2 added.
-const ADDED_FILE: &str = "documents/tests.json";
+/// The digests of the SQL of formats 1 and 2. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 2] = [
+    "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
+    "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
+];
+/// The files that were added after format 1, with the format that added each.
+const ADDED_FILES: [(&str, u32); 2] = [("documents/tests.json", 2), ("queries/break-glass.sql", 3)];
+/// The test that format 3 added.
+const ADDED_TEST: &str = "break-glass";
 
 #[derive(Deserialize)]
 struct StoredResults {
@@ -35,10 +40,10 @@ fn is_sql(name: &str) -> bool {
     ["documents/", "queries/", "tables/"].iter().any(|directory| name.starts_with(directory))
 }
 
-/// Checks the files whose content changed after format 1, and leaves in `names` those that can still be re-created byte for byte.
+/// Checks the files whose content changed in later formats, and leaves in `names` those that can still be re-created byte for byte.
 pub(super) fn verify(
     files: &dyn PackFiles,
-    listed: &[ManifestEntry],
+    Manifest { format, files: listed, .. }: &Manifest,
     evidence: &Evidence,
     names: &mut Vec<String>,
     verdict: &mut VerificationReport,
@@ -46,18 +51,23 @@ pub(super) fn verify(
     let sql: BTreeMap<&str, &str> =
         listed.iter().filter(|f| is_sql(&f.name)).map(|f| (&*f.name, &*f.sha256)).collect();
     let sql: String = sql.iter().map(|(name, hash)| format!("{hash}  {name}\0")).collect();
-    if hex::encode(Sha256::digest(sql)) != SQL_DIGEST {
-        verdict.add(MANIFEST, "the listed SQL files are not those of format 1");
+    let digest = hex::encode(Sha256::digest(sql));
+    if !(1..).zip(SQL_DIGESTS).any(|known| known == (*format, digest.as_str())) {
+        verdict.add(MANIFEST, format!("the listed SQL files are not those of format {format}"));
     }
     if let Ok(file) = files.open(RESULTS) {
         let mut text = Vec::new();
         file.take(WHOLE_BYTES_MAX).read_to_end(&mut text)?;
-        if !serde_json::from_slice(&text).is_ok_and(|stored| results_match(&stored, evidence)) {
+        if !serde_json::from_slice(&text)
+            .is_ok_and(|stored| results_match(&stored, evidence, *format))
+        {
             verdict.add(RESULTS, "the test results do not match the records");
         }
     }
     let is_population = |name: &String| name.starts_with("populations/");
-    for name in names.iter().filter(|name| !is_population(name) && *name != ADDED_FILE) {
+    let is_newer =
+        |name: &String| ADDED_FILES.iter().any(|(file, since)| file == name && since > format);
+    for name in names.iter().filter(|name| !is_population(name) && !is_newer(name)) {
         if !listed.iter().any(|file| file.name == *name) {
             verdict.add(name, "file is missing");
         } else if !is_sql(name) {
@@ -68,14 +78,17 @@ pub(super) fn verify(
     Ok(())
 }
 
-fn results_match(stored: &StoredResults, evidence: &Evidence) -> bool {
+fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bool {
     // In format 1, the population of `reviewed` was that of `dormant`: every enabled account.
     let cases = |id: &str| {
-        let id = if id == "reviewed" { "dormant" } else { id };
+        let id = if id == "reviewed" && format == 1 { "dormant" } else { id };
         evidence.result(id).map(|test| test.found.cases)
     };
-    stored.tests.len() == evidence.results.len()
-        && stored.tests.iter().zip(&evidence.results).all(|(stored, test)| {
+    // A pack that has items for the added test cannot be in an earlier format.
+    let expected =
+        || evidence.results.iter().filter(|test| test.id != ADDED_TEST || test.found.cases > 0);
+    stored.tests.len() == expected().count()
+        && stored.tests.iter().zip(expected()).all(|(stored, test)| {
             stored.id == test.id
                 && Some(stored.cases) == cases(test.id)
                 && stored.items.iter().eq(&test.found.items)
