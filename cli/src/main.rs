@@ -115,6 +115,10 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => setup::token::print_join_tokens(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
+        Command::Access { command } => commands::approvals::access::run(&settings, command).await,
+        Command::Templates { command } => {
+            commands::approvals::templates::run(&settings, command).await
+        }
         Command::Channels { command } => commands::channels::run(&settings, command).await,
         Command::Policy { command } => commands::policy::run(&settings, command).await,
         Command::Identities { command } => commands::identities::run(&settings, command).await,

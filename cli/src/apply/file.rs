@@ -139,19 +139,25 @@ struct EmailSpec {
     to: Vec<String>,
 }
 
+/// Parses YAML. An error starts with the line number, and suggests the nearest key.
+pub(crate) fn parse_yaml<T: serde::de::DeserializeOwned>(
+    text: &str,
+) -> std::result::Result<T, String> {
+    serde_saphyr::from_str(text).map_err(|error| {
+        let message = error.without_snippet().to_string();
+        let message =
+            message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
+        // This part is advice for programmers.
+        let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or(message);
+        let line = error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
+        format!("{line}{}", with_suggestion(message))
+    })
+}
+
 impl Manifest {
     /// Parses a file's text. An error starts with the line number.
     pub(super) fn parse(text: &str) -> std::result::Result<Self, String> {
-        let manifest: Self = serde_saphyr::from_str(text).map_err(|error| {
-            let message = error.without_snippet().to_string();
-            let message =
-                message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
-            // This part is advice for programmers.
-            let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or(message);
-            let line =
-                error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
-            format!("{line}{}", with_suggestion(message))
-        })?;
+        let manifest: Self = parse_yaml(text)?;
         match manifest {
             Self { environments: None, groups: None, identity_providers: None, channels: None } => {
                 Err("the file declares nothing; add environments, groups, identity_providers or channels".to_owned())

@@ -3,6 +3,8 @@
 mod file;
 mod plan;
 
+pub(crate) use file::parse_yaml;
+
 use std::io::IsTerminal;
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Arguments of `writ approvals`.
+//! Arguments of `writ approvals`, `writ access` and `writ templates`.
 
 use std::path::PathBuf;
 
@@ -12,10 +12,13 @@ pub(crate) enum ApprovalsCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Show a request in full: statement, columns, rules and votes
+    /// Show a request in full: statement, impact, rules and votes
     Show {
         /// Request ID, as shown by `writ approvals list`
         id: String,
+        /// Address of the lake's SQL endpoint, to list who used the affected tables
+        #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
+        lake: Option<String>,
     },
     /// Request approval for a SQL script, such as a migration, before running it
     Request {
@@ -68,4 +71,69 @@ pub(crate) enum ApprovalsCommand {
     },
     /// Print requests as they are created and updated
     Watch,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AccessCommand {
+    /// Request membership of a group for a limited time
+    Request {
+        /// Group to join, such as pii-readers
+        #[arg(long)]
+        group: String,
+        /// Length of the access from its approval, such as 30m or 1h
+        #[arg(long = "for", value_name = "DURATION", value_parser = super::duration_ms)]
+        duration: u64,
+        /// Reason for the request, shown to approvers and auditors
+        #[arg(long)]
+        reason: String,
+        /// Take the access at once (break-glass); another person reviews it afterwards
+        #[arg(long)]
+        emergency: bool,
+        /// Wait for the decision; exit with 0 if approved, 1 if not
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List pending and active temporary access
+    List {
+        /// Include access that has ended or was not granted
+        #[arg(long)]
+        all: bool,
+    },
+    /// End temporary access now, or withdraw the request for it
+    Revoke {
+        /// Request ID, as shown by `writ access list`
+        id: String,
+        /// Reason for the revocation
+        #[arg(long, default_value = "no longer needed")]
+        reason: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TemplatesCommand {
+    /// Request approval for a parameterized statement, which then runs without a hold
+    Propose {
+        /// YAML file with name, database, sql, parameters, max_rows, runs_per_hour, expires_in, and groups or principals
+        file: PathBuf,
+        /// Address of an edge that serves the database [default: ask the control plane]
+        #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
+        edge: Option<String>,
+        /// Wait for the decision; exit with 0 if approved, 1 if not
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List the templates that you proposed, may use or may approve
+    List {
+        /// Include expired, denied, replaced and revoked templates
+        #[arg(long)]
+        all: bool,
+    },
+    /// Revoke a template, and stop the statements that are running under it
+    Revoke {
+        /// Name or request ID, as shown by `writ templates list`
+        name: String,
+        /// Reason for the revocation
+        #[arg(long, default_value = "no longer needed")]
+        reason: String,
+    },
 }

@@ -14,7 +14,7 @@ pub(crate) enum Evidence {
     Verify {
         /// Directory of the evidence pack
         dir: PathBuf,
-        /// Accept a format 1 pack, whose reports only verify-evidence.py can verify
+        /// Accept a pack in an earlier format, whose reports only verify-evidence.py can verify
         #[arg(long)]
         records_only: bool,
         #[command(flatten)]

@@ -27,7 +27,7 @@ mod tokens;
 use std::path::PathBuf;
 
 pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
-pub(crate) use approvals::ApprovalsCommand;
+pub(crate) use approvals::{AccessCommand, ApprovalsCommand, TemplatesCommand};
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
@@ -160,6 +160,16 @@ pub(crate) enum Command {
     Approvals {
         #[command(subcommand)]
         command: ApprovalsCommand,
+    },
+    /// Request, list and end temporary access
+    Access {
+        #[command(subcommand)]
+        command: AccessCommand,
+    },
+    /// Manage statements that are approved once and then run without a hold
+    Templates {
+        #[command(subcommand)]
+        command: TemplatesCommand,
     },
     /// Manage notifications by webhook, Slack and e-mail
     Channels {

@@ -178,7 +178,7 @@ pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> 
     let mut value = json!({
         "principal": principal.id,
         "display_name": principal.display_name,
-        "groups": principal.groups,
+        "groups": principal.shown_groups(now_micros()),
         "on_behalf_of": me.on_behalf_of,
         "token_expires_at": moment(ends),
     });

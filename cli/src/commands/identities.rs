@@ -60,6 +60,7 @@ pub(crate) async fn run(
                 on_behalf_of,
                 disabled: false,
                 token_generation: 0,
+                temporary: Vec::new(),
             };
             let add = v1::AddPrincipal { principal: Some(principal) };
             (format!("{id} is added"), Command::AddPrincipal(add))
@@ -107,8 +108,8 @@ async fn disable(
 }
 
 fn row(principal: v1::Principal) -> Value {
-    let v1::Principal { id, display_name, groups, on_behalf_of, disabled, token_generation: _ } =
-        principal;
+    let groups = principal.shown_groups(crate::output::now_micros());
+    let v1::Principal { id, display_name, on_behalf_of, disabled, .. } = principal;
     json!({
         "id": id, "display_name": display_name, "groups": groups,
         "on_behalf_of": on_behalf_of, "disabled": disabled,

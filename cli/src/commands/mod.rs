@@ -22,7 +22,7 @@ pub(crate) mod policy;
 mod policy_names;
 mod policy_visibility;
 mod questions;
-mod script_approvals;
+
 mod sessions;
 mod stream;
 mod verify;

@@ -53,7 +53,7 @@ pub(crate) async fn run(
         files.into_iter().map(|f| PolicyFile { name: f.name, text: f.text }).collect();
     let policies = Policies::compile(&writ_policy::with_default_pack(&files))
         .map_err(|error| Failure::no(error.to_string()))?;
-    let actor = actor(&mut admin, &who).await?;
+    let actor = actor(&mut admin, &who).await?.at(Timestamp(now_micros()));
     let database = database_of(&mut admin, &database).await?;
     let seen = VisibilityEvaluator { policies, actor, database }.all(&known)?;
     let wanted = |row: &Value| match &column {
@@ -210,6 +210,7 @@ mod tests {
             on_behalf_of: None,
             disabled: false,
             token_generation: 0,
+            temporary: Vec::new(),
         };
         let own = PolicyFile { name: "own.cedar".into(), text: rules.into() };
         let policies = Policies::compile(&writ_policy::with_default_pack(&[own]));

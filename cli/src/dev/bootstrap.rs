@@ -119,6 +119,7 @@ pub(super) fn add(sample: &SamplePrincipal) -> Command {
         on_behalf_of: sample.on_behalf_of.to_owned(),
         disabled: false,
         token_generation: 0,
+        temporary: Vec::new(),
     };
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }

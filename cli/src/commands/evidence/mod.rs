@@ -22,7 +22,7 @@ use crate::settings::ClientSettings;
 /// This program's name and version, as recorded in packs.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
 
-const FORMAT_1_REFUSAL: &str = "This is a format 1 pack, and this command cannot verify its reports. \
+const EARLIER_FORMAT_REFUSAL: &str = "This pack has an earlier format, and this command cannot verify its reports. \
     Run verify-evidence.py to verify the whole pack, or pass --records-only to verify the rest.";
 
 /// Runs a subcommand.
@@ -188,7 +188,7 @@ fn verify(
     let mut findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
     // A forger chooses the format, so unverified documents must fail by default.
     if !records_only && !verdict.unverified_files.is_empty() {
-        findings.push(FORMAT_1_REFUSAL.to_owned());
+        findings.push(EARLIER_FORMAT_REFUSAL.to_owned());
     }
     let is_intact = findings.is_empty();
     let text = match &verdict.evidence {
@@ -219,7 +219,7 @@ fn verified_text(evidence: &Evidence, unverified_files: &[String], has_key: bool
         "Every document matches the records.".to_owned()
     } else {
         format!(
-            "NOT verified: this is a format 1 pack, so these documents were compared only with its unsigned manifest: {}. Run verify-evidence.py to re-create them from the records.",
+            "NOT verified: this pack has an earlier format, so these documents were compared only with its unsigned manifest: {}. Run verify-evidence.py to re-create them from the records.",
             unverified_files.join(", ")
         )
     });

@@ -8,9 +8,9 @@ use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
 use writ_model::sqlstate;
 use writ_proto::v1;
 
-use super::approvals::status_word;
-use super::auth::connect_to_edge;
+use super::status_word;
 use crate::client::AdminClient;
+use crate::commands::auth::connect_to_edge;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::output::sentence;
 use crate::pg_client;
@@ -37,23 +37,13 @@ pub(super) async fn request(
     wait: bool,
 ) -> Result<CommandOutcome> {
     let text = std::fs::read_to_string(&change.file).map_err(|error| file(&change.file, error))?;
-    let session = connect_to_edge(settings, &change.edge, &change.database).await?;
-    let asked = format!("{REQUEST_START}{}{REQUEST_END}", text.replace('\'', "''"));
-    let Err(answer) = session.simple_query(&asked).await else {
-        return Err(Failure::no(
-            "the edge does not support approval requests for scripts; upgrade it",
-        ));
-    };
-    let said = answer.as_db_error();
     let path = change.file.display();
-    if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
+    let Some(id) =
+        &submit(settings, (&change.edge, &change.database), REQUEST_START, &text).await?
+    else {
         let what = format!("nothing in {path} needs approval; you can run it now");
         sentence(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
         return Ok(CommandOutcome::Done);
-    }
-    let words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
-    let Some(id) = words.filter_map(|word| word.strip_prefix("request=")).next() else {
-        return Err(Failure::no(pg_client::explain(&answer)));
     };
     if !wait {
         let what = format!(
@@ -62,10 +52,7 @@ pub(super) async fn request(
         sentence(settings.format, &what, &json!({ "id": id, "status": "pending" }));
         return Ok(CommandOutcome::Done);
     }
-    eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
-    let approval = decided(admin, id).await.map_err(|error| {
-        Failure::usage(format!("{id} is requested, but --wait could not get its status: {error}"))
-    })?;
+    let approval = wait_for(admin, id).await?;
     let word = status_word(approval.status());
     let approved = approval.status() == v1::ApprovalStatus::Granted;
     let next = match approval.ended_reason.as_str() {
@@ -79,6 +66,36 @@ pub(super) async fn request(
         &json!({ "id": id, "status": word }),
     );
     Ok(if approved { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Sends an edge the call that begins with `start`. Returns the id of the resulting request, or `None` if
+/// no approval is needed.
+pub(super) async fn submit(
+    settings: &ClientSettings,
+    (edge, database): (&str, &str),
+    start: &str,
+    argument: &str,
+) -> Result<Option<String>> {
+    let session = connect_to_edge(settings, edge, database).await?;
+    let call = format!("{start}{}{REQUEST_END}", argument.replace('\'', "''"));
+    let Err(answer) = session.simple_query(&call).await else {
+        return Err(Failure::no("the edge does not support this kind of request; upgrade it"));
+    };
+    let said = answer.as_db_error();
+    if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
+        return Ok(None);
+    }
+    let mut words = said.and_then(|said| said.detail()).unwrap_or_default().split_whitespace();
+    let id = words.find_map(|word| word.strip_prefix("request="));
+    id.map(|id| Some(id.to_owned())).ok_or_else(|| Failure::no(pg_client::explain(&answer)))
+}
+
+/// Waits until a request is no longer pending.
+pub(super) async fn wait_for(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
+    eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
+    decided(admin, id).await.map_err(|error| {
+        Failure::usage(format!("{id} is requested, but --wait could not get its status: {error}"))
+    })
 }
 
 async fn decided(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {

@@ -1,5 +1,10 @@
 //! `writ approvals`: lists, shows, approves, denies and revokes approval requests.
 
+pub(crate) mod access;
+mod impact;
+mod script;
+pub(crate) mod templates;
+
 use std::collections::HashMap;
 
 use serde_json::{Value, json};
@@ -7,8 +12,7 @@ use tokio_stream::StreamExt;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::script_approvals;
-use super::script_approvals::ScriptRequest;
+use self::script::ScriptRequest;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
@@ -30,16 +34,11 @@ pub(crate) async fn run(
     let mut admin = client::connect(settings).await?;
     match command {
         ApprovalsCommand::Request { file, database, edge, wait } => {
-            script_approvals::request(
-                settings,
-                &mut admin,
-                &ScriptRequest { file, database, edge },
-                wait,
-            )
-            .await
+            script::request(settings, &mut admin, &ScriptRequest { file, database, edge }, wait)
+                .await
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
-        ApprovalsCommand::Show { id } => show(settings, &mut admin, id).await,
+        ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
         ApprovalsCommand::Approve { id, sessions, reason } => {
             let sessions = sessions.unwrap_or_default();
             vote(settings, &mut admin, v1::VoteApproval { id, approve: true, reason, sessions })
@@ -76,6 +75,9 @@ async fn list(
         if value["awaits_confirmation"] == json!(true) {
             value["status"] = json!("unconfirmed");
         }
+        if value["access"].is_object() {
+            value["statement"] = value["summary"].clone();
+        }
     }
     let columns = [
         ("REQUEST", "id"),
@@ -104,9 +106,14 @@ async fn show(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     id: String,
+    lake: Option<String>,
 ) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
+    let request = approval.request.clone().unwrap_or_default();
+    let users = impact::recent_users(settings, lake, &request).await;
     let mut value = row(approval, now_micros());
+    value["impact"] = impact::document(&request, &users);
+    let details = impact::lines(&request, &users);
     if settings.format == OutputFormat::Table {
         value["statement"] = json!(closed_up(value["statement"].as_str().unwrap_or_default()));
         value["columns"] =
@@ -117,38 +124,60 @@ async fn show(
         value["sessions"] =
             value["sessions"].as_array().into_iter().flatten().map(session_line).collect();
         join(&mut value, "sessions");
+        details.iter().for_each(|(title, text)| value[*title] = json!(text));
+        value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
+        let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
+        let hidden: &[&str] = match request.access {
+            Some(_) => &["database", "environment", "waiting"],
+            None if is_measured => &["rows_estimate"],
+            None => &[],
+        };
+        hidden.iter().for_each(|key| value[*key] = Value::Null);
     }
-    let fields = [
-        ("Request", "id"),
-        ("Summary", "summary"),
-        ("Status", "status"),
-        ("Why it ended", "ended_reason"),
-        ("Who", "who"),
-        ("Purpose", "purpose"),
-        ("From", "from"),
-        ("Database", "database"),
-        ("Environment", "environment"),
-        ("Owner", "owner"),
-        ("Statement", "statement"),
-        ("Bind values", "bind"),
-        ("Does", "kinds"),
-        ("Columns", "columns"),
-        ("Rows, planned", "rows_estimate"),
-        ("Why it is held", "reason"),
-        ("Rules", "rules"),
-        ("Confirmation", "confirmation"),
-        ("May approve", "approvers"),
-        ("Takes", "quorum"),
-        ("Votes", "votes"),
-        ("Waiting", "waiting"),
-        ("Sessions", "sessions"),
-        ("Others wait in", "follow_up"),
-        ("Asked", "requested_at"),
-        ("Deadline", "deadline"),
-    ];
+    let reason = if request.access.is_some() { "Reason" } else { "Why it is held" };
+    let details = details.iter().map(|(title, _)| (*title, *title));
+    let fields: Vec<_> = FIRST_FIELDS
+        .into_iter()
+        .chain(details)
+        .chain([(reason, "reason")])
+        .chain(LAST_FIELDS)
+        .collect();
     object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
+
+/// The fields of a request that precede its impact report, as titles and keys.
+const FIRST_FIELDS: [(&str, &str); 15] = [
+    ("Request", "id"),
+    ("Summary", "summary"),
+    ("Status", "status"),
+    ("Why it ended", "ended_reason"),
+    ("Who", "who"),
+    ("Purpose", "purpose"),
+    ("From", "from"),
+    ("Database", "database"),
+    ("Environment", "environment"),
+    ("Owner", "owner"),
+    ("Statement", "statement"),
+    ("Bind values", "bind"),
+    ("Does", "kinds"),
+    ("Columns", "columns"),
+    ("Rows, planned", "rows_estimate"),
+];
+
+/// The fields that follow the report and the reason.
+const LAST_FIELDS: [(&str, &str); 10] = [
+    ("Rules", "rules"),
+    ("Confirmation", "confirmation"),
+    ("May approve", "approvers"),
+    ("Votes", "votes"),
+    ("Access ends", "access_ends_at"),
+    ("Waiting", "waiting"),
+    ("Sessions", "sessions"),
+    ("Others wait in", "follow_up"),
+    ("Asked", "requested_at"),
+    ("Deadline", "deadline"),
+];
 
 /// Replaces long runs of whitespace with a marker, so that SQL cannot hide from an approver behind
 /// thousands of empty lines.
@@ -229,10 +258,12 @@ async fn say(
 fn outcome(approval: &v1::Approval) -> String {
     let status = approval.status();
     let mut text = format!("{} is {}", approval.id, status_word(status));
-    let quorum = approval.request.as_ref().map_or(0, |request| request.quorum);
+    let steps = approval.request.as_ref().map(v1::ApprovalRequest::steps).unwrap_or_default();
+    let quorum: u32 = steps.iter().map(|step| step.quorum).sum();
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
     let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
     match status {
+        _ if approval.access().is_some() => text = access::outcome(approval),
         v1::ApprovalStatus::Pending if approval.confirmed_at_micros > 0 && votes == 0 => {
             text = format!("{} is confirmed, and now waits for approval", approval.id);
         }
@@ -243,6 +274,9 @@ fn outcome(approval: &v1::Approval) -> String {
         }
         v1::ApprovalStatus::Pending => {
             text.push_str(&format!(": {votes} of {quorum} votes"));
+            if steps.len() > 1 {
+                text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
+            }
         }
         v1::ApprovalStatus::Granted if covered > 1 => {
             text.push_str(&format!(" for {covered} sessions, once each"));
@@ -326,26 +360,25 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         (_, 0) => String::new(),
         (person, at) => format!("confirmed by {person} at {}", moment(at)),
     };
+    let awaits_review = approval.awaits_review();
     let request = approval.request.unwrap_or_default();
     let who = match request.on_behalf_of.as_slice() {
         [] => request.principal.clone(),
         chain => format!("{} on behalf of {}", request.principal, chain.join(", for ")),
     };
     let deadline = match status {
+        _ if awaits_review => "needs review".to_owned(),
         v1::ApprovalStatus::Pending => distance(approval.expires_at_micros, now),
         _ => String::new(),
     };
-    let column = |c: v1::TouchedColumn| {
-        let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
-        let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
-        json!({ "column": name, "holds": holds, "written": c.written })
-    };
-    let vote = |v: v1::Vote| {
-        let word = if v.approve { "approved" } else { "denied" };
-        json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions,
-                "at": moment(v.at_micros) })
-    };
-    json!({
+    let details = json!({
+        "steps": request.steps(),
+        "waits_for": approval.waits_for,
+        "template": request.template.as_ref().map(templates::terms),
+        "access": request.access.as_ref().map(access::terms),
+        "access_ends_at": moment(approval.access_ends_at_micros),
+    });
+    let mut value = json!({
         "id": approval.id,
         "summary": approval.summary,
         "step_up": request.step_up,
@@ -375,7 +408,7 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "quorum": request.quorum,
         "epoch": request.epoch,
         "binding_digest": hex::encode(request.binding_digest),
-        "votes": approval.votes.into_iter().map(vote).collect::<Vec<_>>(),
+        "votes": approval.votes.iter().map(cast_vote).collect::<Vec<_>>(),
         "requested_at": moment(approval.requested_at_micros),
         "expires_at": moment(approval.expires_at_micros),
         "deadline": deadline,
@@ -384,7 +417,20 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "used": approval.used,
         "follow_up": approval.follow_up,
         "sessions": approval.sessions.iter().map(session).collect::<Vec<_>>(),
-    })
+    });
+    details.as_object().into_iter().flatten().for_each(|(key, detail)| value[key] = detail.clone());
+    value
+}
+
+fn column(c: v1::TouchedColumn) -> Value {
+    let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
+    let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
+    json!({ "column": name, "holds": holds, "written": c.written })
+}
+
+fn cast_vote(v: &v1::Vote) -> Value {
+    let word = if v.approve { "approved" } else { "denied" };
+    json!({ "approver": v.approver, "vote": word, "reason": v.reason, "sessions": v.sessions, "at": moment(v.at_micros) })
 }
 
 fn from(address: &str, application: &str) -> String {

@@ -1,0 +1,128 @@
+//! `writ access`: requests, lists and ends temporary access.
+
+use serde_json::{Value, json};
+use writ_model::DurationMs;
+use writ_proto::v1::command::Command;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::{script, status_word};
+use crate::args::AccessCommand;
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{distance, moment, now_micros, rows, sentence};
+use crate::settings::ClientSettings;
+
+/// Runs a `writ access` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: AccessCommand,
+) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    match command {
+        AccessCommand::Request { group, duration, reason, emergency, wait } => {
+            let access = Some(v1::RequestedAccess { group, duration_ms: duration, emergency });
+            let mut approval = admin
+                .request_access(v1::RequestAccessRequest { access, reason })
+                .await?
+                .into_inner();
+            if wait && !emergency {
+                approval = script::wait_for(&mut admin, &approval.id).await?;
+            }
+            sentence(settings.format, &outcome(&approval), &row(&approval));
+            let is_refused = !["pending", "active"].contains(&status(&approval));
+            Ok(if is_refused { CommandOutcome::No } else { CommandOutcome::Done })
+        }
+        AccessCommand::List { all } => {
+            let reply = admin
+                .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
+                .await?
+                .into_inner();
+            let is_open = |it: &&v1::Approval| {
+                it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0
+            };
+            let of_access = reply.approvals.iter().filter(|it| it.access().is_some());
+            let list: Vec<Value> = of_access.filter(|it| all || is_open(it)).map(row).collect();
+            let columns = [
+                ("REQUEST", "id"),
+                ("STATUS", "status"),
+                ("WHO", "principal"),
+                ("GROUP", "group"),
+                ("FOR", "duration"),
+                ("ENDS", "ends"),
+                ("EMERGENCY", "review"),
+                ("REASON", "reason"),
+            ];
+            rows(settings.format, &columns, &list, "no pending or active temporary access");
+            Ok(CommandOutcome::Done)
+        }
+        AccessCommand::Revoke { id, reason } => {
+            let show = v1::ShowApprovalRequest { id: id.clone() };
+            if admin.show_approval(show.clone()).await?.get_ref().access().is_none() {
+                return Err(Failure::no(format!(
+                    "{id} is not a request for access; see `writ access list`"
+                )));
+            }
+            client::submit(&mut admin, Command::RevokeApproval(v1::RevokeApproval { id, reason }))
+                .await?;
+            let approval = admin.show_approval(show).await?.into_inner();
+            sentence(settings.format, &outcome(&approval), &row(&approval));
+            Ok(CommandOutcome::Done)
+        }
+    }
+}
+
+fn status(approval: &v1::Approval) -> &'static str {
+    match approval.status() {
+        _ if approval.access_ends_at_micros != 0 => "active",
+        ApprovalStatus::Pending if approval.awaits_review() => "ended",
+        ApprovalStatus::Used => "ended",
+        other => status_word(other),
+    }
+}
+
+/// Describes the state of a request for access in one sentence.
+pub(super) fn outcome(approval: &v1::Approval) -> String {
+    let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
+    let (who, group) = (&request.principal, approval.access().map_or("", |it| &it.group));
+    let approvers = writ_model::ApprovalStep::describe_all(&request.steps());
+    let state = match status(approval) {
+        "pending" => format!("waits for approval by {approvers}: writ approvals approve {id}"),
+        "active" => format!(
+            "is active: {who} is in {group} until {}",
+            moment(approval.access_ends_at_micros)
+        ),
+        "ended" => "has ended".to_owned(),
+        other => format!("is {other}: {}", approval.ended_reason.trim_end_matches([':', ' '])),
+    };
+    let review = approval
+        .awaits_review()
+        .then(|| format!("; it stays in the inbox until {approvers} has reviewed it"));
+    format!("{id} {state}{}", review.unwrap_or_default())
+}
+
+pub(super) fn terms(access: &v1::RequestedAccess) -> Value {
+    json!({ "group": access.group, "seconds": access.duration_ms / 1_000, "emergency": access.emergency })
+}
+
+fn row(approval: &v1::Approval) -> Value {
+    let (request, ends_at) =
+        (approval.request.clone().unwrap_or_default(), approval.access_ends_at_micros);
+    let access = request.access.unwrap_or_default();
+    let review = match access.emergency {
+        true if approval.awaits_review() => "needs review",
+        true => "reviewed",
+        false => "",
+    };
+    json!({
+        "id": approval.id,
+        "status": status(approval),
+        "principal": request.principal,
+        "group": access.group,
+        "duration": DurationMs(access.duration_ms).describe(),
+        "ends_at": moment(ends_at),
+        "ends": if ends_at == 0 { String::new() } else { distance(ends_at, now_micros()) },
+        "emergency": access.emergency,
+        "review": review,
+        "reason": request.reason,
+    })
+}

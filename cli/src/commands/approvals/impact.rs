@@ -1,0 +1,83 @@
+//! The impact report in `writ approvals show`. The list of recent users comes from the lake, with the
+//! caller's own permissions.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use writ_model::text::counted;
+use writ_proto::v1;
+
+use crate::args::LakeAddress;
+use crate::commands::audit;
+use crate::pg_client;
+use crate::settings::ClientSettings;
+
+/// The longest wait for the lake. An approver must be able to decide while it is slow or down.
+const LAKE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The principals that used the written tables in the last 30 days.
+pub(super) struct RecentUsers {
+    /// The principal, its number of statements, and the time of the last one.
+    users: Vec<(String, u64, String)>,
+    /// The limits of the list, or the reason why there is none. Empty if it is complete.
+    note: String,
+}
+
+/// Queries the lake. Returns `None` if the request writes no table.
+pub(super) async fn recent_users(
+    settings: &ClientSettings,
+    lake: Option<String>,
+    request: &v1::ApprovalRequest,
+) -> Option<RecentUsers> {
+    let query = request.recent_users_query()?;
+    let unknown = |why: &str| RecentUsers { users: Vec::new(), note: format!("unknown: {why}") };
+    if lake.is_none() {
+        return Some(unknown("set WRIT_LAKE to the lake's HOST:PORT"));
+    }
+    let ask = async {
+        let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
+        let user = |row: &tokio_postgres::SimpleQueryRow| {
+            let text = |column| row.get(column).unwrap_or_default();
+            (text(0).to_owned(), text(1).parse().unwrap_or(0), text(2).chars().take(19).collect())
+        };
+        let users = pg_client::rows(&client, &query).await?.iter().map(user).collect();
+        let note =
+            audit::scope(&client).await.map(|scope| format!("counting only records {scope}"));
+        crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })
+    };
+    Some(match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
+        Ok(answer) => answer.unwrap_or_else(|error| unknown(&error.to_string())),
+        Err(_) => unknown("the lake did not answer in time"),
+    })
+}
+
+/// Returns the value of `impact` in the JSON output.
+pub(super) fn document(request: &v1::ApprovalRequest, recent: &Option<RecentUsers>) -> Value {
+    let Some(mut document) = request.impact_document() else { return Value::Null };
+    let user = |(principal, statements, last): &(String, u64, String)| json!({ "principal": principal, "statements": statements, "last_used": format!("{last}Z") });
+    document["recent_users"] = recent.iter().flat_map(|it| &it.users).map(user).collect();
+    document["recent_users_note"] = json!(recent.as_ref().map_or("", |it| &it.note));
+    document
+}
+
+/// Returns a template's terms and the impact report, as titles with their text.
+pub(super) fn lines(
+    request: &v1::ApprovalRequest,
+    recent: &Option<RecentUsers>,
+) -> Vec<(&'static str, String)> {
+    let sections = request.impact().map(|impact| impact.sections()).unwrap_or_default();
+    let mut lines = request.template_facts();
+    lines.extend(sections.into_iter().map(|(title, lines)| (title, lines.join("\n"))));
+    if let Some(RecentUsers { users, note }) = recent {
+        let user = |(principal, statements, last): &(String, u64, String)| {
+            format!("{principal}: {}, last at {last}Z", counted(*statements, "statement"))
+        };
+        let mut text: Vec<String> = users.iter().map(user).collect();
+        text.extend(
+            (users.is_empty() && !note.starts_with("unknown")).then(|| "nobody".to_owned()),
+        );
+        text.extend((!note.is_empty()).then(|| format!("({note})")));
+        lines.push(("Used in 30 days", text.join("\n")));
+    }
+    lines
+}

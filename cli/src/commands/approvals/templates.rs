@@ -1,0 +1,218 @@
+//! `writ templates`: proposes, lists and revokes templates.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use writ_model::approval::template::SUSPENDED;
+use writ_model::approval::template::{PROPOSAL_START, Template, TemplateProposal};
+use writ_model::pre_approval::DigestList;
+use writ_model::{DurationMs, GroupName, PrincipalId};
+use writ_proto::v1::command::Command;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::{script, status_word};
+use crate::args::{TemplatesCommand, duration_ms};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{distance, moment, now_micros, rows, sentence};
+use crate::settings::ClientSettings;
+
+/// The content of a template file. `docs/guides/templates.md` describes the keys.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TemplateFile {
+    name: String,
+    #[serde(default)]
+    description: String,
+    database: String,
+    sql: String,
+    #[serde(default)]
+    parameters: Vec<String>,
+    max_rows: u64,
+    runs_per_hour: u32,
+    expires_in: String,
+    #[serde(default)]
+    groups: BTreeSet<GroupName>,
+    #[serde(default)]
+    principals: BTreeSet<PrincipalId>,
+}
+
+/// Reads and checks a file. Returns the database and the proposal.
+fn read(path: &Path) -> Result<(String, TemplateProposal)> {
+    let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
+    let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    let TemplateFile {
+        name,
+        description,
+        database,
+        sql,
+        parameters,
+        max_rows,
+        runs_per_hour,
+        expires_in,
+        groups,
+        principals,
+    } = crate::apply::parse_yaml(&text).map_err(invalid)?;
+    let template = Template {
+        rows_max: max_rows,
+        lifetime: DurationMs(duration_ms(&expires_in).map_err(invalid)?),
+        search_path: Vec::new(),
+        definitions: DigestList::default(),
+        name,
+        description,
+        parameters,
+        runs_per_hour,
+        groups,
+        principals,
+    };
+    template.check().map_err(invalid)?;
+    Ok((database, TemplateProposal { sql: sql.trim().to_owned(), template }))
+}
+
+/// Runs a `writ templates` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: TemplatesCommand,
+) -> Result<CommandOutcome> {
+    match command {
+        TemplatesCommand::Propose { file, edge, wait } => {
+            propose(settings, &file, edge, wait).await
+        }
+        TemplatesCommand::List { all } => {
+            let templates = list(&mut client::connect(settings).await?).await?;
+            let is_current = |it: &Value| {
+                let is_replaced =
+                    || templates.iter().any(|other| other["name"] == it["name"] && is_open(other));
+                is_open(it) || it["status"] == "suspended" && !is_replaced()
+            };
+            let shown: Vec<Value> =
+                templates.iter().filter(|it| all || is_current(it)).cloned().collect();
+            let columns = [
+                ("NAME", "name"),
+                ("STATUS", "status"),
+                ("DATABASE", "database"),
+                ("FOR", "users"),
+                ("MAX ROWS", "max_rows"),
+                ("RUNS/HOUR", "runs_per_hour"),
+                ("EXPIRES", "expires"),
+                ("REQUEST", "id"),
+            ];
+            rows(
+                settings.format,
+                &columns,
+                &shown,
+                "no templates; propose one with `writ templates propose FILE`",
+            );
+            Ok(CommandOutcome::Done)
+        }
+        TemplatesCommand::Revoke { name, reason } => {
+            let mut admin = client::connect(settings).await?;
+            let mut found = list(&mut admin).await?;
+            found.retain(|it| {
+                is_open(it) && (it["name"] == name.as_str() || it["id"] == name.as_str())
+            });
+            let [Value::String(id)] =
+                &found.iter().map(|it| it["id"].clone()).collect::<Vec<_>>()[..]
+            else {
+                let count = found.len();
+                return Err(Failure::no(format!(
+                    "{count} active or pending templates are called {name}; give a request ID from `writ templates list`"
+                )));
+            };
+            client::submit(
+                &mut admin,
+                Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }),
+            )
+            .await?;
+            sentence(
+                settings.format,
+                &format!("template {name} is revoked"),
+                &json!({ "id": id, "status": "revoked" }),
+            );
+            Ok(CommandOutcome::Done)
+        }
+    }
+}
+
+async fn propose(
+    settings: &ClientSettings,
+    path: &Path,
+    edge: Option<String>,
+    wait: bool,
+) -> Result<CommandOutcome> {
+    let (database, proposal) = read(path)?;
+    let mut admin = client::connect(settings).await?;
+    let edge = match edge {
+        Some(edge) => Some(edge),
+        None => {
+            let edges =
+                admin.find_edges(v1::FindEdgesRequest { database: database.clone() }).await?;
+            edges.into_inner().addresses.into_iter().next()
+        }
+    };
+    let edge = edge
+        .ok_or_else(|| Failure::no(format!("no edge serves {database}; give one with --edge")))?;
+    let id =
+        script::submit(settings, (&edge, &database), PROPOSAL_START, &json!(proposal).to_string())
+            .await?;
+    let id = id.ok_or_else(|| Failure::no("the edge does not support templates; upgrade it"))?;
+    let approval = match wait {
+        true => script::wait_for(&mut admin, &id).await?,
+        false => {
+            admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
+        }
+    };
+    let (name, value) = (&proposal.template.name, row(&approval).unwrap_or_default());
+    let text = match approval.status() {
+        ApprovalStatus::Pending => format!(
+            "template {name} waits for approval by {}: writ approvals show {id}",
+            approval.waits_for.join(" or ")
+        ),
+        ApprovalStatus::Granted => {
+            format!("template {name} is active until {}", moment(approval.expires_at_micros))
+        }
+        other => format!("template {name} is {}: {}", status_word(other), approval.ended_reason),
+    };
+    sentence(settings.format, &text, &value);
+    Ok(if is_open(&value) { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+fn is_open(template: &Value) -> bool {
+    template["status"] == "active" || template["status"] == "pending"
+}
+
+async fn list(admin: &mut AdminClient) -> Result<Vec<Value>> {
+    let reply = admin.list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 }).await?;
+    Ok(reply.into_inner().approvals.iter().filter_map(row).collect())
+}
+
+pub(super) fn terms(template: &v1::Template) -> Value {
+    json!({
+        "name": template.name,
+        "description": template.description,
+        "parameters": template.parameters,
+        "max_rows": template.rows_max,
+        "runs_per_hour": template.runs_per_hour,
+        "valid_seconds": template.lifetime_ms / 1_000,
+        "users": template.groups.iter().chain(&template.principals).collect::<Vec<_>>(),
+    })
+}
+
+fn row(approval: &v1::Approval) -> Option<Value> {
+    let request = approval.request.as_ref()?;
+    let (mut value, is_active) =
+        (terms(request.template.as_ref()?), approval.status() == ApprovalStatus::Granted);
+    value["status"] = json!(match approval.status() {
+        ApprovalStatus::Granted => "active",
+        _ if approval.ended_reason == SUSPENDED => "suspended",
+        other => status_word(other),
+    });
+    (value["id"], value["sql"]) = (json!(approval.id), json!(request.statement_text));
+    (value["database"], value["environment"]) =
+        (json!(request.database), json!(request.environment));
+    value["expires"] = json!(is_active.then(|| distance(approval.expires_at_micros, now_micros())));
+    value["expires_at"] = json!(is_active.then(|| moment(approval.expires_at_micros)));
+    Some(value)
+}
