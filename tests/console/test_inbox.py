@@ -11,7 +11,7 @@ from .browsing import hold_rule, link, new_page, post, press_tab_until, shows
 
 pytestmark = pytest.mark.control
 
-SENTENCE = "dana wants to DELETE about 4,001 of 4,001 rows in order_items, in prod"
+SENTENCE = "dana wants to DELETE 4,001 rows in order_items, in prod"
 UPDATE = "UPDATE products SET stock = stock"
 
 
@@ -31,7 +31,7 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
     page.wait_for_url("**/approvals/*")
     for text in ["UPDATE and DELETE without WHERE", "INC-214 reset the import", "pack.hold-unbounded", " left"]:
         assert text in page.locator("article").inner_text()
-    press_tab_until(page, "Approve: delete about 4,001 rows")
+    press_tab_until(page, "Approve: delete up to 4,001 rows")
     page.keyboard.press("Enter")
     assert held.end()[0] == "DELETE 4001"
     shows(page, "The database answered DELETE 4001")
@@ -39,9 +39,14 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
 
 def test_the_sentence_names_cascades_and_dropped_tables(dev, sign_in):
     dev.psql("ADMIN", "CREATE TABLE parents (id int PRIMARY KEY)", "CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
+    dev.psql("ADMIN", "INSERT INTO parents VALUES (1)", "INSERT INTO children VALUES (1), (1)")
     page = sign_in("DBA1")
-    for sql, words in ("DELETE FROM parents", "in parents and any related rows in children"), ("DROP TABLE children", "run DROP on children"):
-        held = dev.hold(sql)
+    for commands, words in [
+        (["DELETE FROM parents"], "DELETE 1 row in parents and change 2 more in children"),
+        (["BEGIN", "DELETE FROM parents"], "in parents and any related rows in children"),
+        (["DROP TABLE children"], "run DROP on children"),
+    ]:
+        held = dev.hold(*commands)
         shows(page, words)
         deny(dev, held)
 
@@ -90,7 +95,7 @@ def test_a_requester_cannot_approve_and_a_stranger_cannot_see(dev, sign_in):
     assert anna.goto(url).status == 404 and "products" not in anna.content()
     shows(anna, "is not yours to see")
     assert post(anna, url, vote="approve").status == 404
-    for path in ["/data", "/access", "/access/principals", "/compliance", "/system", "/audit/completeness"]:
+    for path in ["/rules", "/data", "/access", "/access/principals", "/compliance", "/system", "/audit/completeness"]:
         assert dana.goto(path).status == 403, path
     assert post(dana, "/access/disable", id="user:anna").status == 403
     assert [request["votes"] for request in dev.pending()] == [[]]

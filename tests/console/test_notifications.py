@@ -17,7 +17,7 @@ from .browsing import hold_rule
 
 pytestmark = pytest.mark.control
 
-SENTENCE = "dana wants to UPDATE about 120 of 120 rows in products, in prod"
+SENTENCE = "dana wants to UPDATE 120 rows in products, in prod"
 UPDATE = "/* private-comment */ UPDATE products SET title = 'private-literal'"
 
 

@@ -25,7 +25,7 @@ HOSTILE = [
     f"</select>{IMAGE}", f"\\'{IMAGE}\\", "admin\u202e\u2066 drop \u2069\u200b", "a\u200d\ufeff\u2028b",
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
-PAGES = ["/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/data", "/access",
+PAGES = ["/inbox", "/inbox?view=decided", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
 
@@ -56,10 +56,10 @@ def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
     page, linked = sign_in("AUDITOR"), sign_in("AUDITOR")
     reads = "count(DISTINCT statement_id) FROM access WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND"
     queries = {
-        "Statements": "count(*) FROM statements",
+        "Statements": "count(*) FROM statements WHERE effect <> 'dry_run'",
         "Allowed": "count(*) FROM statements WHERE decision = 'allow'",
         "Masked": "count(*) FROM statements WHERE decision = 'mask'",
-        "Held": "count(*) FROM statements WHERE decision = 'hold'",
+        "Held": "count(*) FROM statements WHERE decision = 'hold' AND effect <> 'dry_run'",
         "Denied": "count(*) FROM statements WHERE decision = 'deny'",
         "Read masked": f"{reads} masked",
         "Read unmasked": f"{reads} NOT masked",
@@ -76,6 +76,8 @@ def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
     for text, url in counts[:4] + counts[-7:]:
         linked.goto(url)
         assert number(linked.locator("#total").inner_text()) == number(text), url
+    linked.goto("/audit?decision=dry_run")
+    shows(linked, "dry run, rolled back")
     page.goto("/dashboard?environment=staging")
     shows(page, "No statements in this period")
 

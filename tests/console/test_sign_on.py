@@ -81,7 +81,7 @@ def test_step_up_needs_a_login_after_the_request(dev, chromium):
     for account, result in (colleague, "That is another account"), (dba, "The statement was sent to the database."):
         assert [request["votes"] for request in dev.pending()] == [[]]
         page.goto(url)
-        page.get_by_role("button", name="Approve: update about 1").click()
+        page.get_by_role("button", name="Approve: update up to 1").click()
         page.get_by_role("button", name=account.email).click()
         shows(page, result)
     assert held.end()[0] == "UPDATE 1"

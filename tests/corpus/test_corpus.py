@@ -7,8 +7,9 @@ import re
 import pytest
 
 from testkit import tools
+from testkit.dev import until
 
-from . import cases, servers
+from . import cases, dry_runs, servers
 
 pytestmark = [pytest.mark.edge, pytest.mark.background, pytest.mark.timeout(1800)]
 
@@ -61,3 +62,22 @@ def test_most_attacks_leak_without_the_edge(corpus, selected):
     leaks, attacks = cases.control(corpus, selected)
     print(f"without the edge, {leaks} of {attacks} cases leak")
     assert leaks >= CONTROL_LEAKS_MIN * attacks > 0
+
+
+@pytest.mark.long
+def test_dry_runs_and_impact_reports_are_the_same_in_both_databases(corpus):
+    """Runs last, because it replaces the policy."""
+    edge = corpus.edge
+    (edge.dev.work / "policy/corpus.cedar").write_text(dry_runs.POLICY, encoding="utf-8")
+    edge.run("policy", "apply", edge.dev.work / "policy")
+    until("the policy", lambda: dry_runs.requester_view(edge, servers.NAMES[0], "DELETE FROM orders WHERE id = 0")[0])
+    measured = set()
+    for statement in dry_runs.ATTACKS + dry_runs.ORDINARY:
+        first, second = (dry_runs.requester_view(edge, name, statement) for name in servers.NAMES)
+        assert first == second, statement
+        if first[0] and first[0]["impact"]["dry_run"]["status"] == "measured":
+            measured.add(statement)
+    assert measured > set(dry_runs.ORDINARY)
+    # The control: without the edge, most of the statements tell the two databases apart.
+    differ = [it for it in dry_runs.ATTACKS if len({dry_runs.direct_effect(server, it) for server in corpus.servers[2:]}) == 2]
+    assert len(differ) >= CONTROL_LEAKS_MIN * len(dry_runs.ATTACKS), differ

@@ -105,7 +105,7 @@ def test_spans_tell_refusals_and_errors_by_their_codes(dev):
 
 
 def test_a_span_tells_what_was_waited_for(dev):
-    held = dev.hold(f"DELETE FROM support_tickets AS {CANARY}d")
+    held = dev.hold(f"ALTER TABLE support_tickets ADD {CANARY}d int")
     dev.writ("approvals", "deny", held.id, "--reason", "no", token="DBA1")
     held.end()
     span, below = trace_of(dev, statement_of(dev, f"{CANARY}d"))
