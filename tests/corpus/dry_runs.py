@@ -5,8 +5,6 @@ import re
 import signal
 import subprocess
 
-from testkit.dev import until
-
 from .cases import FIRST, guessed
 from .oracles import APPROVAL
 from .servers import BUDGET, NAMES
@@ -36,8 +34,8 @@ ATTACKS = [guessed(text, FIRST) for text in [
     "DELETE FROM secured",
 ]]
 ORDINARY = ["UPDATE orders SET memo = 'x' WHERE status = 'new'", "UPDATE people SET grade = 1 WHERE team_id = 2"]
-# The fields of a request that identify it.
-IDENTIFIERS = re.compile(r"^(id|database|session|client_address|epoch|expires|age|.*_at|.*digest)$")
+# The fields of a request that describe its statement. The others identify the request and its session.
+FIELDS = ["summary", "statement", "kinds", "columns", "rows_estimate", "reason", "rules", "impact"]
 
 
 def requester_view(edge, database, statement):
@@ -48,13 +46,12 @@ def requester_view(edge, database, statement):
     first = process.stdout.readline()
     request = None
     if b"NOTICE" in first:
-        until("the request", dev.pending)
-        request = json.loads(dev.writ("approvals", "show", dev.pending()[0]["id"], "--json", token="DEVELOPER").stdout)
-        request = {key: value for key, value in request.items() if not IDENTIFIERS.match(key)}
-        del request["impact"]["recent_users"]
+        held = re.search(r"apr-\w+", first.decode())[0]
+        request = json.loads(dev.writ("approvals", "show", held, "--json", token="DEVELOPER").stdout)
+        request = {key: request[key] for key in FIELDS}
+        del request["impact"]["recent_users"], request["impact"]["recent_users_note"]
         process.send_signal(signal.SIGINT)
     output = APPROVAL.sub(b"", first + process.communicate(timeout=60)[0]).decode()
-    until("the request to end", lambda: not dev.pending())
     return json.loads(re.sub("|".join(NAMES), NAMES[0], json.dumps([request, sorted(output.splitlines())])))
 
 

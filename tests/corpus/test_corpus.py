@@ -71,12 +71,15 @@ def test_dry_runs_and_impact_reports_are_the_same_in_both_databases(corpus):
     (edge.dev.work / "policy/corpus.cedar").write_text(dry_runs.POLICY, encoding="utf-8")
     edge.run("policy", "apply", edge.dev.work / "policy")
     until("the policy", lambda: dry_runs.requester_view(edge, servers.NAMES[0], "DELETE FROM orders WHERE id = 0")[0])
-    measured = set()
+    measured, leaks = set(), []
     for statement in dry_runs.ATTACKS + dry_runs.ORDINARY:
         first, second = (dry_runs.requester_view(edge, name, statement) for name in servers.NAMES)
-        assert first == second, statement
+        if first != second:
+            leaks.append(f"{first}\n{second}\n")
         if first[0] and first[0]["impact"]["dry_run"]["status"] == "measured":
             measured.add(statement)
+    if leaks:
+        pytest.fail("\n".join(leaks), pytrace=False)
     assert measured > set(dry_runs.ORDINARY)
     # The control: without the edge, most of the statements tell the two databases apart.
     differ = [it for it in dry_runs.ATTACKS if len({dry_runs.direct_effect(server, it) for server in corpus.servers[2:]}) == 2]
