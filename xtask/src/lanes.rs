@@ -84,6 +84,11 @@ fn affected_by<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<Lane> {
     paths.into_iter().flat_map(lanes_of).copied().collect()
 }
 
+/// Returns true if `lanes` belong to one plane. Only then does CI have time for their slow tests.
+pub(crate) fn are_of_one_plane(lanes: &BTreeSet<Lane>) -> bool {
+    lanes.len() == 1 || *lanes == [Lane::Lake, Lane::Evidence].into()
+}
+
 /// Returns the file that names the last commit that passed CI with this target directory.
 fn last_green_file() -> PathBuf {
     target_directory().join("last-green-commit")
@@ -117,6 +122,17 @@ mod tests {
         assert_eq!(affected_by(["docs/guides/evidence.md"]), [Lane::Evidence].into());
         let paths = ["core/sql-tree/build.rs", "control-plane/src/app.rs"];
         assert_eq!(affected_by(paths), [Lane::Edge, Lane::Control].into());
+    }
+
+    #[test]
+    fn slow_tests_run_for_a_change_to_one_plane() {
+        assert!(are_of_one_plane(&affected_by(["audit-lake/src/app.rs"])));
+        assert!(are_of_one_plane(&affected_by(["edge-proxy/src/app.rs", "docs/glossary.md"])));
+        assert!(!are_of_one_plane(&affected_by([
+            "edge-proxy/src/app.rs",
+            "control-plane/src/app.rs"
+        ])));
+        assert!(!are_of_one_plane(&affected_by(["Cargo.lock"])));
     }
 
     #[test]

@@ -33,6 +33,8 @@ const LONG_SUITES: &[&str] = &[
      WRIT_TEST_PG_BIN=$(tests/testkit/postgres-build 18) \
      cargo test -p writ-edge-core --test it -- --nocapture oracle::",
     "if command -v cargo-nextest >/dev/null; then cargo nextest run --workspace --profile long; fi",
+    "tests/run -m 'slow and not long and not background' -n0",
+    "tests/run -m 'slow and not long and background'",
     "tests/run -m long",
     "fuzz/run 300",
     "command -v cargo-deny >/dev/null || cargo install --locked cargo-deny",
@@ -81,7 +83,8 @@ fn lint() -> Outcome {
 fn named_lanes(names: &[&str]) -> Outcome {
     let lanes = names.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
     run("deploy/build")?;
-    run_lanes(&lanes, "not long")
+    run_lanes(&lanes, "not long")?;
+    run_slow_unit_tests(&lanes)
 }
 
 fn ci(lanes: &BTreeSet<Lane>) -> Outcome {
@@ -92,8 +95,27 @@ fn ci(lanes: &BTreeSet<Lane>) -> Outcome {
     run("cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null")?;
     run("deploy/test")?;
     run("docs/build --check")?;
-    run_lanes(lanes, "not long and not quick")?;
+    if lanes::are_of_one_plane(lanes) {
+        run_lanes(lanes, "not long and not quick")?;
+        run_slow_unit_tests(lanes)?;
+    } else if !lanes.is_empty() {
+        println!(
+            "xtask: the change spans planes, so slow tests are left to `cargo xtask lane` and `long`"
+        );
+        run_lanes(lanes, "not long and not slow and not quick")?;
+    }
     lanes::record_green()
+}
+
+/// Runs the unit tests of `lanes` that nextest's default profile omits. Without nextest, `deploy/test`
+/// has run them.
+fn run_slow_unit_tests(lanes: &BTreeSet<Lane>) -> Outcome {
+    if !lanes.contains(&Lane::Lake) && !lanes.contains(&Lane::Evidence) {
+        return Ok(());
+    }
+    run(
+        "if command -v cargo-nextest >/dev/null; then cargo nextest run --workspace --profile slow; fi",
+    )
 }
 
 /// Runs the checks of `lanes`, and reports every step that fails. `markers` is a pytest expression
