@@ -53,6 +53,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     ("deploy/verify-evidence.py", &[Lane::Evidence]),
     ("tests/evidence/", &[Lane::Evidence]),
     ("tests/agents/", &[Lane::Edge]),
+    ("tests/policy/", &[Lane::Edge]),
     ("tests/console/", &[Lane::Control]),
     ("tests/sso/", &[Lane::Control]),
     ("tests/lake/", &[Lane::Lake]),
@@ -68,6 +69,7 @@ const LANES_BY_PATH: &[(&str, &[Lane])] = &[
     // Tests run the commands on these pages.
     ("README.md", &[Lane::Edge]),
     ("docs/guides/agents.md", &[Lane::Edge]),
+    ("docs/guides/policy", &[Lane::Edge]),
     ("docs/guides/install.md", &[Lane::Control]),
     ("docs/guides/evidence.md", &[Lane::Evidence]),
     ("docs/", &[]),
@@ -104,12 +106,26 @@ pub(crate) fn affected_since_last_green() -> BTreeSet<Lane> {
     changed.map_or_else(|| Lane::ALL.into(), |paths| affected_by(paths.lines()))
 }
 
+/// Returns true if no run has passed with this target directory. The build then takes half of CI's time.
+pub(crate) fn is_first_run() -> bool {
+    !last_green_file().exists()
+}
+
+/// Records that a first run has passed. It names no commit, so the next run selects every lane.
+pub(crate) fn record_first_run() -> Outcome {
+    write_last_green("none")
+}
+
+fn write_last_green(commit: &str) -> Outcome {
+    let file = last_green_file();
+    std::fs::write(&file, commit)
+        .map_err(|error| format!("cannot write {}: {error}", file.display()))
+}
+
 /// Records `HEAD` as green, unless the run tested uncommitted changes.
 pub(crate) fn record_green() -> Outcome {
     let head = output("test -z \"$(git status --porcelain)\" && git rev-parse HEAD");
-    let Some(head) = head else { return Ok(()) };
-    let file = last_green_file();
-    std::fs::write(&file, head).map_err(|error| format!("cannot write {}: {error}", file.display()))
+    head.map_or(Ok(()), |head| write_last_green(&head))
 }
 
 #[cfg(test)]

@@ -95,6 +95,13 @@ fn ci(lanes: &BTreeSet<Lane>) -> Outcome {
     run("cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null")?;
     run("deploy/test")?;
     run("docs/build --check")?;
+    if lanes::is_first_run() {
+        println!(
+            "xtask: this run built everything, so slow and CPU-bound tests are left to the next one"
+        );
+        run_lanes(lanes, "not long and not slow and not quick and not background")?;
+        return lanes::record_first_run();
+    }
     if lanes::are_of_one_plane(lanes) {
         run_lanes(lanes, "not long and not quick")?;
         run_slow_unit_tests(lanes)?;
