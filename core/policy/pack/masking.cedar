@@ -9,3 +9,13 @@
 
 @id("pack.unmasked-admins")
 permit (principal in Group::"admins", action == Action::"Unmasked", resource);
+
+// An agent cannot see what it would overwrite in a masked column. A new table's text columns are masked
+// until they are classified, and an agent may still insert into those.
+
+@id("pack.agents-no-masked-writes")
+@reason("agents may not write a column that is masked for them")
+@next_step("leave the column out, or ask the person you act for to make the change")
+forbid (principal is Agent, action == Action::"Write", resource)
+when { resource.masked }
+unless { resource.tag == "unclassified" && !context.kinds.containsAny(["update", "merge"]) };

@@ -1,6 +1,6 @@
 //! Compiles policy files into a validated policy set. Errors give the file, line and column.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
 
 use cedar_policy::{
@@ -11,10 +11,10 @@ use miette::Diagnostic;
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, MaskKind, RuleId};
 
-use crate::access;
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
-use crate::limits::{LIMITS, RuleLimits, covers, covers_any};
+use crate::limits::{LIMITS, RuleLimits, covers, covers_any, missing_byte_budget};
+use crate::{access, columns, holds, tokens};
 
 /// The action that permits seeing a column unmasked.
 pub(crate) const UNMASKED: &str = "Unmasked";
@@ -24,13 +24,14 @@ pub(crate) const MATCH: &str = "Match";
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 15] = [
+const ANNOTATIONS: [&str; 16] = [
     "id",
     "doc",
     "reason",
     "next_step",
     "approvers",
     "then_approvers",
+    "exempt_from",
     "dry_run",
     "max_duration",
     "quorum",
@@ -95,6 +96,10 @@ pub(crate) struct CompiledRule {
     pub(crate) reason: Option<String>,
     pub(crate) next_step: Option<String>,
     pub(crate) hold: Option<RuleHold>,
+    /// The rules whose holds do not apply where this rule matches.
+    pub(crate) exempts: Vec<RuleId>,
+    /// The rule as it is written.
+    pub(crate) source: String,
     /// The longest temporary access that the rule permits.
     pub(crate) duration_max: DurationMs,
     pub(crate) mask: MaskKind,
@@ -123,6 +128,13 @@ pub struct Policies {
     /// The rules about temporary access. They have a schema of their own, and no other rule applies to
     /// a request for access.
     pub(crate) access: PolicySet,
+    /// The rules of `set` that are also evaluated on the columns that a statement uses.
+    pub(crate) columns: PolicySet,
+    /// The rules of `set` that have `@exempt_from`.
+    pub(crate) exemptions: PolicySet,
+    /// True if a column rule reads `resource.masked`.
+    pub(crate) asks_masked: bool,
+    warnings: Vec<PolicyProblem>,
     pub(crate) rules: HashMap<PolicyId, CompiledRule>,
     /// True if all columns with the same tag get the same result, so that one request per tag is
     /// enough.
@@ -168,6 +180,10 @@ impl Policies {
             depth,
             set: PolicySet::new(),
             access: PolicySet::new(),
+            columns: PolicySet::new(),
+            exemptions: PolicySet::new(),
+            asks_masked: false,
+            warnings: Vec::new(),
             rules: HashMap::new(),
             masks_by_tag: false,
             permits_match: false,
@@ -196,6 +212,7 @@ impl Policies {
         }
         policies.masks_by_tag = policies.set.policies().all(sees_only_tags);
         policies.note_wants();
+        policies.check_exemptions(files, &mut problems);
         // The validator reports an error once per action of a rule. Keep one per location.
         problems.sort_by(|a, b| a.place().cmp(&b.place()).then(a.message.cmp(&b.message)));
         problems.dedup_by(|a, b| a.place() == b.place());
@@ -225,6 +242,32 @@ impl Policies {
     #[must_use]
     pub fn looks_at_time(&self) -> bool {
         self.looks_at_time
+    }
+
+    /// Returns the likely mistakes that do not make the set invalid.
+    #[must_use]
+    pub fn warnings(&self) -> &[PolicyProblem] {
+        &self.warnings
+    }
+
+    /// Returns each rule as it is written, by id.
+    #[must_use]
+    pub fn sources(&self) -> BTreeMap<&RuleId, &str> {
+        self.rules.values().map(|rule| (&rule.id, rule.source.as_str())).collect()
+    }
+
+    /// Reports each `@exempt_from` that names no rule which holds statements.
+    fn check_exemptions(&self, files: &[PolicyFile], problems: &mut Vec<PolicyProblem>) {
+        let holds = |id: &&RuleId| self.rules.values().any(|it| it.id == **id && it.hold.is_some());
+        for rule in self.rules.values() {
+            let Some(id) = rule.exempts.iter().find(|id| !holds(id)) else { continue };
+            let message = format!(
+                "@exempt_from names {id}, but no rule with that id holds statements; correct the id"
+            );
+            let place = files.iter().find_map(|file| Some((file, file.text.find(&rule.source)?)));
+            let place = place.or_else(|| Some((files.last()?, 0)));
+            problems.extend(place.map(|(file, offset)| at(file, offset, &message)));
+        }
     }
 
     /// Lists the rules, ordered by id.
@@ -292,6 +335,9 @@ impl Policies {
         for policy in parsed.policies() {
             let source = policy.to_string();
             let offset = file.text.find(source.trim()).unwrap_or(0);
+            if let Some(warning) = missing_byte_budget(policy) {
+                self.warnings.push(at(file, offset, &warning));
+            }
             match self.add_policy(file, policy) {
                 Ok(()) => {}
                 Err(message) => problems.push(at(file, offset, &message)),
@@ -310,6 +356,14 @@ impl Policies {
         let set = if access::is_about_access(policy) { &mut self.access } else { &mut self.set };
         if self.rules.contains_key(&id) || set.add(policy.new_id(id.clone())).is_err() {
             return Err(format!("a rule with @id(\"{name}\") already exists; rename this one"));
+        }
+        // The id is new in `set`, and so in its subsets.
+        if !access::is_about_access(policy) && columns::is_column_rule(policy)? {
+            _ = self.columns.add(policy.new_id(id.clone()));
+            self.asks_masked |= tokens::mentions(&rule.source, &["masked"]);
+        }
+        if !rule.exempts.is_empty() {
+            _ = self.exemptions.add(policy.new_id(id.clone()));
         }
         self.rules.insert(id, rule);
         Ok(())
@@ -393,6 +447,8 @@ fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         reason: text("reason"),
         next_step: text("next_step"),
         hold: RuleHold::of(&id, policy)?,
+        exempts: holds::exemptions(policy)?,
+        source: policy.to_string().trim().to_owned(),
         duration_max: access::duration_max(policy)?,
         mask: mask(policy)?,
         strict,
@@ -418,12 +474,6 @@ fn located(file: &PolicyFile, error: &dyn Diagnostic, mut message: String) -> Po
 }
 
 fn at(file: &PolicyFile, offset: usize, message: &str) -> PolicyProblem {
-    let before = file.text.get(..offset).unwrap_or_default();
-    let line_start = before.rfind('\n').map_or(0, |i| i + 1);
-    PolicyProblem {
-        file: file.name.clone(),
-        line: before.matches('\n').count() + 1,
-        column: before.get(line_start..).unwrap_or_default().chars().count() + 1,
-        message: message.to_owned(),
-    }
+    let (line, column) = tokens::position(&file.text, offset);
+    PolicyProblem { file: file.name.clone(), line, column, message: message.to_owned() }
 }

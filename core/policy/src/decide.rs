@@ -11,8 +11,8 @@ use writ_model::{
 use crate::calls;
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, context,
-    database_uid, entities, principal_uid, schema_uid, table_uid,
+    BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid,
+    context, database_uid, entities, principal_uid, schema_uid, table_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
@@ -68,6 +68,7 @@ impl Policies {
                     require(asker, principal, question, facts, tally)?;
                 }
             }
+            self.check_columns(asker, (s, c), (facts, sensitive), tally)?;
             for (id, principal) in principals {
                 tally.asked = Some(id.clone());
                 for question in &held {
@@ -76,6 +77,58 @@ impl Policies {
             }
             Ok(())
         })
+    }
+
+    /// Evaluates the column rules. `tables` is the evaluator of the statement's other requests.
+    fn check_columns(
+        &self,
+        tables: &PolicyEvaluator<'_>,
+        (s, c): (&PolicySubject<'_>, &RequestContext),
+        (facts, sensitive): (&StatementFacts, &[ColumnSensitivity]),
+        tally: &mut DecisionBuilder,
+    ) -> CheckResult {
+        if self.column_actions(facts).is_empty() {
+            return Ok(());
+        }
+        // Masks are evaluated independently of any statement.
+        let of_session = RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
+        let masks =
+            self.try_masks(s, &of_session, if self.asks_masked { sensitive } else { &[] })?;
+        let principals = principals(s).map_err(|e| broken(&e))?;
+        for round in self.column_requests(facts, sensitive, &masks) {
+            let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
+            let parents =
+                round.keys().map(|it| (it.schema.as_str(), it.relation.as_str())).collect();
+            let asker = PolicyEvaluator {
+                policies: self,
+                set: &self.columns,
+                entities: entities(s, &parents, &columns, &ExtraEntities::default())
+                    .map_err(|e| broken(&e))?,
+                context: tables.context.clone(),
+                authorizer: Authorizer::new(),
+            };
+            for (column, (_, actions)) in &round {
+                let resource = column_uid(s, column).map_err(|e| broken(&e))?;
+                for (action, (id, principal)) in
+                    actions.iter().flat_map(|it| principals.iter().map(move |who| (*it, who)))
+                {
+                    tally.asked = Some(id.clone());
+                    let question = RequiredPermission {
+                        action,
+                        resource: resource.clone(),
+                        unless_forbidden: true,
+                    };
+                    let check = if action == "WithoutApproval" { approval } else { require };
+                    check(&asker, principal, &question, facts, tally).map_err(
+                        |(rules, mut denial)| {
+                            denial.reason = format!("{} (column {column})", denial.reason);
+                            (rules, denial)
+                        },
+                    )?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn run(
@@ -300,7 +353,17 @@ fn approval(
         AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => {
             Err(forbidden(&rules))
         }
-        AuthorizationResult::No(rules) => {
+        AuthorizationResult::No(mut rules) => {
+            let exemptions =
+                match asker.ask_in(&asker.policies.exemptions, principal, action, resource) {
+                    AuthorizationResult::Yes(exemptions) => exemptions,
+                    AuthorizationResult::No(_) => Vec::new(),
+                    AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+                };
+            rules.retain(|rule| !exemptions.iter().any(|it| it.exempts.contains(&rule.id)));
+            if rules.is_empty() {
+                note(&exemptions, tally);
+            }
             note(&rules, tally);
             for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
                 if !tally.holds.contains(hold) {

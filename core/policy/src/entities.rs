@@ -46,6 +46,23 @@ pub struct RequestContext {
     pub rows_undone: Option<u64>,
 }
 
+impl RequestContext {
+    /// Returns the context of a request at `now` about which nothing else is known.
+    #[must_use]
+    pub fn at(now: Timestamp) -> Self {
+        Self {
+            now,
+            client_address: None,
+            application_name: String::new(),
+            authentication: None,
+            delegated: None,
+            usage: Usage::default(),
+            rows_expected: None,
+            rows_undone: None,
+        }
+    }
+}
+
 /// A column that a classification found sensitive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnSensitivity {
@@ -53,6 +70,22 @@ pub struct ColumnSensitivity {
     pub column: ColumnRef,
     /// The category of its data.
     pub tag: Tag,
+}
+
+/// A column as the resource of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct ColumnResource {
+    pub(crate) column: ColumnRef,
+    /// One of the column's tags. Empty if it has none.
+    pub(crate) tag: String,
+    pub(crate) masked: bool,
+    pub(crate) through_view: bool,
+}
+
+impl From<&ColumnSensitivity> for ColumnResource {
+    fn from(ColumnSensitivity { column, tag }: &ColumnSensitivity) -> Self {
+        Self { column: column.clone(), tag: tag.to_string(), masked: false, through_view: false }
+    }
 }
 
 /// A failure to build an authorization request. It counts as a denial (C5).
@@ -170,7 +203,7 @@ pub(crate) struct ExtraEntities<'a> {
 pub(crate) fn entities(
     s: &PolicySubject<'_>,
     tables: &BTreeSet<(&str, &str)>,
-    columns: &[ColumnSensitivity],
+    columns: &[ColumnResource],
     others: &ExtraEntities<'_>,
 ) -> Result<Entities, BuildError> {
     let database = s.database;
@@ -186,6 +219,8 @@ pub(crate) fn entities(
         ("name".to_owned(), text(database.name.as_str())),
         ("environment".to_owned(), text(database.environment.as_str())),
         ("owner".to_owned(), text(&database.owner)),
+        ("tag".to_owned(), text("")),
+        ("masked".to_owned(), RestrictedExpression::new_bool(false)),
     ]
     .into();
     let tags: Vec<(String, RestrictedExpression)> =
@@ -207,6 +242,8 @@ pub(crate) fn entities(
             ("name", text(name)),
             ("schema", text(schema)),
             ("through_view", RestrictedExpression::new_bool(through_view)),
+            ("tag", text("")),
+            ("masked", RestrictedExpression::new_bool(false)),
         ];
         all.push(entity(table_uid(s, schema, name)?, attributes, [parent].into())?);
     }
@@ -219,12 +256,27 @@ pub(crate) fn entities(
         let parent = schema_uid(s, &function.schema)?;
         all.push(entity(function_uid(s, function)?, attributes, [parent].into())?);
     }
-    for ColumnSensitivity { column, tag } in columns {
-        let parent = table_uid(s, &column.schema, &column.relation)?;
-        let attributes = vec![("name", text(&column.column)), ("tag", text(tag.as_str()))];
-        all.push(entity(column_uid(s, column)?, attributes, [parent].into())?);
+    for resource in columns {
+        all.push(column_entity(s, resource)?);
     }
     Entities::from_entities(all, None).map_err(BuildError::of)
+}
+
+fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Entity, BuildError> {
+    let ColumnResource { column, tag, masked, through_view } = resource;
+    let attributes = vec![
+        ("name", text(&column.column)),
+        ("table", text(&column.relation)),
+        ("schema", text(&column.schema)),
+        ("tag", text(tag)),
+        ("masked", RestrictedExpression::new_bool(*masked)),
+        ("through_view", RestrictedExpression::new_bool(*through_view)),
+    ];
+    entity(
+        column_uid(s, column)?,
+        attributes,
+        [table_uid(s, &column.schema, &column.relation)?].into(),
+    )
 }
 
 /// Builds the Cedar context of a request. `facts` is empty if there is no statement.
@@ -275,6 +327,7 @@ pub(crate) fn context(
         ("defines", texts(&facts.defines)),
         ("objects", texts(&facts.defined.kinds)),
         ("schemas", texts(uses().map(|r| r.schema.as_str()).collect::<BTreeSet<_>>())),
+        ("written", texts(facts.writes.iter().map(|r| r.name.as_str()))),
         ("columns", texts(uses().flat_map(columns))),
         ("tags", texts(tags)),
     ];

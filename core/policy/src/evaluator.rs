@@ -37,7 +37,18 @@ impl<'p> PolicyEvaluator<'p> {
         action: &str,
         resource: &EntityUid,
     ) -> AuthorizationResult<'p> {
-        match self.try_ask(principal, action, resource) {
+        self.ask_in(self.set, principal, action, resource)
+    }
+
+    /// Like [`Self::ask`], with other rules.
+    pub(crate) fn ask_in(
+        &self,
+        set: &PolicySet,
+        principal: &EntityUid,
+        action: &str,
+        resource: &EntityUid,
+    ) -> AuthorizationResult<'p> {
+        match self.try_ask(set, principal, action, resource) {
             Ok(answer) => answer,
             Err(error) => AuthorizationResult::Broken(None, error.0),
         }
@@ -45,6 +56,7 @@ impl<'p> PolicyEvaluator<'p> {
 
     fn try_ask(
         &self,
+        set: &PolicySet,
         principal: &EntityUid,
         action: &str,
         resource: &EntityUid,
@@ -54,7 +66,7 @@ impl<'p> PolicyEvaluator<'p> {
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
                 .map_err(|e| BuildError(e.to_string()))?;
         let policies = self.policies;
-        let authorize = || self.authorizer.is_authorized(&request, self.set, &self.entities);
+        let authorize = || self.authorizer.is_authorized(&request, set, &self.entities);
         let response = depth::on_stack(policies.depth, authorize);
         // C5: Cedar skips a rule that fails to evaluate, a `forbid` too. Any error is a deny here.
         if let Some(error) = response.diagnostics().errors().next() {

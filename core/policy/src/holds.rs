@@ -11,7 +11,7 @@ use crate::access;
 const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 
 /// The name in `@approvers` that stands for the group that owns the database.
-const OWNER: &str = "owner";
+pub(crate) const OWNER: &str = "owner";
 
 const KEYS: [&str; 7] =
     ["approvers", "then_approvers", "quorum", "expires", "step_up", "confirm", "dry_run"];
@@ -167,4 +167,15 @@ pub(crate) fn combine(
         [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
     let dry_run = !says(false) && (by_default || says(true) && facts.may_write());
     Ok(all.map(|terms| HoldTerms { dry_run, ..terms }))
+}
+
+/// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.
+pub(crate) fn exemptions(policy: &Policy) -> Result<Vec<RuleId>, String> {
+    let Some(list) = policy.annotation("exempt_from") else { return Ok(Vec::new()) };
+    if policy.effect() == Effect::Forbid || access::only_action(policy) != Some("WithoutApproval") {
+        return Err("@exempt_from is only valid on `permit (…, action == Action::\"WithoutApproval\", …)`; \
+                    use that form, or remove the annotation"
+            .to_owned());
+    }
+    list.split(',').map(|id| id.trim().parse().map_err(|e| format!("@exempt_from: {e}"))).collect()
 }

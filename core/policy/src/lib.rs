@@ -6,6 +6,7 @@
 
 mod access;
 mod calls;
+mod columns;
 mod compile;
 mod decide;
 mod depth;
@@ -15,10 +16,13 @@ mod explain;
 mod holds;
 mod limits;
 mod masks;
+mod references;
+mod tokens;
 
 pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pack};
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext};
+pub use references::{PolicyReference, ReferenceKind, references, strings_near};
 pub use writ_model::config::PolicyFile;
 
 /// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file

@@ -113,6 +113,16 @@ impl RuleLimits {
     }
 }
 
+/// Returns a warning if a rule has a row budget and no byte budget.
+pub(crate) fn missing_byte_budget(policy: &Policy) -> Option<String> {
+    let has =
+        |unit: &str, window: &str| policy.annotation(format!("{unit}_per_{window}")).is_some();
+    let window = ["hour", "day"].into_iter().find(|window| has("rows", window))?;
+    (!has("bytes", "hour") && !has("bytes", "day")).then(|| {
+        format!("one row can contain a whole table, as with string_agg(); add @bytes_per_{window} beside @rows_per_{window}")
+    })
+}
+
 /// Returns true if a rule applies to `action`, by name or because it applies to all actions.
 pub(crate) fn covers(policy: &Policy, action: &str) -> bool {
     covers_any(policy, |name| name == action)

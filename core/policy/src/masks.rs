@@ -9,7 +9,8 @@ use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 use crate::compile::{MATCH, Policies, UNMASKED};
 use crate::decide::{no_statement, principals};
 use crate::entities::{
-    ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid, context, entities,
+    ColumnResource, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid,
+    context, entities,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, errored};
@@ -26,7 +27,7 @@ impl Policies {
         self.try_masks(s, c, sensitive).map_err(|(_, denial)| denial)
     }
 
-    fn try_masks(
+    pub(crate) fn try_masks(
         &self,
         s: &PolicySubject<'_>,
         c: &RequestContext,
@@ -71,15 +72,15 @@ impl Policies {
 
     /// Returns the columns to evaluate: all of them, or the first of each tag if no rule can
     /// distinguish them.
-    fn columns_to_ask(&self, sensitive: &[&ColumnSensitivity]) -> Vec<ColumnSensitivity> {
+    fn columns_to_ask(&self, sensitive: &[&ColumnSensitivity]) -> Vec<ColumnResource> {
         if !self.masks_by_tag {
-            return sensitive.iter().copied().cloned().collect();
+            return sensitive.iter().copied().map(Into::into).collect();
         }
         let mut first: BTreeMap<&Tag, &ColumnSensitivity> = BTreeMap::new();
         for found in sensitive {
             first.entry(&found.tag).or_insert(found);
         }
-        first.into_values().cloned().collect()
+        first.into_values().map(Into::into).collect()
     }
 }
 

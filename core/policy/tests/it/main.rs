@@ -1,6 +1,7 @@
 //! Integration tests of policy compilation and evaluation.
 
 mod approvals;
+mod columns;
 mod common;
 mod compile;
 mod depth;

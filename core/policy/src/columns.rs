@@ -1,0 +1,102 @@
+//! Rules about columns: those for `Read`, `Write`, `Export` or `WithoutApproval` that name a column, a tag or
+//! `resource.masked`.
+//!
+//! Access is granted per table. Column rules then narrow it, so a column needs no `permit`. Only column rules
+//! are evaluated on columns, because a rule such as "nothing but this table" would otherwise forbid the
+//! table's own columns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cedar_policy::{ActionConstraint, Effect, Policy};
+use writ_model::{ColumnMasks, ColumnRef, RelationUse, StatementFacts, StatementKind, Tag};
+
+use crate::compile::{MATCH, Policies, UNMASKED};
+use crate::entities::{ColumnResource, ColumnSensitivity};
+use crate::limits::{covers, covers_any};
+use crate::tokens::mentions;
+
+/// The actions that column rules apply to.
+const ACTIONS: [&str; 4] = ["Read", "Write", "Export", "WithoutApproval"];
+
+/// Returns true if `policy` is a column rule. Fails for a `permit` that appears to grant single columns.
+pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
+    let is_one = covers_any(policy, |action| ACTIONS.contains(&action))
+        && mentions(&policy.to_string(), &["Column", "tag", "masked"]);
+    let has_other_use = policy.action_constraint() == ActionConstraint::Any
+        || covers_any(policy, |action| [UNMASKED, MATCH, "WithoutApproval"].contains(&action));
+    if is_one && policy.effect() == Effect::Permit && !has_other_use {
+        return Err("access is granted per table, not per column; permit the table, and forbid the columns \
+                    that must not be used"
+            .to_owned());
+    }
+    Ok(is_one)
+}
+
+/// The requests about the columns of a statement, for one round of evaluation.
+pub(crate) type ColumnRequests = BTreeMap<ColumnRef, (ColumnResource, BTreeSet<&'static str>)>;
+
+impl Policies {
+    /// Returns the actions that column rules must be asked about, for each column that the statement uses.
+    /// A column with several tags is in one round per tag, because an entity has one tag.
+    pub(crate) fn column_requests(
+        &self,
+        facts: &StatementFacts,
+        sensitive: &[ColumnSensitivity],
+        masks: &ColumnMasks,
+    ) -> Vec<ColumnRequests> {
+        let mut tags: BTreeMap<&ColumnRef, BTreeSet<&Tag>> = BTreeMap::new();
+        for ColumnSensitivity { column, tag } in sensitive {
+            tags.entry(column).or_default().insert(tag);
+        }
+        let mut rounds: Vec<ColumnRequests> = Vec::new();
+        for (table, actions) in self.column_actions(facts) {
+            for name in &table.columns {
+                let column = ColumnRef {
+                    schema: table.schema.clone(),
+                    relation: table.name.clone(),
+                    column: name.clone(),
+                };
+                let masked = masks
+                    .relation(&table.schema, &table.name)
+                    .is_some_and(|it| it.contains_key(name));
+                let own = tags
+                    .get(&column)
+                    .map_or(vec![""], |own| own.iter().map(|tag| tag.as_str()).collect());
+                rounds.resize_with(rounds.len().max(own.len()), ColumnRequests::new);
+                for (round, tag) in rounds.iter_mut().zip(own) {
+                    let resource = ColumnResource {
+                        column: column.clone(),
+                        tag: tag.to_owned(),
+                        masked,
+                        through_view: true,
+                    };
+                    let (resource, asked) =
+                        round.entry(column.clone()).or_insert((resource, BTreeSet::new()));
+                    resource.through_view &= table.through_view;
+                    asked.extend(&actions);
+                }
+            }
+        }
+        rounds
+    }
+
+    /// Returns each use of a relation with its actions, if a column rule applies to one of them.
+    pub(crate) fn column_actions<'f>(
+        &self,
+        facts: &'f StatementFacts,
+    ) -> Vec<(&'f RelationUse, Vec<&'static str>)> {
+        let exports = facts.kinds.contains(&StatementKind::CopyOut);
+        let of = |own: &[&'static str]| -> Vec<&'static str> {
+            let is_ruled = |action: &&str| self.columns.policies().any(|rule| covers(rule, action));
+            own.iter().copied().chain(["WithoutApproval"]).filter(is_ruled).collect()
+        };
+        let (read, write) =
+            (of(if exports { &["Read", "Export"] } else { &["Read"] }), of(&["Write"]));
+        let reads = facts.reads.iter().map(|table| (table, read.clone()));
+        let writes = facts.writes.iter().map(|table| (table, write.clone()));
+        reads
+            .chain(writes)
+            .filter(|(table, actions)| !actions.is_empty() && !table.columns.is_empty())
+            .collect()
+    }
+}

@@ -1,0 +1,83 @@
+//! Splits Cedar text into tokens with their positions, which Cedar's own parser does not expose.
+
+/// One token. Comments and white space are skipped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CedarToken<'t> {
+    /// An identifier, a keyword or a number.
+    Word(&'t str),
+    /// The content of a string literal, with its escapes unchanged.
+    Text(&'t str),
+    /// `::`, `==`, `!=`, or any other single character.
+    Sign(&'t str),
+}
+
+/// Returns the tokens of `text`, each with its byte offset.
+pub(crate) fn tokens(text: &str) -> Vec<(usize, CedarToken<'_>)> {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let (mut found, mut rest) = (Vec::new(), text.trim_start());
+    while let Some(first) = rest.chars().next() {
+        let offset = text.len() - rest.len();
+        let length = match first {
+            '/' if rest.starts_with("//") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
+            '"' => string_length(rest),
+            _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
+            _ if ["::", "==", "!="].iter().any(|sign| rest.starts_with(sign)) => 2,
+            _ => first.len_utf8(),
+        };
+        let (token, after) = rest.split_at(length);
+        rest = after.trim_start();
+        match token.strip_prefix('"') {
+            Some(inner) => {
+                found.push((offset, CedarToken::Text(inner.strip_suffix('"').unwrap_or(inner))))
+            }
+            None if is_word(first) => found.push((offset, CedarToken::Word(token))),
+            None if token.starts_with("//") => {}
+            None => found.push((offset, CedarToken::Sign(token))),
+        }
+    }
+    found
+}
+
+/// Returns the length of the string literal at the start of `text`, with its quotes.
+fn string_length(text: &str) -> usize {
+    let mut is_escaped = false;
+    for (offset, character) in text.char_indices().skip(1) {
+        if character == '"' && !is_escaped {
+            return offset + 1;
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    text.len()
+}
+
+/// Returns true if `text` names one of `words`: as an identifier, or as an attribute in quotes.
+pub(crate) fn mentions(text: &str, words: &[&str]) -> bool {
+    use CedarToken::{Sign, Text, Word};
+    let (mut before, mut previous) = (Sign(""), Sign(""));
+    tokens(text).into_iter().any(|(_, token)| {
+        // A bracket after an operand is an index. Anywhere else, it starts a set.
+        let is_index = previous == Sign("[") && matches!(before, Word(_) | Sign(")" | "]"));
+        let is_attribute = is_index || previous == Word("has");
+        (before, previous) = (previous, token);
+        match token {
+            Word(word) => words.contains(&word),
+            Text(name) => is_attribute && words.contains(&unescaped(name).as_str()),
+            Sign(_) => false,
+        }
+    })
+}
+
+/// Returns the value of a string literal's content. An invalid escape is left as it is.
+pub(crate) fn unescaped(content: &str) -> String {
+    let parsed = content
+        .contains('\\')
+        .then(|| format!("T::\"{content}\"").parse::<cedar_policy::EntityUid>().ok());
+    parsed.flatten().map_or_else(|| content.to_owned(), |uid| uid.id().unescaped().to_owned())
+}
+
+/// Returns the line and the column of a byte offset. Both start at 1.
+pub(crate) fn position(text: &str, offset: usize) -> (usize, usize) {
+    let before = text.get(..offset).unwrap_or_default();
+    let line = before.rsplit('\n').next().unwrap_or_default();
+    (before.matches('\n').count() + 1, line.chars().count() + 1)
+}
