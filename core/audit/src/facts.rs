@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_model::facts::{DdlFacts, SessionEffect, WriteExtent};
 use writ_model::{
@@ -21,7 +21,7 @@ use crate::record::OpaquePart;
 /// literals from the SQL.
 ///
 /// The lake shows and verifies them as JSON, so the field names must not change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedFacts {
     /// The kinds of all statements in the SQL.
     pub kinds: Vec<StatementKind>,
@@ -52,7 +52,7 @@ pub struct RecordedFacts {
 }
 
 /// A relation that the SQL uses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelationFacts {
     /// The schema's exact name.
     pub schema: String,
@@ -65,7 +65,7 @@ pub struct RelationFacts {
 }
 
 /// A column that the SQL uses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnFacts {
     /// The column's exact name.
     pub name: String,

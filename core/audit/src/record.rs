@@ -266,7 +266,7 @@ pub struct RelationUse {
 }
 
 /// A part of a statement that analysis could not resolve (E2).
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct OpaquePart {
     /// The reason, as returned by `OpaqueReason::as_str`.
     pub reason: String,

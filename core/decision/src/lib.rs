@@ -9,13 +9,16 @@ mod classified_catalog;
 mod delegation;
 mod labels;
 mod limit_checks;
+pub mod observe;
 pub mod override_bindings;
 mod recent_renames;
 mod renames;
+pub mod replay;
 mod request;
 pub mod restricted;
 mod roles;
 pub mod sensitivity;
+pub mod simulation;
 mod undefined_objects;
 mod untrusted;
 

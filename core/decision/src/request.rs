@@ -12,7 +12,7 @@ use writ_sql::{Analysis, MaskWriteBack, NameContext, QualifiedSql, Rewrite};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{delegation, labels, limit_checks, undefined_objects};
+use crate::{delegation, labels, limit_checks, observe, undefined_objects};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
@@ -128,6 +128,7 @@ impl DecisionRequest<'_> {
     /// report if it is a denial.
     #[must_use]
     pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
+        let decision = observe::relax(self, facts, decision);
         let mut decision = self.asker.bound(decision, facts, &self.names.role);
         let sqlstate = undefined_objects::refusal_code(facts, self.catalog, &mut decision);
         (decision, sqlstate)
@@ -236,6 +237,14 @@ impl PolicyContext<'_> {
 }
 
 impl DecisionOutcome {
+    /// Returns true if the statement was rewritten to read masks in place of values.
+    #[must_use]
+    pub fn reads_masks(&self) -> bool {
+        self.rewritten.is_some()
+            && !self.masking.is_precaution
+            && !labels::is_label_only(&self.facts)
+    }
+
     /// Creates the outcome for a query that is either forwarded unchanged or not at all.
     #[must_use]
     pub fn new(facts: StatementFacts, decision: Decision, sqlstate: SqlState) -> Self {

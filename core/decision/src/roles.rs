@@ -7,7 +7,7 @@ use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementK
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
 /// The rule ID reported when a statement could change the session's role.
-const ROLE_RULE: &str = "mapped-role";
+pub(crate) const ROLE_RULE: &str = "mapped-role";
 
 /// The rules that apply to every statement of a session, in addition to policy.
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
 
 /// The rule that denies opaque statements.
-const CLOSED_RULE: &str = "closed.opaque";
+pub(crate) const CLOSED_RULE: &str = "closed.opaque";
 
 /// Returns true if the catalog lists all functions and none has this name. A name with spaces
 /// (`triggers of …`) describes other code, not a function.

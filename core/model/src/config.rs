@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::credential::{ClientCertificate, VaultRef};
 use crate::ids::{
@@ -186,6 +187,17 @@ pub struct PolicyFile {
     pub name: String,
     /// Cedar text.
     pub text: String,
+}
+
+/// Returns a short digest that identifies a policy set: 16 hexadecimal digits.
+#[must_use]
+pub fn policy_digest(files: &[PolicyFile]) -> String {
+    let mut hash = Sha256::new();
+    for part in files.iter().flat_map(|file| [&file.name, &file.text]) {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The behavior of an edge that has had no contact with the control plane for longer than the

@@ -2,10 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Actor, ApprovalId, DurationMs, GroupName, Principal, Timestamp};
+use crate::{Actor, ApprovalId, DurationMs, GroupName, Principal, PrincipalKind, Timestamp};
 
 /// The longest temporary access that a policy can allow.
 pub const DURATION_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+
+/// The group whose temporary members are in observe mode. It has that effect only on services.
+pub const OBSERVE_GROUP: &str = "observe-mode";
+/// The longest time for which a service can be put in observe mode.
+pub const OBSERVE_DURATION_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
 
 /// The access that a user requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +36,14 @@ pub struct TemporaryMembership {
 }
 
 impl Principal {
+    /// Returns true for a service that is in observe mode, or was until recently. [`Actor::at`] removes
+    /// memberships that have ended.
+    #[must_use]
+    pub fn is_observed(&self) -> bool {
+        self.id.kind() == PrincipalKind::Service
+            && self.temporary.iter().any(|it| it.group.as_str() == OBSERVE_GROUP)
+    }
+
     fn join_temporary_groups(&mut self, now: Timestamp) {
         self.temporary.retain(|it| now < it.until);
         self.groups.extend(self.temporary.iter().map(|it| it.group.clone()));

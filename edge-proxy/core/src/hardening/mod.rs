@@ -4,7 +4,6 @@
 //! itself: `SELECT * FROM writ.hardening_script('ROLE')` or `writ.hardening_check('ROLE')`.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use writ_decision::sensitivity::holds_rows;
 use writ_model::facts::WriteExtent;
@@ -62,16 +61,17 @@ impl<'t> HardeningCall<'t> {
         if self.function == "hardening_check" {
             return plan.check();
         }
-        // Hexadecimal digits mean the same under every setting of the session.
-        let script = plan.script(&state.database.dbname, search_path);
-        let digits = script.bytes().fold(String::new(), |mut digits, byte| {
-            let _ = write!(digits, "{byte:02x}");
-            digits
-        });
-        format!(
-            "SELECT pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8') AS script"
-        )
+        returning(&plan.script(&state.database.dbname, search_path), "script")
     }
+}
+
+/// Returns a query whose only value is `text`. Hexadecimal digits mean the same under every setting of the session.
+pub(crate) fn returning(text: &str, column: &str) -> String {
+    let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
+    let digits: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
+    format!(
+        "SELECT pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8') AS {column}"
+    )
 }
 
 /// Returns true if `name` can appear in a string literal without escaping.

@@ -158,6 +158,9 @@ impl BasisDigestBuilder {
                 temporary: _,
             } = principal;
             self.add(&("principal", id, groups, on_behalf_of));
+            if principal.is_observed() {
+                self.add(&("observed", id));
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
+use writ_decision::simulation::CATALOG_CALL;
 use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, SessionRules, unknown};
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
@@ -11,7 +12,7 @@ use writ_model::{
 use writ_policy::RequestContext;
 use writ_sql::{QualifiedSql, ShapeTemplate};
 
-use super::{PolicyGate, recorded_inputs, staleness, statement_profile};
+use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::StatementDecision;
 use crate::stop_session::StopRequest;
 use crate::{hardening, secrets};
@@ -70,6 +71,9 @@ impl PolicyGate {
             let is_own =
                 self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
             (stop.facts(), stop.sent(is_own), Some(stop))
+        } else if text == CATALOG_CALL {
+            let sent = catalog_export::sent(&self.actor, &self.state, &self.names)?;
+            (catalog_export::facts(), sent, None)
         } else {
             let request = hardening::HardeningCall::read(text)?;
             (request.facts(), request.sent(&self.state, &self.names.login_path), None)

@@ -5,6 +5,7 @@ mod approvals;
 mod basis;
 mod budgets;
 mod cache_budget;
+mod catalog_export;
 mod connection;
 mod ddl_watch;
 mod delegation;
@@ -32,6 +33,7 @@ use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
+use writ_decision::simulation::CATALOG_CALL;
 use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
 pub use writ_decision::{override_bindings, restricted, sensitivity};
 use writ_model::facts::OpaqueReason;
@@ -267,9 +269,9 @@ impl Gate for PolicyGate {
         }
         let ruling = Arc::new(self.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
-        // session depends on whether it exists.
+        // session depends on whether it exists. A copy of the catalog is too large to keep.
         let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
-        if is_momentary || self.is_labelled(&ruling.facts) {
+        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&ruling.facts) {
             return ruling;
         }
         self.scope.remember(&ruling);

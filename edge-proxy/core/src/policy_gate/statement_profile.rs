@@ -4,7 +4,7 @@
 use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_decision::{DecisionOutcome, SensitiveColumns, is_label_only};
+use writ_decision::{DecisionOutcome, SensitiveColumns};
 use writ_model::{
     ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
     Verdict,
@@ -24,9 +24,10 @@ pub(super) fn ruling(
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
 ) -> StatementDecision {
+    let masked = decided.reads_masks();
     let DecisionOutcome { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
     let DecisionOutcome { written_back, asks_constraints, tries, frees_keys, .. } = decided;
-    let masked = rewritten.is_some() && !masking.is_precaution && !is_label_only(&facts);
+
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),

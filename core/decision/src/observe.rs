@@ -1,0 +1,59 @@
+//! Observe mode: a service's statements run although policy would hold them, and their records say so.
+//!
+//! Access rules, limits and masks still apply. So does any hold or refusal that protects masked data (E3).
+
+use writ_model::{Decision, OpaqueReason, StatementFacts, Verdict};
+
+use crate::request::DecisionRequest;
+use crate::undefined_objects::CLOSED_RULE;
+
+/// The rule that the record of a statement names if policy would have held it.
+pub const OBSERVED_HOLD: &str = "observe.hold";
+/// The rule that the record of a statement names if policy would have refused it.
+pub const OBSERVED_REFUSAL: &str = "observe.refusal";
+
+/// Returns the name of the function, as `(schema, name)`, if `reason` is a call of one that was defined in
+/// the database. A built-in function that is not known to be harmless can reach the server's files.
+#[must_use]
+pub fn user_function(reason: &OpaqueReason) -> Option<(&str, &str)> {
+    let OpaqueReason::UntrustedFunction(function) = reason else { return None };
+    let (schema, name) = function.split_once('.')?;
+    (schema != "pg_catalog" && !name.contains('.') && !function.contains(char::is_whitespace))
+        .then_some((schema, name))
+}
+
+/// Returns the decision to enforce.
+pub(crate) fn relax(
+    request: &DecisionRequest<'_>,
+    facts: &StatementFacts,
+    decision: Decision,
+) -> Decision {
+    if !request.asker.subject.actor.principal.is_observed()
+        || (!facts.opaque.is_empty() && request.masks.hides_data())
+    {
+        return decision;
+    }
+    // No mask applies inside a function, not even one on a system catalog.
+    let only_calls = request.masks.is_empty()
+        && !facts.opaque.is_empty()
+        && facts.opaque.iter().all(|it| user_function(it).is_some());
+    match decision.verdict {
+        Verdict::Hold(_) => allowed(decision, OBSERVED_HOLD),
+        Verdict::Deny(_)
+            if only_calls && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE) =>
+        {
+            // Evaluation stopped at the function, before any rule about the statement's tables.
+            let rest = request.ask(&StatementFacts { opaque: [].into(), ..facts.clone() });
+            match rest.verdict {
+                Verdict::Deny(_) => rest,
+                _ => allowed(Decision { strict: true, ..rest }, OBSERVED_REFUSAL),
+            }
+        }
+        _ => decision,
+    }
+}
+
+fn allowed(mut decision: Decision, marker: &str) -> Decision {
+    decision.rules.extend(marker.parse().ok());
+    Decision { verdict: Verdict::Allow, ..decision }
+}

@@ -1,0 +1,454 @@
+//! Decides a recorded statement again, under the policy in force and under a proposed one.
+//!
+//! The audit tables lack a few inputs of a decision, such as an agent's channel and a login's methods. Replay
+//! tries several values for each. It keeps those that reproduce the recorded decision under the policy of
+//! that time, and reports a result only if they all agree.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_model::config::{Database, PolicyFile};
+use writ_model::{
+    Actor, AuthenticationFacts, ColumnMasks, ColumnRef, Decision, DelegatedContext, HoldTerms,
+    Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
+    Verdict,
+};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_near};
+
+use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
+use crate::simulation::SimulatedSession;
+
+/// The prefix of the rule that the record of a template's run names.
+const TEMPLATE_RULE: &str = "template.";
+/// A count that exceeds the thresholds in rules.
+const MANY: u64 = 1 << 50;
+
+/// A statement and its decision, as the audit lake has them.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordedDecision<'a> {
+    /// The statement's facts.
+    pub facts: &'a StatementFacts,
+    /// The sensitive columns that it used, with their tags at that time.
+    pub sensitive: &'a [ColumnSensitivity],
+    /// The database.
+    pub database: &'a Database,
+    /// `allow`, `mask`, `hold` or `deny`.
+    pub decision: &'a str,
+    /// The determining rules, separated by commas.
+    pub rules: &'a str,
+}
+
+/// The three policy sets of a replay.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplayPolicies<'a> {
+    /// The set under which the statement was decided.
+    pub recorded: &'a Policies,
+    /// The set in force.
+    pub current: &'a Policies,
+    /// The proposed set.
+    pub proposed: &'a Policies,
+}
+
+/// One possible set of inputs of a recorded decision.
+#[derive(Debug, Clone)]
+pub struct ReplayInputs {
+    /// The actor with its groups at that time.
+    pub actor_then: Actor,
+    /// The actor with the groups that it has now, and the temporary ones that it had then.
+    pub actor_now: Actor,
+    /// The request's context.
+    pub context: RequestContext,
+}
+
+/// The way in which a proposed policy treats a statement differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DecisionChange {
+    /// It was refused or held, and now runs.
+    Allowed,
+    /// It was refused, and now waits for approval.
+    Approvable,
+    /// It reads a column that is now unmasked, or masked less.
+    Unmasked,
+    /// It is still held, but other or fewer people can approve it.
+    EasierApproval,
+    /// A limit or a budget no longer applies to it, or is higher.
+    LooserLimits,
+    /// It is now refused.
+    Refused,
+    /// It ran, and now waits for approval.
+    Held,
+    /// It reads a column that is now masked, or masked more.
+    Masked,
+    /// It is still held, and needs more approval.
+    HarderApproval,
+    /// A further or lower limit applies to it.
+    TighterLimits,
+}
+
+impl DecisionChange {
+    /// Returns true if the change widens access.
+    #[must_use]
+    pub fn widens(self) -> bool {
+        self < Self::Refused
+    }
+
+    /// Returns the change's name in reports.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Allowed => "newly allowed",
+            Self::Approvable => "held instead of refused",
+            Self::Unmasked => "newly unmasked",
+            Self::EasierApproval => "easier to approve",
+            Self::LooserLimits => "looser limits",
+            Self::Refused => "newly refused",
+            Self::Held => "newly held",
+            Self::Masked => "newly masked",
+            Self::HarderApproval => "harder to approve",
+            Self::TighterLimits => "tighter limits",
+        }
+    }
+}
+
+/// The changes to one statement, each with its cause: rule ids, or the columns of a change to masks.
+pub type DecisionChanges = BTreeSet<(DecisionChange, String)>;
+
+/// The reason why a statement cannot be replayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReplayObstacle {
+    /// The record has no facts.
+    NoFacts,
+    /// The event log lacks the principal or the policy of that time.
+    NoHistory,
+    /// No inputs reproduce the recorded decision.
+    NotReproduced,
+    /// The result depends on an input that is not recorded.
+    UnrecordedInput,
+    /// The facts hold only under the masks of that time.
+    DependsOnMasks,
+}
+
+impl ReplayObstacle {
+    /// Returns an explanation that completes "These statements cannot be replayed because".
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NoFacts => "the edge decided them without policy, as it does malformed messages",
+            Self::NoHistory => "the event log lacks their principal or the policy of that time",
+            Self::NotReproduced => {
+                "the policy of that time does not explain their recorded decision"
+            }
+            Self::UnrecordedInput => {
+                "the result depends on an input that is not recorded, such as context.amr or context.channel"
+            }
+            Self::DependsOnMasks => {
+                "their analysis depends on masks that have changed; try them with `writ policy explain`"
+            }
+        }
+    }
+}
+
+/// The values to try for the inputs that are not recorded. An input that no rule reads has none.
+#[derive(Debug, Clone, Default)]
+pub struct UnrecordedInputs {
+    logins: Vec<AuthenticationFacts>,
+    tags_read: Vec<BTreeSet<writ_model::Tag>>,
+    reads_usage: bool,
+}
+
+impl UnrecordedInputs {
+    /// Derives the values from the strings in the rules of all policy sets that take part.
+    #[must_use]
+    pub fn new(files: &[PolicyFile]) -> Self {
+        let distinct = |attributes| strings_near(files, attributes).map(BTreeSet::from_iter);
+        let logins = distinct(&["amr", "acr", "auth_time"]).into_iter().flat_map(|amr| {
+            let levels = distinct(&["acr"]).into_iter().flatten().chain([String::new()]);
+            levels.map(move |acr| AuthenticationFacts { auth_time: 0, acr, amr: amr.clone() })
+        });
+        let tags = distinct(&["has_read"]).into_iter().flatten().filter_map(|it| it.parse().ok());
+        let tags: BTreeSet<writ_model::Tag> = tags.collect();
+        let mut tags_read: Vec<BTreeSet<_>> = tags.iter().map(|tag| [tag.clone()].into()).collect();
+        tags_read.extend((tags.len() > 1).then_some(tags));
+        Self {
+            logins: logins.collect(),
+            tags_read,
+            reads_usage: distinct(&["rows_last_hour", "bytes_last_hour"]).is_some(),
+        }
+    }
+
+    /// Returns the contexts that differ from `known` only in inputs that are not recorded.
+    #[must_use]
+    pub fn contexts(
+        &self,
+        known: RequestContext,
+        who: PrincipalKind,
+        facts: &StatementFacts,
+    ) -> Vec<RequestContext> {
+        fn vary<T>(
+            all: &mut Vec<RequestContext>,
+            values: &[T],
+            set: impl Fn(&mut RequestContext, &T),
+        ) {
+            for (mut context, value) in all
+                .clone()
+                .into_iter()
+                .flat_map(|it| values.iter().map(move |value| (it.clone(), value)))
+            {
+                set(&mut context, value);
+                all.push(context);
+            }
+        }
+        fn delegation(context: &mut RequestContext, change: impl FnOnce(&mut DelegatedContext)) {
+            context.delegated.as_mut().map(Arc::make_mut).map(change);
+        }
+        let (is_delegated, mut all) = (known.delegated.is_some(), vec![known]);
+        if is_delegated {
+            let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
+            vary(&mut all, &channels, |context, channel| {
+                delegation(context, |it| it.channel = *channel)
+            });
+            vary(&mut all, &self.tags_read, |context, tags| {
+                delegation(context, |it| it.has_read.clone_from(tags))
+            });
+        }
+        if who != PrincipalKind::Service {
+            vary(&mut all, &self.logins, |context, login| {
+                context.authentication = Some(Arc::new(AuthenticationFacts {
+                    auth_time: context.now.seconds(),
+                    ..login.clone()
+                }));
+            });
+        }
+        if self.reads_usage {
+            vary(&mut all, &[Usage { rows: MANY, bytes: MANY, bits: 0 }], |context, usage| {
+                context.usage = *usage
+            });
+        }
+        if !facts.writes.is_empty() {
+            vary(&mut all, &[MANY], |context, rows| context.rows_undone = Some(*rows));
+        }
+        all
+    }
+}
+
+/// A decision with the masks on the columns that the statement uses.
+#[derive(Debug, Clone)]
+struct ReplayedDecision {
+    decision: Decision,
+    masks: ColumnMasks,
+}
+
+impl RecordedDecision<'_> {
+    /// Returns the changes that the proposed policy makes to this statement. The set is empty if there are none.
+    pub fn replay(
+        &self,
+        policies: ReplayPolicies<'_>,
+        inputs: &[ReplayInputs],
+    ) -> Result<DecisionChanges, ReplayObstacle> {
+        let mut agreed = None;
+        for ReplayInputs { actor_then, actor_now, context } in inputs {
+            let then = self.decide(policies.recorded, actor_then, context);
+            if !self.is_explained_by(&then.decision) {
+                continue;
+            }
+            let is_same =
+                std::ptr::eq(policies.recorded, policies.current) && actor_then == actor_now;
+            let before = if is_same {
+                then.clone()
+            } else {
+                self.decide(policies.current, actor_now, context)
+            };
+            let after = self.decide(policies.proposed, actor_now, context);
+            if self.depends_on_masks() && before.masks != after.masks {
+                return Err(ReplayObstacle::DependsOnMasks);
+            }
+            let changes = self.changes(before, after);
+            if *agreed.get_or_insert_with(|| changes.clone()) != changes {
+                return Err(ReplayObstacle::UnrecordedInput);
+            }
+        }
+        agreed.ok_or(ReplayObstacle::NotReproduced)
+    }
+
+    fn decide(
+        &self,
+        policies: &Policies,
+        actor: &Actor,
+        context: &RequestContext,
+    ) -> ReplayedDecision {
+        let refused = |decision| ReplayedDecision { decision, masks: ColumnMasks::default() };
+        let session = match SimulatedSession::connect(policies, (actor, self.database), context) {
+            Ok(session) => session,
+            Err(decision) => return refused(*decision),
+        };
+        match session.masks_on(self.sensitive) {
+            Ok(masks) => ReplayedDecision {
+                decision: session.decide_facts(self.facts, self.sensitive),
+                masks,
+            },
+            Err(denial) => refused(crate::refusal("masks", denial, writ_model::Epoch(0))),
+        }
+    }
+
+    fn rule_ids(&self) -> impl Iterator<Item = &str> {
+        self.rules.split(',').map(str::trim).filter(|it| !it.is_empty())
+    }
+
+    fn is_template_run(&self) -> bool {
+        self.rule_ids().any(|it| it.starts_with(TEMPLATE_RULE))
+    }
+
+    /// Returns true if the record is what an edge writes when policy decides so.
+    fn is_explained_by(&self, decision: &Decision) -> bool {
+        let verdict = match self.decision {
+            _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL) => {
+                return matches!(decision.verdict, Verdict::Deny(_));
+            }
+            _ if self.is_template_run() || self.rule_ids().any(|it| it == OBSERVED_HOLD) => "hold",
+            "mask" => "allow",
+            other => other,
+        };
+        let of_policy =
+            self.rule_ids().filter(|it| *it != OBSERVED_HOLD && !it.starts_with(TEMPLATE_RULE));
+        verdict == decision.verdict.as_str()
+            && of_policy.collect::<BTreeSet<_>>()
+                == decision.rules.iter().map(RuleId::as_str).collect()
+    }
+
+    /// Returns true if the analysis found a part opaque because of the masks of that time.
+    fn depends_on_masks(&self) -> bool {
+        use OpaqueReason as R;
+        self.facts.opaque.iter().any(|it| {
+            matches!(it, R::Rewrite(_) | R::Oracle(_) | R::Comparison(_) | R::Replacement(_))
+        })
+    }
+
+    fn changes(
+        &self,
+        mut before: ReplayedDecision,
+        mut after: ReplayedDecision,
+    ) -> DecisionChanges {
+        use DecisionChange as C;
+        for ReplayedDecision { decision, .. } in [&mut before, &mut after] {
+            if self.is_template_run() && matches!(decision.verdict, Verdict::Hold(_)) {
+                decision.verdict = Verdict::Allow;
+            }
+        }
+        let (old, new) = (&before.decision, &after.decision);
+        let kinds = match (&old.verdict, &new.verdict) {
+            (Verdict::Deny(_), Verdict::Deny(_)) => vec![],
+            (_, Verdict::Deny(_)) => vec![C::Refused],
+            (Verdict::Deny(_), Verdict::Hold(_)) => vec![C::Approvable],
+            (Verdict::Allow, Verdict::Hold(_)) => vec![C::Held],
+            (Verdict::Allow, Verdict::Allow) => {
+                direction(&old.limits, &new.limits, is_within, [C::LooserLimits, C::TighterLimits])
+            }
+            (Verdict::Hold(old), Verdict::Hold(new)) => {
+                direction(old, new, is_as_strict, [C::EasierApproval, C::HarderApproval])
+            }
+            (_, Verdict::Allow) => vec![C::Allowed],
+        };
+        let with_cause =
+            |kind: C| (kind, if kind.widens() { cause(old, new) } else { cause(new, old) });
+        let mut changes: DecisionChanges = kinds.into_iter().map(with_cause).collect();
+        let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
+        if connects(old) && connects(new) {
+            changes.extend(self.mask_changes(&before.masks, &after.masks));
+        }
+        changes
+    }
+
+    fn mask_changes(&self, before: &ColumnMasks, after: &ColumnMasks) -> DecisionChanges {
+        // An absent mask hides nothing.
+        let hides_all_of = |one: &Option<MaskKind>, other: &Option<MaskKind>| match (one, other) {
+            (Some(one), Some(other)) => {
+                one.clone().and(other.clone()) == *one || *one == MaskKind::Redact
+            }
+            (_, other) => other.is_none(),
+        };
+        let mut changes = DecisionChanges::new();
+        for table in &self.facts.reads {
+            for name in &table.columns {
+                let column = ColumnRef {
+                    schema: table.schema.clone(),
+                    relation: table.name.clone(),
+                    column: name.clone(),
+                };
+                let kind = |masks: &ColumnMasks| {
+                    Some(masks.relation(&table.schema, &table.name)?.get(name)?.kind.clone())
+                };
+                let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
+                let mut found = direction(&kind(before), &kind(after), hides_all_of, kinds);
+                found.extend(
+                    (after.may_match(&column)
+                        && !before.may_match(&column)
+                        && kind(before).is_some())
+                    .then_some(kinds[0]),
+                );
+                changes.extend(found.into_iter().map(|kind| (kind, column.to_string())));
+            }
+        }
+        changes
+    }
+}
+
+/// Returns `looser` if `new` is less strict than `old` in any respect, and otherwise `tighter` if it is stricter.
+fn direction<T>(
+    old: &T,
+    new: &T,
+    is_as_strict: impl Fn(&T, &T) -> bool,
+    [looser, tighter]: [DecisionChange; 2],
+) -> Vec<DecisionChange> {
+    match (is_as_strict(new, old), is_as_strict(old, new)) {
+        (false, _) => vec![looser],
+        (true, false) => vec![tighter],
+        (true, true) => Vec::new(),
+    }
+}
+
+/// Returns true if `one` allows nothing that `other` does not.
+fn is_within(one: &Limits, other: &Limits) -> bool {
+    let is_lower = |own: Option<u64>, theirs: Option<u64>| {
+        own.unwrap_or(u64::MAX) <= theirs.unwrap_or(u64::MAX)
+    };
+    let has_budget = |theirs: &writ_model::Budget| {
+        let mut own = one
+            .budgets
+            .iter()
+            .filter(|it| (&it.principal, it.span) == (&theirs.principal, theirs.span));
+        own.any(|it| {
+            is_lower(it.rows_max, theirs.rows_max) && is_lower(it.bytes_max, theirs.bytes_max)
+        })
+    };
+    // Without a rule, a low default applies to guesses. Any new value may therefore be higher.
+    let has_bits = |own: &writ_model::LeakLimit| {
+        other.bits.iter().any(|it| it.principal == own.principal && own.bits_max <= it.bits_max)
+    };
+    is_lower(one.rows_max, other.rows_max)
+        && is_lower(one.bytes_max, other.bytes_max)
+        && is_lower(one.rows_affected_max, other.rows_affected_max)
+        && one.read_only >= other.read_only
+        && other.budgets.iter().all(has_budget)
+        && one.bits.iter().all(has_bits)
+}
+
+/// Returns true if an approval under `one` also satisfies `other`.
+fn is_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
+    let mut both = one.clone();
+    both.merge(other);
+    (both.steps(), both.step_up, both.confirm) == (one.steps(), one.step_up, one.confirm)
+}
+
+/// Returns the rules that explain a difference: those of the stricter decision that the other lacks, or else
+/// those that only the other has.
+fn cause(stricter: &Decision, other: &Decision) -> String {
+    let only = |one: &Decision, two: &Decision| -> Vec<String> {
+        one.rules.iter().filter(|it| !two.rules.contains(it)).map(ToString::to_string).collect()
+    };
+    let candidates = [
+        only(stricter, other),
+        only(other, stricter),
+        stricter.rules.iter().map(ToString::to_string).collect(),
+    ];
+    candidates.into_iter().find(|it| !it.is_empty()).unwrap_or_default().join(", ")
+}
