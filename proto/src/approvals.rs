@@ -1,6 +1,6 @@
 //! Conversions for the parts of an approval request: steps, templates, access and the impact report.
 
-use writ_model::approval::access::{RequestedAccess, TemporaryMembership};
+use writ_model::approval::access::{OBSERVE_GROUP, RequestedAccess, TemporaryMembership};
 use writ_model::approval::impact::Impact;
 use writ_model::approval::template::Template;
 use writ_model::ids::IdError;
@@ -211,6 +211,14 @@ impl v1::Approval {
     #[must_use]
     pub fn access(&self) -> Option<&v1::RequestedAccess> {
         self.request.as_ref()?.access.as_ref()
+    }
+
+    /// Returns true if the request is for a service's observe mode.
+    #[must_use]
+    pub fn is_for_observe_mode(&self) -> bool {
+        let is_service =
+            self.request.as_ref().is_some_and(|it| it.principal.starts_with("service:"));
+        is_service && self.access().is_some_and(|it| it.group == OBSERVE_GROUP)
     }
 
     /// Returns true for emergency access that nobody has reviewed yet. Such a request never expires.

@@ -1,6 +1,6 @@
 //! The policy set, which is always replaced as a whole.
 
-use writ_model::config::PolicyFile;
+use writ_model::config::{PolicyFile, policy_digest};
 
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
@@ -24,6 +24,22 @@ pub enum PolicySetCommand {
         /// All files of the new policy set.
         files: Vec<PolicyFile>,
     },
+    /// Replaces the whole policy set, unless somebody has changed it since the caller read it.
+    ReplacePolicies {
+        /// All files of the new policy set.
+        files: Vec<PolicyFile>,
+        /// The [`policy_digest`] of the set that the caller read.
+        digest: String,
+    },
+}
+
+impl PolicySetCommand {
+    /// Returns the files of the new policy set.
+    #[must_use]
+    pub fn files(&self) -> &[PolicyFile] {
+        let (Self::ApplyPolicies { files } | Self::ReplacePolicies { files, .. }) = self;
+        files
+    }
 }
 
 pub(crate) fn decide(
@@ -32,9 +48,17 @@ pub(crate) fn decide(
     command: &PolicySetCommand,
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let PolicySetCommand::ApplyPolicies { files } = command;
     needs(state, actor, &[GROUP_ADMINS])?;
-    apply(state, files, check)
+    match command {
+        PolicySetCommand::ReplacePolicies { digest, .. }
+            if *digest != policy_digest(&state.policies) =>
+        {
+            Err(Refusal::Conflict(format!(
+                "the policy in force is no longer {digest}, so nothing was applied; see `writ policy history`, and plan again"
+            )))
+        }
+        _ => apply(state, command.files(), check),
+    }
 }
 
 fn apply(

@@ -106,19 +106,6 @@ impl AdminHandler {
     }
 }
 
-/// Returns a reminder to rotate each service password that the disabled principal `id` set and may
-/// still know.
-fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
-    let known = state.passwords_set_by(id).into_iter();
-    let left = known.map(|(service, number)| {
-        format!(
-            "{id} set password {number} of {service}, and may know it: replace it with `writ identities password set {service}`, then \
-             `writ identities password remove {service} {number}`"
-        )
-    });
-    left.collect()
-}
-
 /// Returns the reply that reports a command's events and epoch.
 pub(crate) fn submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
     let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
@@ -159,7 +146,7 @@ impl AdminService for AdminHandler {
             environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));
         Ok(Response::new(v1::SubmitReply {
             waiting: waiting.unwrap_or_default(),
-            left_to_do: disabled.map(|id| passwords_left(&state, &id)).unwrap_or_default(),
+            left_to_do: disabled.map(|id| convert::passwords_left(&state, &id)).unwrap_or_default(),
             ..submit_reply(&outcome)
         }))
     }
@@ -402,6 +389,14 @@ impl AdminService for AdminHandler {
         self.ask_for_access(&caller, request.into_inner()).await.map(Response::new)
     }
 
+    async fn observe_service(
+        &self,
+        request: Request<v1::ObserveServiceRequest>,
+    ) -> Result<Response<v1::Approval>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.ask_to_observe(&caller, request.into_inner()).await.map(Response::new)
+    }
+
     type WatchApprovalsStream = WatchStream<v1::Approval>;
 
     async fn watch_approvals(
@@ -508,8 +503,12 @@ impl AdminService for AdminHandler {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
         self.member(request.metadata(), &READERS)?;
-        let principals = self.leader.state().principals.values().map(Into::into).collect();
-        Ok(Response::new(v1::ListIdentitiesReply { principals }))
+        let state = self.leader.state();
+        let principals = state.principals.values().map(Into::into).collect();
+        Ok(Response::new(v1::ListIdentitiesReply {
+            principals,
+            groups: convert::texts(state.groups.iter()),
+        }))
     }
 
     async fn list_passwords(

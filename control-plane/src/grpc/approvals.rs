@@ -4,7 +4,7 @@ use tonic::Status;
 use writ_control_core::approvals::access::PermittedAccess;
 use writ_control_core::approvals::{ApprovalCommand, summary};
 use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState, Event};
-use writ_model::{Actor, ApprovalId, EdgeId};
+use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
 use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
@@ -105,6 +105,31 @@ impl AdminHandler {
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
         let command =
             ApprovalCommand::RequestAccess { id: id("id", &self.ids.fresh("apr", now))?, request };
+        self.submit_request(caller, command).await
+    }
+
+    /// Requests observe mode for a service.
+    pub(crate) async fn ask_to_observe(
+        &self,
+        caller: &Caller,
+        request: v1::ObserveServiceRequest,
+    ) -> Result<v1::Approval, Status> {
+        let v1::ObserveServiceRequest { service, duration_ms, reason } = request;
+        let (service, duration) = (id("service", &service)?, DurationMs(duration_ms));
+        let id = id("id", &self.ids.fresh("apr", self.leader.now()))?;
+        self.submit_request(
+            caller,
+            ApprovalCommand::ObserveService { id, service, duration, reason },
+        )
+        .await
+    }
+
+    /// Submits a command that makes a request, and returns that request.
+    async fn submit_request(
+        &self,
+        caller: &Caller,
+        command: ApprovalCommand,
+    ) -> Result<v1::Approval, Status> {
         let outcome =
             self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
         // A retried call gets the events of its first attempt, which had another id.

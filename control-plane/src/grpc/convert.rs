@@ -12,7 +12,8 @@ use tonic::Status;
 use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
 use writ_control_core::{
-    ChainError, Command, EventEnvelope, NodeKind, PendingLoginChange, RefusalKind, policy,
+    ChainError, Command, ControlState, EventEnvelope, NodeKind, PendingLoginChange, RefusalKind,
+    policy,
 };
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
@@ -182,7 +183,10 @@ pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status>
 fn apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
     let v1::PolicySet { files } = some("policies", wire.policies)?;
     let files = files.into_iter().map(Into::into).collect();
-    Ok(Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }))
+    Ok(Command::Policy(match wire.replaces {
+        digest if digest.is_empty() => policy::PolicySetCommand::ApplyPolicies { files },
+        digest => policy::PolicySetCommand::ReplacePolicies { files, digest },
+    }))
 }
 
 fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
@@ -303,6 +307,7 @@ pub(crate) fn wire_logins(
 pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
     v1::Event {
         seq: envelope.seq.0,
+        epoch: envelope.epoch.0,
         at_micros: envelope.at.0,
         actor: envelope.actor.to_string(),
         kind: envelope.event.kind(),
@@ -310,4 +315,17 @@ pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
         previous_hash: envelope.previous_hash().0.to_vec(),
         hash: envelope.hash().0.to_vec(),
     }
+}
+
+/// Returns a reminder to rotate each service password that the disabled principal `id` set and may
+/// still know.
+pub(crate) fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
+    let known = state.passwords_set_by(id).into_iter();
+    let left = known.map(|(service, number)| {
+        format!(
+            "{id} set password {number} of {service}, and may know it: replace it with `writ identities password set {service}`, then \
+             `writ identities password remove {service} {number}`"
+        )
+    });
+    left.collect()
 }

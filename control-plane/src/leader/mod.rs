@@ -14,7 +14,6 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
     ActorName, ChainError, Command, ControlState, Event, Refusal, RefusalKind, Submission, decide,
-    policy,
 };
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Secret, Timestamp};
@@ -348,15 +347,11 @@ impl LeaderHandle {
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
-        let Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }) =
-            &submission.command
-        else {
-            return Ok(None);
-        };
+        let Command::Policy(command) = &submission.command else { return Ok(None) };
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.
         decide(&self.state(), submission, &|_| Ok(()))?;
         let _turn = self.compiles.lock().await;
-        let (check, files) = (Arc::clone(&self.check_policies), files.clone());
+        let (check, files) = (Arc::clone(&self.check_policies), command.files().to_vec());
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;
         Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))
     }

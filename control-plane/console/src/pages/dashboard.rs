@@ -101,6 +101,23 @@ impl StatementCounts {
     }
 }
 
+/// Warns of each service that is in observe mode.
+async fn observed_services(user: &SignedInUser) -> PageResult<Markup> {
+    let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals = user.client().list_approvals(request).await?.into_inner().approvals;
+    let active =
+        approvals.iter().filter(|it| it.is_for_observe_mode() && it.access_ends_at_micros != 0);
+    Ok(html! {
+        @for approval in active {
+            p.notice.warning {
+                (badge(Tone::Warning, "Observe mode")) " "
+                a href={ "/approvals/" (approval.id) } { (Untrusted(approval.request.as_ref().map_or("", |it| &it.principal))) }
+                " runs statements that policy would hold, until " (time::moment(approval.access_ends_at_micros)) "."
+            }
+        }
+    })
+}
+
 pub(crate) async fn show(
     Extension(user): CurrentUser,
     Query(query): Query<DashboardQuery>,
@@ -121,6 +138,7 @@ pub(crate) async fn show(
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
     let panels = html! {
         (view::scope_notice(lake.scope()))
+        (observed_services(&user).await?)
         (totals(&counts, &filter))
         (timeline(&counts, &filter))
         .columns.even {

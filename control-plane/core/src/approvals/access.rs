@@ -18,7 +18,7 @@ use crate::state::ControlState;
 const EVERYWHERE: &str = "all";
 
 /// The edge that the event of such a request names. No edge takes part in it.
-const NO_EDGE: &str = "control-plane";
+pub(super) const NO_EDGE: &str = "control-plane";
 
 /// The time for which emergency access waits for its review. In effect, it never expires.
 const REVIEW_EXPIRES: DurationMs = DurationMs::from_seconds(100 * 365 * 24 * 60 * 60);
@@ -73,11 +73,11 @@ impl Approval {
     }
 }
 
-fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
+pub(super) fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
     text.parse().map_err(|_| Refusal::Invalid(format!("{text} is not a valid name")))
 }
 
-fn approval_request(
+pub(super) fn approval_request(
     state: &ControlState,
     (id, user): (&ApprovalId, &PrincipalId),
     permitted: &PermittedAccess,

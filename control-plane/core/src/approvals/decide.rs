@@ -12,7 +12,9 @@ use super::eligibility::{generation, may_vote};
 use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
-use super::{ApprovalCommand, access, confirmation, join, pre_approval, step_up, templates};
+use super::{
+    ApprovalCommand, access, confirmation, join, observe, pre_approval, step_up, templates,
+};
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL};
 use crate::fleet::FleetNode;
@@ -97,6 +99,9 @@ pub(crate) fn decide(
         ApprovalCommand::RevokeApproval { id, reason } => revoke(state, (actor, at), id, reason),
         ApprovalCommand::RequestAccess { id, request } => {
             access::request(state, (actor, at), id, request)
+        }
+        ApprovalCommand::ObserveService { id, service, duration, reason } => {
+            observe::request(state, (actor, at), (id, service), *duration, reason)
         }
         ApprovalCommand::SuspendTemplate { id } => templates::suspend(state, actor, id),
         ApprovalCommand::ExpireDue => {

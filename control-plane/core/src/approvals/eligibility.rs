@@ -132,6 +132,9 @@ fn is_approver(
     let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.involves(involved)) {
         return no(match approval.is_unconfirmed() {
+            _ if request.is_for_observe_mode() => {
+                "they requested it; another administrator must approve"
+            }
             true => {
                 "the statement runs on their behalf; to confirm it, run `writ approvals confirm`"
             }

@@ -1,6 +1,6 @@
 //! Approvals (C4): requests, votes, and the grants that they become.
 
-use writ_model::{ApprovalId, BindingDigest, Timestamp};
+use writ_model::{ApprovalId, BindingDigest, DurationMs, PrincipalId, Timestamp};
 
 pub mod access;
 pub mod approval;
@@ -9,6 +9,7 @@ pub mod decide;
 mod eligibility;
 pub mod evolve;
 pub mod join;
+mod observe;
 pub mod pre_approval;
 pub mod step_up;
 pub mod summary;
@@ -82,6 +83,13 @@ pub enum ApprovalCommand {
     RequestAccess {
         id: ApprovalId,
         request: Box<access::PermittedAccess>,
+    },
+    /// Requests observe mode for a service.
+    ObserveService {
+        id: ApprovalId,
+        service: PrincipalId,
+        duration: DurationMs,
+        reason: String,
     },
     /// Ends a template because the calling edge found that its objects have changed.
     SuspendTemplate {

@@ -19,6 +19,13 @@ pub fn sentence(request: &ApprovalRequest) -> String {
     let behalf = request.on_behalf_of.last().map(|id| format!(", acting for {},", name(id)));
     let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
     match &request.access {
+        Some(access) if request.is_for_observe_mode() => {
+            let requester = request.on_behalf_of.last().map(name).unwrap_or_default();
+            format!(
+                "{requester} wants to put {who} in observe mode for {}",
+                access.duration.describe()
+            )
+        }
         Some(access) if access.emergency => format!(
             "{who} took emergency access to {} for {}",
             access.group,
@@ -34,6 +41,9 @@ pub fn sentence(request: &ApprovalRequest) -> String {
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
 pub fn consequence(request: &ApprovalRequest) -> String {
+    if let Some(access) = request.access.as_ref().filter(|_| request.is_for_observe_mode()) {
+        return format!("hold none of its statements for {}", access.duration.describe());
+    }
     if let Some(access) = &request.access {
         let grant = format!("grant {} for {}", access.group, access.duration.describe());
         return if access.emergency { "the emergency was justified".to_owned() } else { grant };

@@ -1,0 +1,76 @@
+//! Requests for observe mode. It is a service's temporary membership in one built-in group, so edges end it
+//! by their own clocks, and it shares the inbox and the rules for votes with temporary access.
+
+use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, RequestedAccess};
+use writ_model::{ApprovalId, DurationMs, HoldTerms, PrincipalId, PrincipalKind};
+
+use super::access::{NO_EDGE, PermittedAccess, approval_request, name, started};
+use super::approval::ApprovalRequest;
+use super::decide::{APPROVAL_EXPIRES_MAX, has_room};
+use super::validation::check_request;
+use crate::GROUP_ADMINS;
+use crate::decide::CommandContext;
+use crate::event::Event;
+use crate::identity::administrators::in_person;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+impl ApprovalRequest {
+    /// Returns true if this is a request for observe mode.
+    #[must_use]
+    pub fn is_for_observe_mode(&self) -> bool {
+        self.principal.kind() == PrincipalKind::Service
+            && self.access.as_ref().is_some_and(|it| it.group.as_str() == OBSERVE_GROUP)
+    }
+}
+
+/// Decides a request. It starts at once if there is no other administrator, and otherwise waits for one (C7).
+pub(super) fn request(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    (id, service): (&ApprovalId, &PrincipalId),
+    duration: DurationMs,
+    reason: &str,
+) -> Result<Vec<Event>, Refusal> {
+    let administrator = in_person(state, actor, at)?;
+    if service.kind() != PrincipalKind::Service {
+        return Err(Refusal::Invalid(format!(
+            "observe mode is only for services, and {service} is not one"
+        )));
+    }
+    if reason.trim().is_empty() || !(DurationMs(1)..=OBSERVE_DURATION_MAX).contains(&duration) {
+        let longest = OBSERVE_DURATION_MAX.describe();
+        return Err(Refusal::Invalid(format!(
+            "observe mode needs a reason, and can last at most {longest}"
+        )));
+    }
+    if state.approvals.contains_key(id) {
+        return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
+    }
+    let permitted = PermittedAccess {
+        access: RequestedAccess { group: name(OBSERVE_GROUP)?, duration, emergency: false },
+        reason: reason.to_owned(),
+        rule: name(OBSERVE_GROUP)?,
+        terms: HoldTerms {
+            approvers: vec![name(GROUP_ADMINS)?],
+            quorum: 1,
+            expires: APPROVAL_EXPIRES_MAX,
+            ..HoldTerms::default()
+        },
+        basis: state.access_basis(service),
+    };
+    let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
+    request.on_behalf_of.push(administrator.clone());
+    check_request(&request)?;
+    let edge = name(NO_EDGE)?;
+    has_room(state, (&edge, &request.environment), &state.actor(service)?)?;
+    let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
+    let at_once = started(id, &request, at).filter(|_| !state.has_another_administrator(actor, at));
+    let (involved, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
+    let requested =
+        Event::ApprovalRequested { id: id.clone(), edge, request, involved, expires_at };
+    Ok([requested]
+        .into_iter()
+        .chain(at_once.into_iter().flat_map(|started| [granted.clone(), started]))
+        .collect())
+}
