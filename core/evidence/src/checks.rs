@@ -105,6 +105,10 @@ fn forwarded(row: &StatementRow) -> bool {
     &*row.effect == "forwarded"
 }
 
+fn observed(row: &StatementRow) -> bool {
+    forwarded(row) && meet(&row.rules, "observe.hold,observe.refusal")
+}
+
 fn in_production(row: &StatementRow) -> bool {
     matches!(&*row.environment, "prod" | "production")
 }
@@ -260,6 +264,15 @@ pub const CHECKS: &[TestDefinition] = &[
         cases: "SELECT count(*) AS cases FROM statements WHERE decision = 'hold'",
         sql: "SELECT st.statement_id AS item FROM statements st LEFT JOIN approvals a ON a.approval_id = st.approval_id WHERE st.decision = 'hold' AND st.effect = 'forwarded' AND (a.granted_at IS NULL OR a.granted_at > st.time)",
         run: held_until_approved,
+    },
+    TestDefinition {
+        id: "observe-mode",
+        kind: TestKind::Exception,
+        title: "Approval rules are enforced, and not only observed",
+        population: "statements",
+        cases: "SELECT count(*) AS cases FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(rules, ','), string_to_array('observe.hold,observe.refusal', ','))",
+        sql: "SELECT statement_id AS item FROM statements WHERE effect = 'forwarded' AND array_has_any(string_to_array(rules, ','), string_to_array('observe.hold,observe.refusal', ','))",
+        run: |tables| among(&tables.statements, observed, |row| Some(row.statement_id.to_string())),
     },
     TestDefinition {
         id: "four-eyes",

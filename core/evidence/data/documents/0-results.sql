@@ -33,6 +33,7 @@ INSERT INTO kinds VALUES
     ('server-count-usable', 'completeness', 'server_sessions'),
     ('denied-stays-denied', 'exception', 'statements'),
     ('held-until-approved', 'exception', 'statements'),
+    ('observe-mode', 'exception', 'statements'),
     ('four-eyes', 'exception', 'approvals'),
     ('ran-as-approved', 'exception', 'approval_uses'),
     ('destruction-approved', 'exception', 'statements'),

@@ -20,9 +20,10 @@ const SQL_DIGESTS: [&str; 2] = [
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
 ];
 /// The files that were added after format 1, with the format that added each.
-const ADDED_FILES: [(&str, u32); 2] = [("documents/tests.json", 2), ("queries/break-glass.sql", 3)];
-/// The test that format 3 added.
-const ADDED_TEST: &str = "break-glass";
+const ADDED_FILES: [(&str, u32); 3] =
+    [("documents/tests.json", 2), ("queries/break-glass.sql", 3), ("queries/observe-mode.sql", 3)];
+/// The tests that format 3 added.
+const ADDED_TESTS: [&str; 2] = ["break-glass", "observe-mode"];
 
 #[derive(Deserialize)]
 struct StoredResults {
@@ -85,8 +86,12 @@ fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bo
         evidence.result(id).map(|test| test.found.cases)
     };
     // A pack that has items for the added test cannot be in an earlier format.
-    let expected =
-        || evidence.results.iter().filter(|test| test.id != ADDED_TEST || test.found.cases > 0);
+    let expected = || {
+        evidence
+            .results
+            .iter()
+            .filter(|test| !ADDED_TESTS.contains(&test.id) || test.found.cases > 0)
+    };
     stored.tests.len() == expected().count()
         && stored.tests.iter().zip(expected()).all(|(stored, test)| {
             stored.id == test.id
