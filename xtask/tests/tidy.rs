@@ -132,6 +132,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &[
             "writ-model",
             "writ-policy",
+            "writ-sql",
+            "writ-decision",
             "writ-audit",
             "writ-evidence",
             "writ-proto",

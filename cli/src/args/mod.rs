@@ -44,7 +44,10 @@ pub(crate) use identity_providers::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup,
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
-pub(crate) use policy::PolicyCommand;
+pub(crate) use policy::{
+    ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyCommand, SnapshotArgs,
+    SuggestArgs,
+};
 pub(crate) use setup::{ApplyArgs, InitArgs, JoinArgs, MachineArgs, Plane};
 pub(crate) use tokens::TokenCommand;
 

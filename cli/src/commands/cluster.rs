@@ -223,7 +223,8 @@ async fn events(settings: &ClientSettings, from: u64, follow: bool) -> Result<Co
 }
 
 fn row(event: v1::Event) -> Value {
-    let v1::Event { seq, at_micros, actor, kind, payload_json, previous_hash, hash } = event;
+    let v1::Event { seq, at_micros, actor, kind, payload_json, previous_hash, hash, epoch: _ } =
+        event;
     json!({
         "seq": seq, "at": moment(at_micros), "at_micros": at_micros, "actor": actor, "kind": kind,
         "payload": serde_json::from_str::<Value>(&payload_json).unwrap_or(Value::String(payload_json)),

@@ -19,8 +19,6 @@ pub(crate) mod identity_providers;
 mod key_rotation;
 pub(crate) mod passwords;
 pub(crate) mod policy;
-mod policy_names;
-mod policy_visibility;
 mod questions;
 
 mod sessions;

@@ -28,7 +28,7 @@ pub(crate) use http_options::is_secure;
 pub(crate) use options::{
     ControlPlaneFile, EdgeFile, LakeFile, WorkerFile, sessions_per_agent_max,
 };
-pub(crate) use startup::{RunningPlane, compile_policies, default_pack};
+pub(crate) use startup::RunningPlane;
 
 /// Returns client settings that authenticate with a proof of access to the control plane's keys.
 /// The proof allows inviting `id`.

@@ -5,7 +5,6 @@ use std::path::Path;
 #[cfg(any(feature = "edge", feature = "lake"))]
 use std::sync::Arc;
 
-use writ_model::config::PolicyFile;
 use writ_model::{PrincipalId, Timestamp};
 
 use super::{ControlPlaneFile, EdgeFile};
@@ -254,17 +253,4 @@ fn session_id() -> writ_model::SessionId {
 #[cfg(not(feature = "edge"))]
 pub(super) async fn start_edge(_file: EdgeFile) -> Result<RunningPlane> {
     Err(absent("edge"))
-}
-
-/// Compiles a policy set together with the default pack, as an edge would. Returns the total number
-/// of files.
-pub(crate) fn compile_policies(files: &[PolicyFile]) -> Result<usize> {
-    let all = writ_policy::with_default_pack(files);
-    writ_policy::Policies::compile(&all).map_err(|e| Failure::no(e.to_string()))?;
-    Ok(all.len())
-}
-
-/// Returns the default pack: the built-in Cedar files that underlie every policy set.
-pub(crate) fn default_pack() -> Vec<PolicyFile> {
-    writ_policy::default_pack()
 }

@@ -1,19 +1,20 @@
 //! `writ policy sees`: shows which columns a principal can read and how they are masked. It
 //! evaluates the policies as an edge would, without running a statement.
 
-use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use writ_model::config::{ColumnClassification, Database, PolicyFile, resolve_actor};
+use writ_decision::simulation::{SimulatedSession, sample_delegation};
+use writ_model::config::{ColumnClassification, Database, resolve_actor};
 use writ_model::mask::ColumnMask;
 use writ_model::{
-    Actor, ColumnMasks, Decision, Denial, MaskKind, Principal, PrincipalId, RelationUse,
-    StatementFacts, Timestamp, Usage, Verdict,
+    Actor, ColumnMasks, Decision, MaskKind, PrincipalId, RelationUse, SessionChannel,
+    StatementFacts, Timestamp, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
-use writ_proto::v1;
+use writ_policy::{ColumnSensitivity, Policies, RequestContext};
 
-use crate::client::{self, AdminClient};
+use super::{files, installation};
+use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{now_micros, rows};
 use crate::settings::ClientSettings;
@@ -29,8 +30,8 @@ pub(crate) struct VisibilityQuery {
     /// A single column, as `schema.table.column`. `None` selects all sensitive or restricted
     /// columns.
     pub(crate) column: Option<String>,
-    /// The policy files to evaluate instead of the active policy set.
-    pub(crate) policies: Option<Vec<v1::PolicyFile>>,
+    /// The policy files to evaluate instead of the active policy set, if any.
+    pub(crate) policies: Vec<PathBuf>,
 }
 
 /// Prints the principal's view of the columns. Returns `CommandOutcome::No` if a single column was
@@ -41,21 +42,12 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let VisibilityQuery { who, database, column, policies } = asked;
-    let request = v1::ShowClassificationRequest { database: database.clone() };
-    let known = admin.show_classification(request).await?.into_inner().columns;
-    let known: Vec<_> = known.into_iter().map(ColumnClassification::try_from).collect();
-    let known = known.into_iter().collect::<std::result::Result<Vec<_>, _>>().map_err(unread)?;
-    let files = match policies {
-        Some(files) => files,
-        None => admin.show_policies(v1::Empty {}).await?.into_inner().files,
-    };
-    let files: Vec<_> =
-        files.into_iter().map(|f| PolicyFile { name: f.name, text: f.text }).collect();
-    let policies = Policies::compile(&writ_policy::with_default_pack(&files))
-        .map_err(|error| Failure::no(error.to_string()))?;
-    let actor = actor(&mut admin, &who).await?.at(Timestamp(now_micros()));
-    let database = database_of(&mut admin, &database).await?;
-    let seen = VisibilityEvaluator { policies, actor, database }.all(&known)?;
+    let database = installation::database(&mut admin, &database).await?;
+    let known = installation::classifications(&mut admin, &database).await?;
+    let policies = files::compile(&files::given_or_in_force(&mut admin, &policies).await?)?;
+    let actor = resolve_actor(&installation::identities(&mut admin).await?.0, &who);
+    let actor = actor.map_err(|error| Failure::no(error.to_string()))?.at(Timestamp(now_micros()));
+    let seen = VisibilityEvaluator { policies, actor, database: database.into() }.all(&known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(AS_IT_IS),
@@ -65,21 +57,6 @@ pub(crate) async fn run(
     rows(settings.format, &columns, &seen, "no such columns yet");
     let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(AS_IT_IS));
     Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
-}
-
-fn unread(error: impl std::fmt::Display) -> Failure {
-    Failure::no(format!("could not decode the control plane's response: {error}"))
-}
-
-async fn actor(admin: &mut AdminClient, who: &PrincipalId) -> Result<Actor> {
-    let all = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
-    let all = all.into_iter().map(|p| Principal::try_from(p).map(|p| (p.id.clone(), p)));
-    let all: BTreeMap<_, _> = all.collect::<std::result::Result<_, _>>().map_err(unread)?;
-    resolve_actor(&all, who).map_err(|error| Failure::no(error.to_string()))
-}
-
-async fn database_of(admin: &mut AdminClient, name: &str) -> Result<Database> {
-    Database::try_from(client::find_database(admin, name).await?).map_err(unread)
 }
 
 /// Evaluates one principal's read access to one database under a policy set.
@@ -93,41 +70,40 @@ impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
     fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
-        let subject = PolicySubject {
-            actor: &self.actor,
-            database: &self.database,
-            epoch: writ_model::Epoch(0),
+        let delegated = sample_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
+        let context = RequestContext { delegated, ..RequestContext::at(Timestamp(now_micros())) };
+        let session =
+            SimulatedSession::connect(&self.policies, (&self.actor, &self.database), &context)
+                .map_err(|refusal| {
+                    let reason = if let Verdict::Deny(denial) = &refusal.verdict {
+                        denial.reason.as_str()
+                    } else {
+                        ""
+                    };
+                    Failure::no(format!(
+                        "{} may not connect to {}: {reason}",
+                        self.actor.principal.id, self.database.name
+                    ))
+                })?;
+        let tagged = |columns: &[ColumnClassification]| {
+            columns.iter().filter_map(sensitivity).collect::<Vec<_>>()
         };
-        let context = RequestContext {
-            now: Timestamp(now_micros()),
-            client_address: None,
-            application_name: String::new(),
-            authentication: None,
-            delegated: None,
-            usage: Usage::default(),
-            rows_expected: None,
-            rows_undone: None,
+        let masks =
+            session.masks_on(&tagged(known)).map_err(|denial| Failure::no(denial.reason))?;
+        let read = |columns: &[ColumnClassification]| {
+            session.decide_facts(&reading(columns), &tagged(columns))
         };
-        if let Verdict::Deny(denial) = self.policies.connect(&subject, &context).verdict {
-            let who = &self.actor.principal.id;
-            let reason = denial.reason;
-            return Err(Failure::no(format!(
-                "{who} may not connect to {}: {reason}",
-                self.database.name
-            )));
+        let mut rows = Vec::new();
+        for table in known.chunk_by(|a, b| {
+            (&a.column.schema, &a.column.relation) == (&b.column.schema, &b.column.relation)
+        }) {
+            // Most tables can be read as a whole, which saves a decision for each column.
+            let whole = Some(read(table)).filter(|it| it.verdict == Verdict::Allow);
+            rows.extend(table.iter().map(|it| {
+                row(it, &whole.clone().unwrap_or_else(|| read(std::slice::from_ref(it))), &masks)
+            }));
         }
-        let sensitive: Vec<_> = known.iter().filter_map(sensitivity).collect();
-        let masks = self.policies.masks(&subject, &context, &sensitive);
-        let masks = masks.map_err(|denial: Denial| Failure::no(denial.reason))?;
-        let mut of_tables = BTreeMap::new();
-        let rows = known.iter().map(|found| {
-            let table = (found.column.schema.as_str(), found.column.relation.as_str());
-            let read = of_tables.entry(table).or_insert_with(|| {
-                self.policies.decide(&subject, &context, &reading(table), &sensitive)
-            });
-            row(found, read, &masks)
-        });
-        Ok(rows.collect())
+        Ok(rows)
     }
 }
 
@@ -135,16 +111,14 @@ fn sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity> {
     Some(ColumnSensitivity { column: found.column.clone(), tag: found.tag.clone()? })
 }
 
-/// Returns the facts of a plain SELECT from the table.
-fn reading((schema, name): (&str, &str)) -> StatementFacts {
-    let table = RelationUse {
-        oid: 0,
-        schema: schema.to_owned(),
-        name: name.to_owned(),
-        columns: [].into(),
-        through_view: false,
-    };
-    StatementFacts::select(table)
+/// Returns the facts of a plain SELECT of columns of one table.
+fn reading(columns: &[ColumnClassification]) -> StatementFacts {
+    let (schema, name) = columns
+        .first()
+        .map(|it| (it.column.schema.clone(), it.column.relation.clone()))
+        .unwrap_or_default();
+    let columns = columns.iter().map(|it| it.column.column.clone()).collect();
+    StatementFacts::select(RelationUse { oid: 0, schema, name, columns, through_view: false })
 }
 
 fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {
@@ -166,7 +140,8 @@ fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Va
     })
 }
 
-fn shown(mask: &ColumnMask) -> &'static str {
+/// Describes what a mask shows.
+pub(super) fn shown(mask: &ColumnMask) -> &'static str {
     match mask.kind {
         MaskKind::Redact => "a mask",
         MaskKind::Null => "NULL",
@@ -182,8 +157,9 @@ fn shown(mask: &ColumnMask) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use writ_model::ColumnRef;
-    use writ_model::config::ClassificationSource;
+    use writ_model::config::{ClassificationSource, PolicyFile};
+    use writ_model::{ColumnRef, Principal};
+    use writ_proto::v1;
 
     use super::*;
 

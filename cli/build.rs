@@ -1,0 +1,10 @@
+//! Sets the options for linking `writ`.
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    // RocksDB's LZ4 and the SQL parser each bundle xxHash under the same symbols, and only the parser's
+    // copy has XXH3. Without this option, the link succeeds only if that copy happens to come first.
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
+        println!("cargo::rustc-link-arg=-Wl,--allow-multiple-definition");
+    }
+}

@@ -1,0 +1,270 @@
+//! `writ policy test`: runs the cases of test files against snapshots. docs/guides/policy.md describes the files.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde::Deserialize;
+use serde_json::json;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use writ_decision::simulation::sample_delegation;
+use writ_model::config::resolve_actor;
+use writ_model::text::counted;
+use writ_model::{
+    Actor, AuthenticationFacts, DelegatedContext, DurationMs, GroupName, OpaqueReason, Principal,
+    PrincipalId, SessionChannel, Tag, Timestamp, sqlstate,
+};
+use writ_policy::{Policies, RequestContext};
+
+use super::explain::{ExplainedStatement, SessionMasks, SnapshotDatabase};
+use super::files;
+use super::installation::full_name;
+use super::snapshot::{self, SchemaSnapshot};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, now_micros, say};
+
+/// The time of a case that gives none: a Wednesday at noon. A fixed time keeps results repeatable.
+const DEFAULT_TIME: &str = "2025-01-01T12:00:00Z";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PolicyTestFile {
+    database: String,
+    /// Principals that exist only in this file. They replace those of the snapshot.
+    #[serde(default)]
+    principals: BTreeMap<PrincipalId, TestPrincipal>,
+    cases: Vec<PolicyCase>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TestPrincipal {
+    #[serde(default)]
+    groups: BTreeSet<GroupName>,
+    on_behalf_of: Option<PrincipalId>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PolicyCase {
+    name: Option<String>,
+    who: PrincipalId,
+    sql: String,
+    expect: ExpectedDecision,
+    /// A rule that must be among the determining ones.
+    rule: Option<String>,
+    /// All masked columns that the statement reads.
+    masked: Option<Vec<String>>,
+    #[serde(default)]
+    context: CaseContext,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ExpectedDecision {
+    Allow,
+    Mask,
+    Hold,
+    Deny,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct CaseContext {
+    time: Option<String>,
+    client: Option<IpAddr>,
+    application: String,
+    amr: BTreeSet<String>,
+    channel: Option<String>,
+    has_read: BTreeSet<Tag>,
+    rows_expected: Option<u64>,
+}
+
+impl CaseContext {
+    fn for_actor(&self, actor: &Actor) -> std::result::Result<RequestContext, String> {
+        let time = self.time.as_deref().unwrap_or(DEFAULT_TIME);
+        let time = OffsetDateTime::parse(time, &Rfc3339)
+            .map_err(|_| format!("invalid time {time}; write it as {DEFAULT_TIME}"))?;
+        let channels =
+            [SessionChannel::Postgres, SessionChannel::Query, SessionChannel::ProposeChange];
+        let channel = channels
+            .into_iter()
+            .find(|it| self.channel.as_ref().is_none_or(|name| name == it.as_str()));
+        let delegated = sample_delegation(
+            actor,
+            channel.ok_or("the channel must be postgresql, query or propose_change")?,
+        );
+        if delegated.is_none() && (self.channel.is_some() || !self.has_read.is_empty()) {
+            return Err("only an agent has a channel and has_read".to_owned());
+        }
+        let login = AuthenticationFacts {
+            auth_time: time.unix_timestamp(),
+            acr: String::new(),
+            amr: self.amr.clone(),
+        };
+        Ok(RequestContext {
+            client_address: self.client,
+            application_name: self.application.clone(),
+            authentication: (!self.amr.is_empty()).then(|| login.into()),
+            delegated: delegated
+                .map(|it| DelegatedContext { has_read: self.has_read.clone(), ..it }.into()),
+            rows_expected: self.rows_expected,
+            ..RequestContext::at(Timestamp(time.unix_timestamp() * 1_000_000))
+        })
+    }
+}
+
+impl PolicyCase {
+    /// Compares the decision with the expectation.
+    fn check(&self, found: &ExplainedStatement) -> std::result::Result<(), String> {
+        // A typo in the SQL or an outdated snapshot would otherwise pass as an expected refusal.
+        for reason in &found.outcome.facts.opaque {
+            match reason {
+                OpaqueReason::UnknownRelation(name) | OpaqueReason::UnknownColumn(name) => {
+                    return Err(missing(name));
+                }
+                OpaqueReason::UntrustedFunction(name)
+                    if found.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION =>
+                {
+                    return Err(missing(name));
+                }
+                OpaqueReason::Syntax(why) => return Err(format!("the SQL is invalid: {why}")),
+                _ => {}
+            }
+        }
+        let (expected, rules) = (format!("{:?}", self.expect).to_lowercase(), found.rules());
+        let masked: Vec<&str> = found.masked.iter().map(|(column, _)| column.as_str()).collect();
+        if expected != found.decision() {
+            let why = if found.decision() == "mask" {
+                masked.join(", ")
+            } else {
+                found.reason().to_owned()
+            };
+            return Err(format!(
+                "expected {expected}, got {} by {}: {why}",
+                found.decision(),
+                rules.join(", ")
+            )
+            .trim_end_matches([':', ' '])
+            .to_owned());
+        }
+        if let Some(rule) = self.rule.as_deref().filter(|rule| !rules.contains(rule)) {
+            return Err(format!("expected the rule {rule}, got {}", rules.join(", ")));
+        }
+        let Some(listed) = &self.masked else { return Ok(()) };
+        let names =
+            |short: &String, full: &&str| full == short || full.ends_with(&format!(".{short}"));
+        let is_same = listed.iter().all(|it| masked.iter().any(|full| names(it, full)))
+            && masked.iter().all(|full| listed.iter().any(|it| names(it, full)));
+        if is_same {
+            Ok(())
+        } else {
+            Err(format!("expected masks on [{}], got [{}]", listed.join(", "), masked.join(", ")))
+        }
+    }
+}
+
+fn missing(name: &str) -> String {
+    format!(
+        "the snapshot has no {name}; correct the SQL, or update the snapshot with `writ policy snapshot`"
+    )
+}
+
+/// The result of one case.
+struct CaseResult {
+    file: String,
+    name: String,
+    failure: Option<String>,
+}
+
+fn run_file(
+    path: &Path,
+    policies: &Policies,
+    snapshots: &[SchemaSnapshot],
+) -> Result<Vec<CaseResult>> {
+    let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    let PolicyTestFile { database, principals: own, cases } =
+        crate::apply::parse_yaml(&files::text(path)?).map_err(invalid)?;
+    if cases.is_empty() {
+        return Err(invalid("the file has no cases".to_owned()));
+    }
+    let snapshot = &snapshots[snapshot::find(snapshots, &database)?];
+    let (database, mut principals) = (SnapshotDatabase::new(snapshot), snapshot.principals());
+    for (id, TestPrincipal { groups, on_behalf_of }) in own {
+        let (display_name, disabled, token_generation, temporary) = Default::default();
+        principals.insert(
+            id.clone(),
+            Principal {
+                id,
+                display_name,
+                groups,
+                on_behalf_of,
+                disabled,
+                token_generation,
+                temporary,
+            },
+        );
+    }
+    let mut masks: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
+    let mut check = |case: &PolicyCase| {
+        if !principals.contains_key(&case.who) {
+            return Err(format!("{} is not in the snapshot; list it under `principals`", case.who));
+        }
+        let actor = resolve_actor(&principals, &case.who).map_err(|error| error.to_string())?;
+        let context = case.context.for_actor(&actor)?;
+        let masks = masks.entry((case.who.clone(), case.context.clone())).or_default();
+        case.check(&database.explain(policies, (&actor, &context), masks, &case.sql))
+    };
+    let result = |case: &PolicyCase| CaseResult {
+        file: path.display().to_string(),
+        name: case.name.clone().unwrap_or_else(|| format!("{}: {}", case.who, case.sql.trim())),
+        failure: check(case).err(),
+    };
+    Ok(cases.iter().map(result).collect())
+}
+
+/// Runs `writ policy test`. `max_age` is in milliseconds.
+pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<CommandOutcome> {
+    let paths = files::ending_with(dir, &[".test.yaml", ".test.yml"])?;
+    if paths.is_empty() {
+        return Err(Failure::usage(format!(
+            "{} has no test files; their names end in .test.yaml",
+            dir.display()
+        )));
+    }
+    let dirs = [dir.to_owned()];
+    let (policies, snapshots) = (files::compile(&files::read(&dirs)?)?, snapshot::beside(&dirs)?);
+    if let Some(old) =
+        snapshots.iter().find(|it| Timestamp(now_micros()).since(it.taken_at) > DurationMs(max_age))
+    {
+        let (name, age) = (full_name(&old.database), DurationMs(max_age).describe());
+        return Err(Failure::no(format!(
+            "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
+        )));
+    }
+    let results = paths
+        .iter()
+        .map(|path| run_file(path, &policies, &snapshots))
+        .collect::<Result<Vec<_>>>()?;
+    let results: Vec<CaseResult> = results.into_iter().flatten().collect();
+    let failed = results.iter().filter(|it| it.failure.is_some()).count();
+    if format == OutputFormat::Json {
+        let cases = results
+            .iter()
+            .map(|it| json!({ "file": it.file, "name": it.name, "failure": it.failure }));
+        crate::output::document(
+            &json!({ "passed": results.len() - failed, "failed": failed, "cases": cases.collect::<Vec<_>>() }),
+        );
+    } else {
+        for CaseResult { file, name, failure } in &results {
+            failure.iter().for_each(|why| say!("FAILED  {file}: {name}\n        {why}"));
+        }
+        say!(
+            "{}: {} passed, {failed} failed",
+            counted(results.len() as u64, "case"),
+            results.len() - failed
+        );
+    }
+    Ok(if failed == 0 { CommandOutcome::Done } else { CommandOutcome::No })
+}

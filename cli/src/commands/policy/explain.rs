@@ -1,0 +1,193 @@
+//! `writ policy explain`: decides one statement without running it.
+
+use serde_json::{Value, json};
+use writ_decision::DecisionOutcome;
+use writ_decision::simulation::{SimulatedCatalog, SimulatedSession, sample_delegation};
+use writ_model::config::{Database, resolve_actor};
+use writ_model::{
+    Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, SessionChannel, StatementFacts,
+    Timestamp, Verdict, sqlstate,
+};
+use writ_policy::{Policies, RequestContext};
+
+use super::snapshot::{self, SchemaSnapshot};
+use super::{files, installation, visibility};
+use crate::args::ExplainArgs;
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{now_micros, object};
+use crate::settings::ClientSettings;
+
+/// A database as its snapshot describes it.
+pub(super) struct SnapshotDatabase {
+    entry: Database,
+    catalog: SimulatedCatalog,
+}
+
+/// The masks of a session, once they have been evaluated.
+pub(super) type SessionMasks = Option<std::result::Result<ColumnMasks, Denial>>;
+
+/// The decision on a statement, with the masked columns that it reads.
+pub(super) struct ExplainedStatement {
+    pub(super) outcome: DecisionOutcome,
+    /// Each column as `schema.table.column`, with a description of its mask.
+    pub(super) masked: Vec<(String, &'static str)>,
+}
+
+impl ExplainedStatement {
+    /// Returns `allow`, `mask`, `hold` or `deny`, as the audit record would.
+    pub(super) fn decision(&self) -> &'static str {
+        match self.outcome.decision.verdict.as_str() {
+            "allow" if self.outcome.reads_masks() => "mask",
+            other => other,
+        }
+    }
+
+    pub(super) fn rules(&self) -> Vec<&str> {
+        self.outcome.decision.rules.iter().map(|it| it.as_str()).collect()
+    }
+
+    pub(super) fn reason(&self) -> &str {
+        match &self.outcome.decision.verdict {
+            Verdict::Allow => "",
+            Verdict::Hold(terms) => &terms.reason,
+            Verdict::Deny(denial) => &denial.reason,
+        }
+    }
+}
+
+impl SnapshotDatabase {
+    pub(super) fn new(snapshot: &SchemaSnapshot) -> Self {
+        let catalog = SimulatedCatalog::new(snapshot.catalog.clone(), &snapshot.classifications);
+        Self { entry: snapshot.database.clone().into(), catalog }
+    }
+
+    /// Decides `sql` as the first statement of a session. Calls with the same actor and context can share `masks`.
+    pub(super) fn explain(
+        &self,
+        policies: &Policies,
+        (actor, context): (&Actor, &RequestContext),
+        masks: &mut SessionMasks,
+        sql: &str,
+    ) -> ExplainedStatement {
+        let session = match SimulatedSession::connect(policies, (actor, &self.entry), context) {
+            Ok(session) => session,
+            Err(refusal) => {
+                let outcome =
+                    DecisionOutcome::new(StatementFacts::default(), *refusal, sqlstate::REFUSED);
+                return ExplainedStatement { outcome, masked: Vec::new() };
+            }
+        };
+        let masks = &*masks.get_or_insert_with(|| session.masks(&self.catalog));
+        let outcome = session.decide(&self.catalog, masks, sql);
+        let mut masked = Vec::new();
+        for table in outcome.facts.reads.iter().filter(|_| outcome.reads_masks()) {
+            let of_table =
+                masks.iter().filter_map(|it| it.relation(&table.schema, &table.name)).flatten();
+            let read = of_table.filter(|(column, _)| table.columns.contains(*column));
+            masked.extend(read.map(|(column, mask)| {
+                (format!("{}.{}.{column}", table.schema, table.name), visibility::shown(mask))
+            }));
+        }
+        ExplainedStatement { outcome, masked }
+    }
+}
+
+/// Runs `writ policy explain`.
+pub(super) async fn run(
+    settings: &ClientSettings,
+    arguments: &ExplainArgs,
+) -> Result<CommandOutcome> {
+    let ExplainArgs { who, database, sql, policies, offline } = arguments;
+    let (snapshot, files) = if *offline {
+        let mut snapshots = snapshot::beside(policies)?;
+        (snapshots.swap_remove(snapshot::find(&snapshots, database)?), files::read(policies)?)
+    } else {
+        let mut admin = client::connect(settings).await?;
+        let database = installation::database(&mut admin, database).await?;
+        (
+            SchemaSnapshot::take(settings, &mut admin, database).await?,
+            files::given_or_in_force(&mut admin, policies).await?,
+        )
+    };
+    let now = Timestamp(now_micros());
+    let actor = resolve_actor(&snapshot.principals(), who)
+        .map_err(|error| Failure::no(error.to_string()))?
+        .at(now);
+    let delegated = sample_delegation(&actor, SessionChannel::Postgres).map(Into::into);
+    let context = RequestContext { delegated, ..RequestContext::at(now) };
+    let explained = SnapshotDatabase::new(&snapshot).explain(
+        &files::compile(&files)?,
+        (&actor, &context),
+        &mut None,
+        sql,
+    );
+    let mut value = document(&explained);
+    if settings.format == crate::output::OutputFormat::Table {
+        let masks = explained.masked.iter().map(|(column, mask)| format!("{column}: {mask}"));
+        value["masks"] = json!(masks.collect::<Vec<_>>().join("\n"));
+    }
+    let fields = [
+        ("Decision", "decision"),
+        ("Reason", "reason"),
+        ("Next step", "next_step"),
+        ("Approvers", "approvers"),
+        ("Rules", "rules"),
+        ("Limits", "limits"),
+        ("Masks", "masks"),
+        ("Runs as", "rewritten_sql"),
+    ];
+    object(settings.format, &fields, &value);
+    Ok(if explained.decision() == "deny" { CommandOutcome::No } else { CommandOutcome::Done })
+}
+
+fn document(explained: &ExplainedStatement) -> Value {
+    let DecisionOutcome { decision, rewritten, .. } = &explained.outcome;
+    let mut value = json!({ "decision": explained.decision(), "reason": explained.reason(), "rules": explained.rules() });
+    if let Verdict::Deny(denial) = &decision.verdict {
+        value["next_step"] = json!(denial.next_step);
+        return value;
+    }
+    if let Verdict::Hold(terms) = &decision.verdict {
+        let steps = [
+            terms.confirm.then(|| "the agent's person".to_owned()),
+            Some(ApprovalStep::describe_all(&terms.steps())),
+        ];
+        value["approvers"] = json!(
+            steps
+                .into_iter()
+                .flatten()
+                .filter(|it| !it.is_empty())
+                .collect::<Vec<_>>()
+                .join(", then ")
+        );
+    }
+    value["limits"] = json!(limits(&decision.limits));
+    value["masks"] = explained
+        .masked
+        .iter()
+        .map(|(column, mask)| json!({ "column": column, "shows": mask }))
+        .collect();
+    value["rewritten_sql"] = json!(rewritten);
+    value
+}
+
+/// Describes the limits that policy sets. A delegation's budget is its person's choice, and is left out.
+fn limits(limits: &Limits) -> Vec<String> {
+    let mut all = vec![
+        (limits.rows_max, "rows".to_owned()),
+        (limits.bytes_max, "bytes".to_owned()),
+        (limits.rows_affected_max.filter(|max| *max < u64::MAX), "changed rows".to_owned()),
+    ];
+    for budget in limits.budgets.iter().filter(|it| it.span != BudgetWindow::Delegation) {
+        let window = if budget.span == BudgetWindow::Hour { "hour" } else { "day" };
+        all.extend([
+            (budget.rows_max, format!("rows per {window}")),
+            (budget.bytes_max, format!("bytes per {window}")),
+        ]);
+    }
+    let counts = all
+        .into_iter()
+        .filter_map(|(max, unit)| Some(format!("{} {unit}", writ_model::text::grouped(max?))));
+    counts.chain(limits.read_only.then(|| "read-only".to_owned())).collect()
+}

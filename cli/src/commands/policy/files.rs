@@ -1,0 +1,93 @@
+//! Reads and compiles policy files.
+
+use std::path::{Path, PathBuf};
+
+use writ_model::config::PolicyFile;
+use writ_policy::Policies;
+use writ_proto::v1;
+
+use crate::client::AdminClient;
+use crate::failure::{Failure, Result, file};
+
+/// Reads the given files, and the `.cedar` files of the given directories in name order. A
+/// directory's subdirectory `pack` holds replacements for the default pack.
+pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<PolicyFile>> {
+    let mut found = Vec::new();
+    for path in paths {
+        if !path.is_dir() {
+            found.push(path.clone());
+            continue;
+        }
+        let mut inside = ending_with(path, &[".cedar"])?;
+        inside.extend(ending_with(&path.join("pack"), &[".cedar"]).unwrap_or_default());
+        inside.sort();
+        if inside.is_empty() {
+            return Err(Failure::usage(format!("{} has no .cedar files", path.display())));
+        }
+        found.extend(inside);
+    }
+    found.iter().map(|path| Ok(PolicyFile { name: name_of(path), text: text(path)? })).collect()
+}
+
+/// Returns the files in `directory` whose names have one of these endings, in name order.
+pub(super) fn ending_with(directory: &Path, endings: &[&str]) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory).map_err(|error| file(directory, error))?;
+    let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    paths.retain(|path| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending)));
+    paths.sort();
+    Ok(paths)
+}
+
+pub(super) fn text(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).map_err(|error| file(path, error))
+}
+
+/// Returns a file's name in the policy set. This is its base name, prefixed with `pack/` if it
+/// replaces a file of the default pack.
+fn name_of(path: &Path) -> String {
+    let last = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
+    let name = last(path).unwrap_or_default();
+    let below = path.parent().and_then(last).map(|folder| format!("{folder}/{name}"));
+    let of_pack = |name: &String| writ_policy::default_pack().iter().any(|p| p.name == *name);
+    below.filter(of_pack).unwrap_or(name)
+}
+
+/// Compiles the files together with the default pack, as an edge would.
+pub(super) fn compile(files: &[PolicyFile]) -> Result<Policies> {
+    Policies::compile(&writ_policy::with_default_pack(files))
+        .map_err(|error| Failure::no(error.to_string()))
+}
+
+/// Returns the files in force, without the default pack.
+pub(super) async fn in_force(admin: &mut AdminClient) -> Result<Vec<PolicyFile>> {
+    Ok(admin
+        .show_policies(v1::Empty {})
+        .await?
+        .into_inner()
+        .files
+        .into_iter()
+        .map(Into::into)
+        .collect())
+}
+
+/// Reads `paths`, or returns the files in force if there are none.
+pub(super) async fn given_or_in_force(
+    admin: &mut AdminClient,
+    paths: &[PathBuf],
+) -> Result<Vec<PolicyFile>> {
+    if paths.is_empty() { in_force(admin).await } else { read(paths) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_the_pack_is_replaced_by_one_of_its_name() {
+        let named = |path: &str| name_of(Path::new(path));
+        assert_eq!(named("mine/pack/guardrails.cedar"), "pack/guardrails.cedar");
+        assert_eq!(named("pack/guardrails.cedar"), "pack/guardrails.cedar");
+        assert_eq!(named("guardrails.cedar"), "guardrails.cedar");
+        assert_eq!(named("pack/other.cedar"), "other.cedar");
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads the inputs of decisions from a running installation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_decision::simulation::{CATALOG_CALL, CatalogSnapshot, DatabaseProfile};
+use writ_model::config::ColumnClassification;
+use writ_model::database_reference::qualified;
+use writ_model::{Principal, PrincipalId};
+use writ_proto::v1;
+
+use crate::client::AdminClient;
+use crate::commands::auth::connect_to_edge;
+use crate::commands::connect::nearest_edge;
+use crate::failure::{Failure, Result};
+use crate::pg_client;
+use crate::settings::ClientSettings;
+
+/// Principals by id.
+pub(super) type PrincipalMap = BTreeMap<PrincipalId, Principal>;
+
+pub(super) fn unread(error: impl std::fmt::Display) -> Failure {
+    Failure::no(format!("could not decode the server's response: {error}"))
+}
+
+/// Returns all principals and the names of all groups.
+pub(super) async fn identities(
+    admin: &mut AdminClient,
+) -> Result<(PrincipalMap, BTreeSet<String>)> {
+    let v1::ListIdentitiesReply { principals, groups } =
+        admin.list_identities(v1::Empty {}).await?.into_inner();
+    let groups =
+        groups.into_iter().chain(principals.iter().flat_map(|it| it.groups.clone())).collect();
+    let principals = principals
+        .into_iter()
+        .map(|it| Principal::try_from(it).map(|it| (it.id.clone(), it)).map_err(unread));
+    Ok((principals.collect::<Result<_>>()?, groups))
+}
+
+/// Returns all databases. Only administrators receive their role mappings.
+pub(super) async fn databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
+    let all = admin.list_environments(v1::Empty {}).await?.into_inner().databases;
+    let own = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    let by_name: BTreeMap<String, v1::Database> =
+        all.into_iter().chain(own).map(|it| (qualified(&it.environment, &it.name), it)).collect();
+    let profile = |v1::Database { name, environment, owner, tags, roles, .. }| {
+        Ok(DatabaseProfile {
+            name: name.parse().map_err(unread)?,
+            environment: environment.parse().map_err(unread)?,
+            roles: roles.iter().map(|rule| rule.parse().map_err(unread)).collect::<Result<_>>()?,
+            tags: tags.into_iter().collect(),
+            owner,
+        })
+    };
+    by_name.into_values().map(profile).collect()
+}
+
+/// Returns the database that `NAME` or `ENVIRONMENT/NAME` refers to.
+pub(super) async fn database(admin: &mut AdminClient, reference: &str) -> Result<DatabaseProfile> {
+    let all = databases(admin).await?;
+    Ok(writ_model::database_reference::resolve(reference, all, |it| {
+        (it.environment.as_str(), it.name.as_str())
+    })?)
+}
+
+/// Returns `ENVIRONMENT/NAME`.
+pub(super) fn full_name(database: &DatabaseProfile) -> String {
+    qualified(database.environment.as_str(), database.name.as_str())
+}
+
+pub(super) async fn classifications(
+    admin: &mut AdminClient,
+    database: &DatabaseProfile,
+) -> Result<Vec<ColumnClassification>> {
+    let request = v1::ShowClassificationRequest { database: full_name(database) };
+    let columns = admin.show_classification(request).await?.into_inner().columns;
+    columns.into_iter().map(|it| it.try_into().map_err(unread)).collect()
+}
+
+/// Returns the catalog that the database's edges decide with.
+pub(super) async fn catalog(
+    settings: &ClientSettings,
+    database: &DatabaseProfile,
+) -> Result<CatalogSnapshot> {
+    let name = full_name(database);
+    let session = connect_to_edge(settings, &nearest_edge(settings, &name).await?, &name).await?;
+    let rows = pg_client::rows(&session, CATALOG_CALL).await.map_err(|error| {
+        Failure::no(format!(
+            "could not read the schema of {name}, which takes a member of admins: {error}"
+        ))
+    })?;
+    serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
+        .map_err(unread)
+}

@@ -1,0 +1,170 @@
+//! `writ policy`: checks, tests, plans and applies policy files (docs/guides/policy.md).
+
+mod cases;
+mod explain;
+mod files;
+mod history;
+mod installation;
+mod names;
+mod observe;
+mod plan;
+mod report;
+mod snapshot;
+mod suggest;
+mod traffic;
+mod visibility;
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use writ_model::config::PolicyFile;
+use writ_model::text::counted;
+use writ_proto::v1;
+use writ_proto::v1::command::Command;
+
+use super::databases::done;
+use crate::args::{ApplyPolicyArgs, PolicyCommand};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, note, sentence};
+use crate::settings::ClientSettings;
+use names::KnownNames;
+
+/// Runs a `writ policy` subcommand.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    command: PolicyCommand,
+) -> Result<CommandOutcome> {
+    match command {
+        PolicyCommand::Check { paths, allow_unknown } => {
+            check(settings, &paths, allow_unknown).await
+        }
+        PolicyCommand::Explain(arguments) => explain::run(settings, &arguments).await,
+        PolicyCommand::Snapshot(arguments) => snapshot::run(settings, &arguments).await,
+        PolicyCommand::Test { dir, max_age } => cases::run(settings.format, &dir, max_age),
+        PolicyCommand::Plan(arguments) => plan::run(settings, &arguments).await,
+        PolicyCommand::Apply(arguments) => apply(settings, arguments).await,
+        PolicyCommand::History => history::list(settings).await,
+        PolicyCommand::Diff { from, to } => history::diff(settings, from, to).await,
+        PolicyCommand::Rollback { number } => history::roll_back(settings, number).await,
+        PolicyCommand::Observe(arguments) => observe::run(settings, arguments).await,
+        PolicyCommand::Suggest(arguments) => suggest::run(settings, &arguments).await,
+        PolicyCommand::Sees { who, database, column, policies } => {
+            visibility::run(
+                settings,
+                visibility::VisibilityQuery { who, database, column, policies },
+            )
+            .await
+        }
+        PolicyCommand::Show { default_pack } => show(settings, default_pack).await,
+    }
+}
+
+async fn check(
+    settings: &ClientSettings,
+    paths: &[PathBuf],
+    allow_unknown: bool,
+) -> Result<CommandOutcome> {
+    let files = files::read(paths)?;
+    let all = writ_policy::with_default_pack(&files);
+    let (mut problems, mut warnings): (Vec<String>, Vec<String>) =
+        match writ_policy::Policies::compile(&all) {
+            Ok(policies) => {
+                (Vec::new(), policies.warnings().iter().map(ToString::to_string).collect())
+            }
+            Err(error) => (error.problems.iter().map(ToString::to_string).collect(), Vec::new()),
+        };
+    let snapshots = snapshot::beside(paths)?;
+    let unknown = match (snapshots.is_empty(), settings.has_login()) {
+        _ if !problems.is_empty() => Ok(Vec::new()),
+        (false, _) => Ok(KnownNames::of_snapshots(&snapshots).unknown_in(&files)),
+        (true, true) => {
+            async {
+                names::unknown_online(settings, &mut client::connect(settings).await?, &files).await
+            }
+            .await
+        }
+        (true, false) => Err(Failure::no("you are not logged in")),
+    };
+    let names_checked = unknown.is_ok();
+    match unknown {
+        Ok(unknown) if allow_unknown => warnings.extend(unknown),
+        Ok(unknown) => problems.extend(with_advice(unknown)),
+        Err(why) => warnings.push(format!(
+            "the names of groups, tables and tags were not checked: {why}; log in as an administrator, or run `writ policy snapshot`"
+        )),
+    }
+    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    let (is_valid, problem) = (problems.is_empty(), problems.join("\n"));
+    let text = if is_valid {
+        format!("{} policy files compile, including the default pack", all.len())
+    } else {
+        problem.clone()
+    };
+    let value = json!({ "ok": is_valid, "files": all.len(), "problem": problem, "warnings": warnings, "names_checked": names_checked });
+    sentence(settings.format, &text, &value);
+    Ok(if is_valid { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+fn with_advice(mut unknown: Vec<String>) -> Vec<String> {
+    let advice = "correct the names, or add --allow-unknown if they will exist later";
+    unknown.extend((!unknown.is_empty()).then(|| advice.to_owned()));
+    unknown
+}
+
+async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
+    let ApplyPolicyArgs { paths, allow_unknown, replaces } = arguments;
+    let files = files::read(&paths)?;
+    files::compile(&files)?
+        .warnings()
+        .iter()
+        .for_each(|warning| note(&format!("warning: {warning}")));
+    let mut admin = client::connect(settings).await?;
+    let unknown = names::unknown_online(settings, &mut admin, &files).await?;
+    unknown
+        .iter()
+        .for_each(|line| note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" })));
+    if !unknown.is_empty() && !allow_unknown {
+        return Err(Failure::no(
+            "nothing was applied; correct the names, or add --allow-unknown if they will exist later",
+        ));
+    }
+    let what = format!(
+        "{} {} in force",
+        counted(files.len() as u64, "policy file"),
+        if files.len() == 1 { "is" } else { "are" }
+    );
+    done(settings, &what, submit(&mut admin, &files, replaces.unwrap_or_default()).await?)
+}
+
+/// Replaces the set in force, which must have the digest `replaces` unless that is empty.
+async fn submit(
+    admin: &mut AdminClient,
+    files: &[PolicyFile],
+    replaces: String,
+) -> Result<v1::SubmitReply> {
+    let policies = Some(v1::PolicySet { files: files.iter().map(Into::into).collect() });
+    client::submit(admin, Command::ApplyPolicies(v1::ApplyPolicies { policies, replaces })).await
+}
+
+async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOutcome> {
+    let mut files = if default_pack && !settings.has_login() {
+        note("note: you are not logged in, so only the default pack is shown");
+        Vec::new()
+    } else {
+        files::in_force(&mut client::connect(settings).await?).await?
+    };
+    if default_pack || files.is_empty() {
+        files = writ_policy::with_default_pack(&files);
+    }
+    if settings.format == OutputFormat::Json {
+        let list: Vec<Value> =
+            files.iter().map(|f| json!({ "name": f.name, "text": f.text })).collect();
+        crate::output::document_line(&Value::Array(list));
+        return Ok(CommandOutcome::Done);
+    }
+    for f in files {
+        crate::output::say!("// ---- {}\n{}", f.name, f.text.trim_end());
+    }
+    Ok(CommandOutcome::Done)
+}

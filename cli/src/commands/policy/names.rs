@@ -1,0 +1,250 @@
+//! Finds the groups, tables, columns and tags that a policy names but that do not exist.
+//!
+//! A rule for `Table::"shop/public/custmers"` compiles but never matches, so a `forbid` would protect nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_decision::sensitivity::{SYSTEM_SENSITIVE, UNCLASSIFIED};
+use writ_decision::simulation::{CatalogSnapshot, DatabaseProfile};
+use writ_model::config::{ColumnClassification, PolicyFile};
+use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
+use writ_model::ids::DETECTED_TAGS;
+use writ_policy::{PolicyReference, ReferenceKind as Kind, references};
+
+use super::installation::{self, PrincipalMap};
+use super::snapshot::SchemaSnapshot;
+use crate::client::AdminClient;
+use crate::failure::Result;
+use crate::output::note;
+use crate::settings::ClientSettings;
+
+/// The most edits by which a suggestion may differ from the unknown name.
+const EDITS_MAX: usize = 3;
+
+/// The names that exist, by kind.
+#[derive(Debug, Default)]
+pub(super) struct KnownNames(BTreeMap<Kind, BTreeSet<String>>);
+
+/// Returns the id of an entity in a policy.
+pub(super) fn entity_id(parts: &[&str]) -> String {
+    parts
+        .iter()
+        .map(|part| part.replace('%', "%25").replace('/', "%2F"))
+        .collect::<Vec<_>>()
+        .join("/")
+}
+
+impl KnownNames {
+    /// Returns the names that exist in every installation.
+    fn built_in() -> Self {
+        let mut known = Self::default();
+        let others = [UNCLASSIFIED, SYSTEM_SENSITIVE, writ_sql::WORK_TAG, UNTRUSTED_TEXT];
+        DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));
+        known.add(Kind::Group, writ_model::approval::access::OBSERVE_GROUP);
+        let of_pack = writ_policy::default_pack().iter().flat_map(references).collect::<Vec<_>>();
+        of_pack
+            .iter()
+            .filter(|it| it.kind == Kind::Group)
+            .for_each(|it| known.add(Kind::Group, &it.name));
+        known
+    }
+
+    pub(super) fn of_snapshots(snapshots: &[SchemaSnapshot]) -> Self {
+        let mut known = Self::built_in();
+        for snapshot in snapshots {
+            known.add_identities(&snapshot.principals(), &snapshot.groups);
+            known.add_database(&snapshot.database, &snapshot.classifications);
+            known.add_catalog(&snapshot.database, &snapshot.catalog);
+        }
+        known
+    }
+
+    fn add(&mut self, kind: Kind, name: impl Into<String>) {
+        self.0.entry(kind).or_default().insert(name.into());
+    }
+
+    fn add_identities(&mut self, principals: &PrincipalMap, groups: &BTreeSet<String>) {
+        principals.keys().for_each(|id| self.add(Kind::Principal, id.to_string()));
+        groups.iter().for_each(|group| self.add(Kind::Group, group));
+    }
+
+    fn add_database(&mut self, database: &DatabaseProfile, columns: &[ColumnClassification]) {
+        self.add(Kind::Environment, database.environment.as_str());
+        self.add(Kind::Database, database.name.as_str());
+        for ColumnClassification { column, tag, .. } in columns {
+            self.add_column([
+                database.name.as_str(),
+                &column.schema,
+                &column.relation,
+                &column.column,
+            ]);
+            tag.iter().for_each(|tag| self.add(Kind::Tag, tag.as_str()));
+        }
+    }
+
+    fn add_column(&mut self, path: [&str; 4]) {
+        for (kind, length) in [(Kind::Schema, 2), (Kind::Table, 3), (Kind::Column, 4)] {
+            self.add(kind, entity_id(&path[..length]));
+        }
+        self.add(Kind::ColumnOfAnyDatabase, path[1..].join("."));
+    }
+
+    fn add_catalog(&mut self, database: &DatabaseProfile, catalog: &CatalogSnapshot) {
+        let name = database.name.as_str();
+        for relation in &catalog.relations {
+            relation
+                .columns
+                .iter()
+                .for_each(|it| self.add_column([name, &relation.schema, &relation.name, &it.name]));
+        }
+        for function in &catalog.functions {
+            self.add(Kind::Function, entity_id(&[name, &function.schema, &function.name]));
+        }
+        let schemas = catalog.functions.iter().map(|it| &it.schema).chain(&catalog.search_path);
+        schemas
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .for_each(|it| self.add(Kind::Schema, entity_id(&[name, it])));
+    }
+
+    fn of(&self, kind: Kind) -> impl Iterator<Item = &String> {
+        self.0.get(&kind).into_iter().flatten()
+    }
+
+    fn unknown(&self, files: &[PolicyFile]) -> Vec<PolicyReference> {
+        let all: Vec<PolicyReference> = files.iter().flat_map(references).collect();
+        let is_requestable =
+            |name: &str| all.iter().any(|it| it.kind == Kind::RequestableGroup && it.name == name);
+        let exists = |PolicyReference { kind, name, .. }: &PolicyReference| match kind {
+            Kind::RequestableGroup => true,
+            Kind::Group if is_requestable(name) => true,
+            Kind::TagPattern => self.of(Kind::Tag).any(|tag| is_like(tag, name)),
+            _ => self.0.get(kind).is_some_and(|names| names.contains(name)),
+        };
+        all.iter().filter(|it| !exists(it)).cloned().collect()
+    }
+
+    /// Returns a message for each unknown name, with its position and the nearest known name.
+    pub(super) fn unknown_in(&self, files: &[PolicyFile]) -> Vec<String> {
+        let describe = |PolicyReference { kind, name, place }| {
+            let edits = |known: &&String| strsim::damerau_levenshtein(known, &name);
+            let near = self
+                .of(kind)
+                .min_by_key(edits)
+                .filter(|it| edits(it) <= EDITS_MAX.min(name.len() / 2));
+            let near = near.map(|it| format!("; did you mean \"{it}\"?")).unwrap_or_default();
+            match kind {
+                Kind::TagPattern => format!("{place}: no tag matches \"{name}\""),
+                Kind::ColumnOfAnyDatabase => format!("{place}: unknown column \"{name}\"{near}"),
+                other => format!(
+                    "{place}: unknown {} \"{name}\"{near}",
+                    format!("{other:?}").to_lowercase()
+                ),
+            }
+        };
+        self.unknown(files).into_iter().map(describe).collect()
+    }
+}
+
+/// Returns true if `text` matches a pattern of Cedar's `like`, in which `*` stands for any characters.
+fn is_like(text: &str, pattern: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
+    text.strip_prefix(start).is_some_and(|text| {
+        (0..=text.len()).filter_map(|skipped| text.get(skipped..)).any(|it| is_like(it, rest))
+    })
+}
+
+/// Like [`KnownNames::unknown_in`], with the names of a running installation. Schemas are read only as far as needed.
+pub(super) async fn unknown_online(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    files: &[PolicyFile],
+) -> Result<Vec<String>> {
+    let mut known = KnownNames::built_in();
+    if known.unknown(files).is_empty() {
+        return Ok(Vec::new());
+    }
+    let (principals, groups) = installation::identities(admin).await?;
+    known.add_identities(&principals, &groups);
+    let environments =
+        admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner().environments;
+    environments.into_iter().for_each(|it| known.add(Kind::Environment, it.name));
+    let databases = installation::databases(admin).await?;
+    databases.iter().for_each(|it| known.add_database(it, &[]));
+    for database in &databases {
+        let may_have = |known: &KnownNames, kinds: &[Kind]| {
+            let is_here = |it: &PolicyReference| {
+                it.name.split_once('/').is_some_and(|(name, _)| name == database.name.as_str())
+            };
+            known.unknown(files).iter().any(|it| is_here(it) || kinds.contains(&it.kind))
+        };
+        if may_have(&known, &[Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern]) {
+            known.add_database(database, &installation::classifications(admin, database).await?);
+        }
+        // Only an edge knows views and functions.
+        if may_have(&known, &[Kind::ColumnOfAnyDatabase]) {
+            match installation::catalog(settings, database).await {
+                Ok(catalog) => known.add_catalog(database, &catalog),
+                Err(why) => note(&format!(
+                    "note: the views and functions of {} are not known: {why}",
+                    database.name
+                )),
+            }
+        }
+    }
+    Ok(known.unknown_in(files))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unknown(text: &str) -> Vec<String> {
+        let mut known = KnownNames::built_in();
+        known.add(Kind::Group, "interns");
+        known.add_column(["shop", "hr", "employees", "salary"]);
+        known.unknown_in(&[PolicyFile { name: "own.cedar".into(), text: text.into() }])
+    }
+
+    #[test]
+    fn a_misspelled_name_is_reported_with_its_position_and_the_nearest_match() {
+        let rule = "forbid (principal in Group::\"intrens\", action,\n  resource == Table::\"shop/hr/employes\");";
+        let expected = [
+            "own.cedar:1:29: unknown group \"intrens\"; did you mean \"interns\"?",
+            "own.cedar:2:22: unknown table \"shop/hr/employes\"; did you mean \"shop/hr/employees\"?",
+        ];
+        assert_eq!(unknown(rule), expected);
+        assert_eq!(
+            unknown(&rule.replace("intrens", "interns").replace("employes", "employees")),
+            [""; 0]
+        );
+    }
+
+    #[test]
+    fn names_are_found_in_each_way_to_write_them() {
+        for (form, right, wrong) in [
+            ("resource.tag == NAME", "pii.salary", "pii.salry"),
+            ("NAME != resource.tag", "pii.salary", "pii.salry"),
+            ("resource.tag like NAME", "p*.sal*", "pi.*"),
+            ("[\"pii.email\", NAME].contains(resource.tag)", "pii.salary", "salary"),
+            ("context.tags.containsAny([NAME, \"pii.email\"])", "pii.salary", "salary"),
+            ("context.has_read.contains(NAME)", "untrusted.text", "untrusted"),
+            ("context.columns.contains(NAME)", "hr.employees.salary", "hr.employees.pay"),
+            ("resource == Column::NAME", "shop/hr/employees/salary", "shop/hr/employees/pay"),
+            ("principal.groups.contains(NAME)", "interns", "intern"),
+            ("@approvers(NAME)", "owner, dba", "owner, dbas"),
+        ] {
+            let with = |name: &str| unknown(&form.replace("NAME", &format!("\"{name}\""))).len();
+            assert_eq!((with(right), with(wrong)), (0, 1), "{form}");
+        }
+    }
+
+    #[test]
+    fn comments_and_groups_for_temporary_access_are_not_reported() {
+        assert_eq!(unknown("// Group::\"old\"\n@reason(\"see Group::\\\"old\\\"\")"), [""; 0]);
+        assert_eq!(
+            unknown("resource == Group::\"readers\" principal in Group::\"readers\""),
+            [""; 0]
+        );
+    }
+}

@@ -1,0 +1,228 @@
+//! `writ policy plan`: replays recorded statements under a proposed policy.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+
+use writ_decision::replay::{
+    DecisionChanges, RecordedDecision, ReplayInputs, ReplayObstacle, ReplayPolicies,
+    UnrecordedInputs,
+};
+use writ_decision::simulation::{DatabaseProfile, sample_delegation};
+use writ_model::config::{Database, PolicyFile, policy_digest};
+use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
+use writ_policy::{Policies, RequestContext, strings_near, with_default_pack};
+
+use super::history::PolicyHistory;
+use super::report::PlanReport;
+use super::traffic::{self, RecordedTraffic, StatementGroup};
+use super::{files, installation, names};
+use crate::args::PlanArgs;
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::note;
+use crate::settings::ClientSettings;
+
+/// Context attributes, and the column that tells their values apart. It is read only if a rule needs it.
+const OPTIONAL_KEYS: [(&[&str], &str); 4] = [
+    (&["application"], "application_name"),
+    (&["client"], "client_address"),
+    (&["purpose"], "purpose"),
+    (&["now", "hour", "weekday"], "date_trunc('hour', time) AS hour"),
+];
+/// The columns that a result depends on, besides the actor and the policy of that time.
+const CASE_COLUMNS: [&str; 11] = [
+    "facts",
+    "environment",
+    "database",
+    "decision",
+    "rules",
+    "rows_expected",
+    "delegated",
+    "application_name",
+    "client_address",
+    "purpose",
+    "hour",
+];
+
+type ReplayResult = std::result::Result<DecisionChanges, ReplayObstacle>;
+
+struct TrafficReplayer<'a> {
+    history: &'a PolicyHistory,
+    /// The versions that were in force during the period and still compile, by number.
+    versions: &'a BTreeMap<usize, Policies>,
+    current: &'a Policies,
+    proposed: &'a Policies,
+    databases: Vec<DatabaseProfile>,
+    unrecorded: UnrecordedInputs,
+    results: HashMap<String, ReplayResult>,
+}
+
+impl TrafficReplayer<'_> {
+    /// Returns the actor of a group as it was at `at`, and with the permanent groups that it has now.
+    fn actors(&self, group: &StatementGroup, at: Timestamp) -> Option<(Actor, Actor)> {
+        let ids =
+            group.list("actor_user").chain(group.list("on_behalf_of")).map(|id| id.parse().ok());
+        let ids: Vec<writ_model::PrincipalId> = ids.collect::<Option<_>>()?;
+        let actor = |groups_of: u64| {
+            let member = |(place, id)| {
+                let then = self.history.principal(id, group.number("epoch"))?.clone();
+                let groups = self.history.principal(id, groups_of)?.groups.clone();
+                Some(Principal { groups, on_behalf_of: ids.get(place + 1_usize).cloned(), ..then })
+            };
+            let mut chain =
+                ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
+            Some(Actor { principal: chain.next()?, chain: chain.collect() }.at(at))
+        };
+        Some((actor(group.number("epoch"))?, actor(u64::MAX)?))
+    }
+
+    /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
+    fn database(&self, group: &StatementGroup) -> Option<Database> {
+        let (name, environment) =
+            (group.text("database").parse().ok()?, group.text("environment").parse().ok()?);
+        let known = self
+            .databases
+            .iter()
+            .find(|it| it.name == name && it.environment == environment)
+            .cloned();
+        let removed = DatabaseProfile {
+            name,
+            environment,
+            owner: String::new(),
+            tags: BTreeMap::new(),
+            roles: Vec::new(),
+        };
+        Some(known.unwrap_or(removed).into())
+    }
+
+    fn replay(&mut self, traffic: &RecordedTraffic, group: &StatementGroup) -> ReplayResult {
+        let (facts, sensitive) = traffic.facts(group).ok_or(ReplayObstacle::NoFacts)?;
+        let number = self.history.number_in(group.number("epoch"));
+        let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
+        // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
+        let moment = |column| {
+            let at = Timestamp(group.number(column));
+            self.actors(group, at).map(|actors| (at, actors)).ok_or(ReplayObstacle::NoHistory)
+        };
+        let mut moments = vec![moment("first_at")?, moment("last_at")?];
+        moments.dedup_by(|one, other| one.1 == other.1 && group.text("hour").is_empty());
+        let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
+        let key = format!("{:?}", (number, actors, CASE_COLUMNS.map(|column| group.text(column))));
+        if let Some(known) = self.results.get(&key) {
+            return known.clone();
+        }
+        let mut inputs = Vec::new();
+        for (at, (actor_then, actor_now)) in moments {
+            let contexts = self.unrecorded.contexts(
+                context(group, &actor_then, at),
+                actor_then.principal.id.kind(),
+                facts,
+            );
+            let with_actors = |context| ReplayInputs {
+                actor_then: actor_then.clone(),
+                actor_now: actor_now.clone(),
+                context,
+            };
+            inputs.extend(contexts.into_iter().map(with_actors));
+        }
+        let database = &self.database(group).ok_or(ReplayObstacle::NoHistory)?;
+        let statement = RecordedDecision {
+            facts,
+            sensitive,
+            database,
+            decision: group.text("decision"),
+            rules: group.text("rules"),
+        };
+        let result = statement.replay(
+            ReplayPolicies { recorded, current: self.current, proposed: self.proposed },
+            &inputs,
+        );
+        self.results.insert(key, result.clone());
+        result
+    }
+}
+
+/// Returns the part of a group's context that the lake has.
+fn context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestContext {
+    let address = group.text("client_address");
+    let mut delegated = sample_delegation(actor, SessionChannel::Postgres)
+        .filter(|_| group.text("delegated").starts_with('t'));
+    if let Some(delegated) = &mut delegated {
+        group
+            .text("purpose")
+            .clone_into(&mut std::sync::Arc::make_mut(&mut delegated.delegation).purpose);
+    }
+    RequestContext {
+        client_address: address
+            .parse()
+            .ok()
+            .or_else(|| address.parse::<SocketAddr>().ok().map(|it| it.ip())),
+        application_name: group.text("application_name").to_owned(),
+        rows_expected: group.text("rows_expected").parse().ok(),
+        delegated: delegated.map(Into::into),
+        ..RequestContext::at(at)
+    }
+}
+
+/// Runs `writ policy plan`.
+pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Result<CommandOutcome> {
+    let (files, period) = (files::read(&arguments.paths)?, DurationMs(arguments.since));
+    let (proposed, mut admin) = (files::compile(&files)?, client::connect(settings).await?);
+    let unknown = names::unknown_online(settings, &mut admin, &files).await?;
+    let history = PolicyHistory::load(&mut admin).await?;
+    // An edge can lag behind, so the version before the one in force at the start counts too.
+    let first = history
+        .versions
+        .partition_point(|it| it.at <= traffic::start_of(period).0)
+        .saturating_sub(2);
+    let past = || history.versions.iter().map(|it| &it.files).enumerate().skip(first);
+    let all: Vec<PolicyFile> = past()
+        .flat_map(|(_, files)| files.clone())
+        .chain(with_default_pack(&files))
+        .chain(writ_policy::default_pack())
+        .collect();
+    let keys = OPTIONAL_KEYS
+        .into_iter()
+        .filter(|(attributes, _)| strings_near(&all, attributes).is_some());
+    let keys: Vec<&str> = keys.map(|(_, column)| column).collect();
+    let traffic = RecordedTraffic::load((settings, &arguments.lake), period, None, &keys).await?;
+    if traffic.groups.is_empty() {
+        return Err(Failure::no(format!(
+            "no statement was recorded in the last {}; use a longer --since",
+            period.describe()
+        )));
+    }
+    let versions: BTreeMap<usize, Policies> =
+        past().filter_map(|(number, files)| Some((number, files::compile(files).ok()?))).collect();
+    let current = versions
+        .get(&history.current())
+        .ok_or_else(|| Failure::no("the policy in force does not compile; upgrade writ"))?;
+    let mut report = PlanReport::new(
+        period,
+        (current, &proposed),
+        policy_digest(&history.versions[history.current()].files),
+    );
+    report.warnings =
+        unknown.into_iter().chain(proposed.warnings().iter().map(ToString::to_string)).collect();
+    let mut replayer = TrafficReplayer {
+        history: &history,
+        versions: &versions,
+        current,
+        proposed: &proposed,
+        databases: installation::databases(&mut admin).await?,
+        unrecorded: UnrecordedInputs::new(&all),
+        results: HashMap::new(),
+    };
+    for (done, group) in traffic.groups.iter().enumerate() {
+        if done % 5_000 == 4_999 {
+            note(&format!("replayed {} of {} distinct cases", done + 1, traffic.groups.len()));
+        }
+        report.add(group, replayer.replay(&traffic, group));
+    }
+    report.print(settings.format, arguments.format);
+    Ok(if report.widens() || report.replayed() == 0 {
+        CommandOutcome::No
+    } else {
+        CommandOutcome::Done
+    })
+}

@@ -1,0 +1,231 @@
+//! The report of `writ policy plan`, as text, Markdown or JSON.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use writ_decision::replay::{DecisionChange, DecisionChanges, ReplayObstacle};
+use writ_model::DurationMs;
+use writ_model::text::{counted, grouped};
+use writ_policy::Policies;
+
+use super::traffic::StatementGroup;
+use crate::args::PlanFormat;
+use crate::output::{OutputFormat, grid, printable, say};
+
+/// The most rows in a table, so that the report fits a pull request. JSON has all of them.
+const ROWS_MAX: usize = 50;
+const EXAMPLE_CHARS_MAX: usize = 70;
+/// The most examples of one change in JSON.
+const EXAMPLES_MAX: usize = 10;
+
+/// A number of statements with some examples, the most frequent first.
+#[derive(Default)]
+struct StatementTally {
+    count: u64,
+    examples: Vec<(u64, String)>,
+}
+
+impl StatementTally {
+    fn add(&mut self, group: &StatementGroup) {
+        let (count, text) = (group.number("statements"), group.text("example"));
+        self.count += count;
+        if self.examples.iter().all(|(_, known)| known != text) {
+            self.examples.push((count, text.to_owned()));
+            self.examples.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
+            self.examples.truncate(EXAMPLES_MAX);
+        }
+    }
+
+    fn texts(&self) -> Vec<&str> {
+        self.examples.iter().map(|(_, text)| text.as_str()).collect()
+    }
+
+    fn example(&self) -> String {
+        shortened(self.texts().first().unwrap_or(&""))
+    }
+}
+
+/// Returns the start of a statement, on one line.
+pub(super) fn shortened(sql: &str) -> String {
+    let line = printable(&sql.split_whitespace().collect::<Vec<_>>().join(" "));
+    match line.char_indices().nth(EXAMPLE_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line,
+    }
+}
+
+/// The effect of a proposed policy on the statements of a period.
+pub(super) struct PlanReport {
+    period: DurationMs,
+    /// The digest of the policy in force.
+    replaces: String,
+    /// The ids of the added, changed and removed rules.
+    rules: BTreeMap<&'static str, Vec<String>>,
+    statements: u64,
+    changed: u64,
+    /// By change, cause and principal.
+    changes: BTreeMap<(DecisionChange, String, String), StatementTally>,
+    skipped: BTreeMap<ReplayObstacle, StatementTally>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl PlanReport {
+    pub(super) fn new(
+        period: DurationMs,
+        (current, proposed): (&Policies, &Policies),
+        replaces: String,
+    ) -> Self {
+        let (before, after) = (current.sources(), proposed.sources());
+        let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for id in before.keys().chain(after.keys().filter(|id| !before.contains_key(*id))) {
+            let kind = match (before.get(id), after.get(id)) {
+                (None, _) => "added",
+                (_, None) => "removed",
+                (old, new) if old != new => "changed",
+                _ => continue,
+            };
+            rules.entry(kind).or_default().push(id.to_string());
+        }
+        let (statements, changed, changes, skipped, warnings) = Default::default();
+        Self { period, replaces, rules, statements, changed, changes, skipped, warnings }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        group: &StatementGroup,
+        result: Result<DecisionChanges, ReplayObstacle>,
+    ) {
+        let count: u64 = group.number("statements");
+        self.statements += count;
+        match result {
+            Err(obstacle) => self.skipped.entry(obstacle).or_default().add(group),
+            Ok(changes) => {
+                self.changed += if changes.is_empty() { 0 } else { count };
+                for (change, cause) in changes {
+                    self.changes
+                        .entry((change, cause, group.text("actor_user").to_owned()))
+                        .or_default()
+                        .add(group);
+                }
+            }
+        }
+    }
+
+    pub(super) fn replayed(&self) -> u64 {
+        self.statements - self.skipped.values().map(|it| it.count).sum::<u64>()
+    }
+
+    pub(super) fn widens(&self) -> bool {
+        self.changes.keys().any(|(change, ..)| change.widens())
+    }
+
+    fn verdict(&self) -> String {
+        let changed = counted(self.changed, "statement");
+        match self.changed {
+            _ if self.replayed() == 0 => {
+                "No statement could be replayed, so the effect is unknown.".to_owned()
+            }
+            0 => "No replayed statement is decided differently.".to_owned(),
+            _ if self.widens() => {
+                format!("This policy widens access. It decides {changed} differently.")
+            }
+            _ => format!(
+                "This policy only narrows access for the replayed statements. It decides {changed} differently."
+            ),
+        }
+    }
+
+    pub(super) fn print(&self, output: OutputFormat, format: PlanFormat) {
+        match output {
+            OutputFormat::Json => crate::output::document(&self.document()),
+            OutputFormat::Table => say!("{}", self.paragraphs(format).join("\n\n")),
+        }
+    }
+
+    fn document(&self) -> Value {
+        let change = |((change, cause, principal), tally): (
+            &(DecisionChange, String, String),
+            &StatementTally,
+        )| {
+            json!({
+                "change": change.as_str(), "widens": change.widens(), "cause": cause, "principal": principal,
+                "statements": tally.count, "examples": tally.texts(),
+            })
+        };
+        let skipped = |(why, tally): (&ReplayObstacle, &StatementTally)| json!({ "reason": why.as_str(), "statements": tally.count, "examples": tally.texts() });
+        json!({
+            "statements": self.statements, "replayed": self.replayed(), "changed": self.changed, "widens": self.widens(),
+            "replaces": self.replaces, "rules": self.rules, "warnings": self.warnings,
+            "changes": self.changes.iter().map(change).collect::<Vec<_>>(),
+            "not_replayed": self.skipped.iter().map(skipped).collect::<Vec<_>>(),
+        })
+    }
+
+    fn paragraphs(&self, format: PlanFormat) -> Vec<String> {
+        let is_markdown = format == PlanFormat::Markdown;
+        // Clients choose SQL and names, and must not be able to add links or markup to a pull request.
+        let code = |text: &str| match is_markdown {
+            true => format!(
+                "`{}`",
+                text.replace('`', "'").replace('|', "\\|").replace(['\n', '\r'], " ")
+            ),
+            false => text.to_owned(),
+        };
+        let mut all = vec![if is_markdown {
+            format!("### Policy plan\n\n**{}**", self.verdict())
+        } else {
+            self.verdict()
+        }];
+        let (replayed, period) = (grouped(self.replayed()), self.period.describe());
+        let mut facts = vec![format!(
+            "Replayed {replayed} of {} from the last {period}.",
+            counted(self.statements, "statement")
+        )];
+        for (kind, ids) in &self.rules {
+            facts.push(format!(
+                "Rules {kind}: {}",
+                ids.iter().map(|id| code(id)).collect::<Vec<_>>().join(", ")
+            ));
+        }
+        facts.extend(self.warnings.iter().map(|warning| format!("Warning: {}", code(warning))));
+        facts.extend(self.skipped.iter().map(|(why, tally)| {
+            format!(
+                "Not replayed: {}, because {}. Example: {}",
+                counted(tally.count, "statement"),
+                why.as_str(),
+                code(&tally.example())
+            )
+        }));
+        all.push(if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") });
+        let rows = self.changes.iter().take(ROWS_MAX).map(|((change, cause, principal), tally)| {
+            vec![
+                change.as_str().to_owned(),
+                code(cause),
+                code(principal),
+                grouped(tally.count),
+                code(&tally.example()),
+            ]
+        });
+        let rows: Vec<Vec<String>> = rows.collect();
+        match is_markdown {
+            _ if rows.is_empty() => {}
+            true => {
+                let lines: String =
+                    rows.iter().map(|row| format!("\n| {} |", row.join(" | "))).collect();
+                all.push(format!("| Change | Rule or column | Principal | Statements | Example |\n|---|---|---|---:|---|{lines}"));
+            }
+            false => all.push(grid(
+                &["CHANGE", "RULE OR COLUMN", "PRINCIPAL", "STATEMENTS", "EXAMPLE"],
+                rows,
+            )),
+        }
+        all.extend((self.changes.len() > ROWS_MAX).then(|| {
+            format!("{} more rows are in the output of --json.", self.changes.len() - ROWS_MAX)
+        }));
+        all.push(format!(
+            "To apply exactly this change, add {} to `writ policy apply`.",
+            code(&format!("--replaces {}", self.replaces))
+        ));
+        all
+    }
+}

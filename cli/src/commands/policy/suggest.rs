@@ -1,0 +1,235 @@
+//! `writ policy suggest`: writes rules under which a service's observed statements run without approval.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::json;
+use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function};
+use writ_model::config::{PolicyFile, policy_digest};
+use writ_model::text::counted;
+use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
+
+use super::files;
+use super::names::entity_id;
+use super::report::shortened;
+use super::traffic::{RecordedTraffic, StatementGroup};
+use crate::args::SuggestArgs;
+use crate::client;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::{note, sentence};
+use crate::settings::ClientSettings;
+
+/// The statements that one rule is about.
+#[derive(Default)]
+struct SuggestedRule {
+    count: u64,
+    examples: BTreeSet<String>,
+    /// The values that each context attribute had.
+    values: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+/// What a rule permits.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SuggestedPermission {
+    /// An exemption from these holds, for statements of these kinds.
+    Exemption { holds: String, kinds: Vec<&'static str> },
+    /// Calls of the function with this entity id.
+    Call(String),
+}
+
+impl SuggestedRule {
+    fn add(&mut self, group: &StatementGroup, facts: &StatementFacts) {
+        self.count += group.number::<u64>("statements");
+        self.examples.insert(shortened(group.text("example")));
+        let mut add = |attribute, values: Vec<&str>| {
+            self.values.entry(attribute).or_default().extend(values.into_iter().map(str::to_owned))
+        };
+        add("kinds", facts.kinds.iter().map(|it| it.as_str()).collect());
+        add("written", facts.writes.iter().map(|it| it.name.as_str()).collect());
+        add("defines", facts.defines.iter().map(String::as_str).collect());
+        add("objects", facts.defined.kinds.iter().map(String::as_str).collect());
+        add(
+            "schemas",
+            facts.reads.iter().chain(&facts.writes).map(|it| it.schema.as_str()).collect(),
+        );
+        add("opaque", facts.opaque.iter().map(|it| it.as_str()).collect());
+    }
+
+    /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
+    fn text(&self, service: &PrincipalId, (environment, database, permission): &RuleKey) -> String {
+        let mut conditions = vec![format!("context.environment == {environment:?}")];
+        let (name, annotation, action, resource) = match permission {
+            SuggestedPermission::Call(function) => {
+                ("call".to_owned(), String::new(), "Call", format!("== Function::{function:?}"))
+            }
+            SuggestedPermission::Exemption { holds, kinds } => {
+                conditions.extend(self.values.iter().map(|(attribute, values)| {
+                    match values.is_empty() {
+                        true => format!("context.{attribute}.isEmpty()"),
+                        false => {
+                            format!("{:?}.containsAll(context.{attribute})", Vec::from_iter(values))
+                        }
+                    }
+                }));
+                (
+                    kinds.join("-"),
+                    format!("@exempt_from({holds:?})\n"),
+                    "WithoutApproval",
+                    format!("in Database::{database:?}"),
+                )
+            }
+        };
+        let body = format!(
+            "{annotation}permit (principal == Service::{:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {}\n}};",
+            service.name(),
+            conditions.join(" &&\n  "),
+        );
+        let examples: String =
+            self.examples.iter().take(3).map(|sql| format!("//   {sql}\n")).collect();
+        let warning =
+            if action == "Call" { "// Masks do not apply inside the function.\n" } else { "" };
+        let (count, id) =
+            (counted(self.count, "statement"), format!("observed.{name}.{}", short_digest(&body)));
+        format!("// {count}, such as:\n{examples}{warning}@id({id:?})\n{body}")
+    }
+}
+
+/// The environment, the database and the permission.
+type RuleKey = (String, String, SuggestedPermission);
+
+/// Returns six digits that keep the names of different suggestions apart.
+fn short_digest(text: &str) -> String {
+    policy_digest(&[PolicyFile { name: String::new(), text: text.to_owned() }])
+        .chars()
+        .take(6)
+        .collect()
+}
+
+/// Returns the statements that observe mode let through, with their facts.
+fn observed(traffic: &RecordedTraffic) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
+    let groups = traffic.groups.iter().filter(|it| {
+        it.list("rules").any(|rule| [OBSERVED_HOLD, OBSERVED_REFUSAL].contains(&rule))
+    });
+    groups.filter_map(|group| Some((group, &traffic.facts(group)?.0)))
+}
+
+fn rules(traffic: &RecordedTraffic, holds: &BTreeSet<String>) -> BTreeMap<RuleKey, SuggestedRule> {
+    let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
+    for (group, facts) in observed(traffic) {
+        let (environment, database) = (group.text("environment"), group.text("database"));
+        let held_by: Vec<&str> = group.list("rules").filter(|rule| holds.contains(*rule)).collect();
+        let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
+        let exemption = (!held_by.is_empty())
+            .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
+        let calls = facts
+            .opaque
+            .iter()
+            .filter_map(user_function)
+            .filter(|_| group.list("rules").any(|it| it == OBSERVED_REFUSAL));
+        let calls = calls
+            .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));
+        for permission in calls.chain(exemption) {
+            all.entry((environment.to_owned(), database.to_owned(), permission))
+                .or_default()
+                .add(group, facts);
+        }
+    }
+    // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
+    for group in traffic.groups.iter().filter(|it| it.text("decision") != "deny") {
+        let creates = |facts: &StatementFacts| {
+            facts.kinds.contains(&StatementKind::Create) && facts.defined.kinds.contains("schema")
+        };
+        if traffic.facts(group).is_some_and(|(facts, _)| creates(facts)) {
+            let here = all.iter_mut().filter(|(key, _)| {
+                key.0 == group.text("environment") && key.1 == group.text("database")
+            });
+            here.for_each(|(_, rule)| _ = rule.values.remove("schemas"));
+        }
+    }
+    all
+}
+
+/// Writes a template for each held change whose text was recorded in full. Returns their number.
+fn write_templates(
+    traffic: &RecordedTraffic,
+    service: &PrincipalId,
+    directory: &Path,
+) -> Result<u64> {
+    let mut templates = BTreeMap::new();
+    for (group, facts) in
+        observed(traffic).filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
+    {
+        let mut texts = vec![group.text("example"), group.text("other_example")];
+        let Some(key) = writ_sql::template_key(texts[0]).filter(|_| !texts[0].contains('…'))
+        else {
+            continue;
+        };
+        texts.retain(|text| writ_sql::template_key(text).as_ref() == Some(&key));
+        let (Some((sql, parameters)), Some(kind)) =
+            (writ_sql::suggest_template(&texts), facts.kinds.iter().find(|it| it.changes()))
+        else {
+            continue;
+        };
+        let database = format!("{}/{}", group.text("environment"), group.text("database"));
+        let name =
+            format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
+        let (database, sql, parameters) = (json!(database), json!(sql), json!(parameters));
+        let limits = format!(
+            "max_rows: 100\nruns_per_hour: 1000\nexpires_in: 30d\nprincipals: [\"{service}\"]\n"
+        );
+        templates.insert(
+            name.clone(),
+            format!(
+                "name: {name}\ndatabase: {database}\nsql: {sql}\nparameters: {parameters}\n{limits}"
+            ),
+        );
+    }
+    std::fs::create_dir_all(directory).map_err(|error| file(directory, error))?;
+    for (name, text) in &templates {
+        let path = directory.join(format!("{name}.yaml"));
+        std::fs::write(&path, text).map_err(|error| file(&path, error))?;
+    }
+    Ok(templates.len() as u64)
+}
+
+/// Runs `writ policy suggest`.
+pub(super) async fn run(
+    settings: &ClientSettings,
+    arguments: &SuggestArgs,
+) -> Result<CommandOutcome> {
+    let SuggestArgs { service, since, templates, lake } = arguments;
+    let in_force = files::compile(&files::in_force(&mut client::connect(settings).await?).await?)?;
+    let holds = in_force
+        .list()
+        .into_iter()
+        .filter(|it| it.effect == "hold")
+        .map(|it| it.id.to_string())
+        .collect();
+    let traffic =
+        RecordedTraffic::load((settings, lake), DurationMs(*since), Some(service), &[]).await?;
+    let rules: Vec<String> =
+        rules(&traffic, &holds).iter().map(|(key, rule)| rule.text(service, key)).collect();
+    if rules.is_empty() {
+        let (count, period) = (
+            traffic.groups.iter().map(|it| it.number::<u64>("statements")).sum(),
+            DurationMs(*since).describe(),
+        );
+        return Err(Failure::no(format!(
+            "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
+            counted(count, "statement")
+        )));
+    }
+    if let Some(directory) = templates {
+        note(&format!(
+            "wrote {} to {}",
+            counted(write_templates(&traffic, service, directory)?, "template"),
+            directory.display()
+        ));
+    }
+    let text = format!(
+        "// Rules for the statements that {service} ran in observe mode. Review each one.\n\n{}",
+        rules.join("\n\n")
+    );
+    sentence(settings.format, &text, &json!({ "rules": rules }));
+    Ok(CommandOutcome::Done)
+}
