@@ -188,7 +188,7 @@ def obey(dev, ticket):
 def apply(dev, *path):
     """Applies a policy set. The edge has it once it sees the end of a delegation that was stopped later."""
     marker = Delegation(dev, "mark the policy")
-    dev.writ("policy", "apply", *path, token="ADMIN")
+    dev.writ("policy", "apply", "--allow-unknown", *path, token="ADMIN")
     dev.writ("agent", "stop", marker.id, token="DEVELOPER")
     until("the policy", lambda: status_of(dev, marker.token) == 401)
 

@@ -1,8 +1,13 @@
 """Helpers for the tests of impact reports, temporary access and templates."""
 
+import datetime
 import json
 
 from testkit.dev import until
+
+
+def now():
+    return datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def writ_json(dev, *args, token):

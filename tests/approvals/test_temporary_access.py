@@ -1,6 +1,5 @@
 """Temporary access and break-glass."""
 
-import datetime
 import json
 import time
 
@@ -11,7 +10,7 @@ from agents.delegation import Delegation, from_lake
 from testkit.dev import until
 from testkit.paths import ROOT
 
-from .helpers import approve, refusal, writ_json
+from .helpers import approve, now, refusal, writ_json
 
 pytestmark = [pytest.mark.edge, pytest.mark.control]
 
@@ -42,10 +41,6 @@ def is_unmasked(dev):
 
 def ask(*options, group="pii-readers", duration="1h"):
     return "access", "request", "--group", group, "--for", duration, "--reason", "ticket 4711", *options
-
-
-def now():
-    return datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def listed(dev):

@@ -169,12 +169,12 @@ def test_twenty_statements_wait_while_the_company_changes(dev):
     with open(policy, "w", encoding="utf-8") as file:
         file.write('@id("smoke.again") @approvers("dba") @quorum("1") @reason("again")\n'
                    'forbid (principal, action == Action::"WithoutApproval", resource) when { !context.bounded };\n')
-    dev.writ("policy", "apply", policy, token="ADMIN")
+    dev.writ("policy", "apply", "--allow-unknown", policy, token="ADMIN")
     approve(dev, one.id)
     ends_unapproved(dev, one)
     with open(policy, "w", encoding="utf-8") as file:
         file.write("// nothing beside the default pack\n")
-    dev.writ("policy", "apply", policy, token="ADMIN")
+    dev.writ("policy", "apply", "--allow-unknown", policy, token="ADMIN")
 
 
 def test_approvers_see_all_of_a_text_or_it_is_refused(dev):

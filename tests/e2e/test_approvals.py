@@ -94,7 +94,7 @@ def test_a_request_times_out(dev):
             'forbid (principal, action == Action::"WithoutApproval", resource)\n'
             'when { !context.bounded };\n'
         )
-    dev.writ("policy", "apply", policy, token="ADMIN")
+    dev.writ("policy", "apply", "--allow-unknown", policy, token="ADMIN")
     held = dev.hold("DELETE FROM order_items")
     out, err = held.end()
     assert "57014" in err and "expired" in err, (out, err)

@@ -220,12 +220,12 @@ class WritDev:
         path = self.dir / "guardrails.cedar"
         text = text or "// nothing beside the default pack\n"
         path.write_text(text, encoding="utf-8")
-        self.writ("policy", "apply", path, token="ADMIN")
+        self.writ("policy", "apply", "--allow-unknown", path, token="ADMIN")
         name = f"smoke.marker.{time.monotonic_ns()}"
         marker = (f'@id("{name}") @reason("marker")\n'
                   'forbid (principal == User::"dana", action == Action::"Read", resource == Table::"shop/public/payments");\n')
         path.write_text(text + marker, encoding="utf-8")
-        self.writ("policy", "apply", path, token="ADMIN")
+        self.writ("policy", "apply", "--allow-unknown", path, token="ADMIN")
         until("the policy", lambda: name in self.psql("DEVELOPER", "SELECT count(*) FROM payments", check=False).stderr, 10)
 
 
