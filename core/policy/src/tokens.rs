@@ -67,12 +67,25 @@ pub(crate) fn mentions(text: &str, words: &[&str]) -> bool {
     })
 }
 
-/// Returns the value of a string literal's content. An invalid escape is left as it is.
+/// Returns the value of a string literal's content. Cedar rejects invalid escapes, so their result is arbitrary.
 pub(crate) fn unescaped(content: &str) -> String {
-    let parsed = content
-        .contains('\\')
-        .then(|| format!("T::\"{content}\"").parse::<cedar_policy::EntityUid>().ok());
-    parsed.flatten().map_or_else(|| content.to_owned(), |uid| uid.id().unescaped().to_owned())
+    let (mut value, mut rest) = (String::new(), content.chars());
+    let of_digits = |digits: String| u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
+    while let Some(character) = rest.next() {
+        value.extend(match (character == '\\').then(|| rest.next()) {
+            None => Some(character),
+            Some(Some('u')) => of_digits(
+                rest.by_ref().take_while(|it| *it != '}').filter(char::is_ascii_hexdigit).collect(),
+            ),
+            Some(Some('x')) => of_digits(rest.by_ref().take(2).collect()),
+            Some(Some('n')) => Some('\n'),
+            Some(Some('r')) => Some('\r'),
+            Some(Some('t')) => Some('\t'),
+            Some(Some('0')) => Some('\0'),
+            Some(itself) => itself,
+        });
+    }
+    value
 }
 
 /// Returns the line and the column of a byte offset. Both start at 1.

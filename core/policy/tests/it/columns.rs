@@ -120,7 +120,7 @@ fn an_exemption_lifts_only_the_holds_that_it_names() {
             "prod",
             &drop("scratch")
         )),
-        ["all"]
+        ["all", "pack.services"]
     );
 }
 

@@ -14,6 +14,11 @@ fn verdict(
     decide(p, who, env, f).verdict.as_str()
 }
 
+/// Returns a write to a column that is masked for nobody.
+fn tiers() -> writ_model::RelationUse {
+    relation("public", "customers", &["tier"])
+}
+
 /// Returns statements that are allowed for everyone with access, in every environment.
 fn harmless() -> Vec<(&'static str, StatementFacts)> {
     let pg_class = relation("pg_catalog", "pg_class", &["oid", "relname", "relkind"]);
@@ -22,11 +27,11 @@ fn harmless() -> Vec<(&'static str, StatementFacts)> {
         ("select", facts(&[K::Select], &[customers()], &[])),
         ("select 1", facts(&[K::Select], &[], &[])),
         ("\\d", facts(&[K::Select], &[pg_class, pg_namespace], &[])),
-        ("insert", facts(&[K::Insert], &[], &[customers()])),
-        ("update where", facts(&[K::Update], &[customers()], &[customers()])),
-        ("delete where", facts(&[K::Delete], &[customers()], &[customers()])),
-        ("merge", facts(&[K::Merge], &[customers()], &[customers()])),
-        ("copy from stdin", facts(&[K::CopyIn], &[], &[customers()])),
+        ("insert", facts(&[K::Insert], &[], &[tiers()])),
+        ("update where", facts(&[K::Update], &[customers()], &[tiers()])),
+        ("delete where", facts(&[K::Delete], &[customers()], &[tiers()])),
+        ("merge", facts(&[K::Merge], &[customers()], &[tiers()])),
+        ("copy from stdin", facts(&[K::CopyIn], &[], &[tiers()])),
         ("copy to stdout", facts(&[K::CopyOut], &[customers()], &[])),
         ("create table", facts(&[K::Create], &[], &[])),
         ("create table as", facts(&[K::Create, K::Select], &[customers()], &[])),
@@ -48,18 +53,18 @@ fn destructive() -> Vec<(&'static str, StatementFacts)> {
     let mut drop = facts(&[K::Drop], &[], &[]);
     drop.defines.insert("customers".to_owned());
     let unbounded = |kind| {
-        let mut f = facts(&[kind], &[customers()], &[customers()]);
+        let mut f = facts(&[kind], &[customers()], &[tiers()]);
         f.extent = WriteExtent::Everything;
         f
     };
     vec![
         ("drop", drop),
         ("alter", facts(&[K::Alter], &[], &[])),
-        ("truncate", facts(&[K::Truncate], &[], &[customers()])),
+        ("truncate", facts(&[K::Truncate], &[], &[tiers()])),
         ("update", unbounded(K::Update)),
         ("delete", unbounded(K::Delete)),
         ("explain delete", {
-            let mut f = facts(&[K::Explain, K::Delete], &[], &[customers()]);
+            let mut f = facts(&[K::Explain, K::Delete], &[], &[tiers()]);
             f.extent = WriteExtent::Everything;
             f
         }),
@@ -268,7 +273,7 @@ fn code_that_others_would_run_is_looked_at() {
 
 /// `UPDATE orders SET status = 'shipped' WHERE status = 'paid'`.
 fn by_condition() -> StatementFacts {
-    let mut f = facts(&[K::Update], &[customers()], &[customers()]);
+    let mut f = facts(&[K::Update], &[customers()], &[tiers()]);
     f.extent = WriteExtent::Filtered;
     f
 }
@@ -286,7 +291,7 @@ fn what_no_key_bounds_a_count_does() {
     assert_eq!(limit(&actor("service:billing", &[]), "prod", &by_condition()), None);
     // Control: elsewhere, and where a key names the rows, nothing is counted.
     assert_eq!(limit(&dana(), "staging", &by_condition()), None);
-    let by_key = facts(&[K::Update], &[customers()], &[customers()]);
+    let by_key = facts(&[K::Update], &[customers()], &[tiers()]);
     assert_eq!(limit(&danas_agent(), "prod", &by_key), None);
 }
 
