@@ -13,7 +13,7 @@ KNOWN_SQL = "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464"
 EARLIER_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab"
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
- set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
+ set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()
 DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld", "dry_run"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")

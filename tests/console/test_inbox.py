@@ -39,10 +39,10 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
 
 def test_the_sentence_names_cascades_and_dropped_tables(dev, sign_in):
     dev.psql("ADMIN", "CREATE TABLE parents (id int PRIMARY KEY)", "CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
-    dev.psql("ADMIN", "INSERT INTO parents VALUES (1)", "INSERT INTO children VALUES (1), (1)")
+    dev.psql("ADMIN", "INSERT INTO parents VALUES (1), (2)", "INSERT INTO children VALUES (1), (1)")
     page = sign_in("DBA1")
     for commands, words in [
-        (["DELETE FROM parents"], "DELETE 1 row in parents and change 2 more in children"),
+        (["DELETE FROM parents"], "DELETE 2 rows in parents and change 2 more in children"),
         (["BEGIN", "DELETE FROM parents"], "in parents and any related rows in children"),
         (["DROP TABLE children"], "run DROP on children"),
     ]:

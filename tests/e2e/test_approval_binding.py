@@ -217,7 +217,7 @@ def test_a_migration_is_approved_as_a_whole(dev):
     done = runs(dev, path)
     assert done.returncode == 0 and "NOTICE" not in done.stderr, done.stderr
     shown = dev.writ("approvals", "show", request, token="DBA1").stdout
-    assert shown.count("used") == 5, shown
+    assert shown.count("used") == 3, f"one for each statement on the older table: {shown}"
     asked = "SELECT DISTINCT decision FROM statements WHERE statement_text LIKE 'CALL writ.request_approval%DROP COLUMN new_id%'"
     assert until("the record", lambda: dev.lake(asked)) == [{"decision": "hold"}], "who asks is refused nothing"
     # Once: the next time it takes another approval, which is as good.

@@ -347,4 +347,5 @@ wire_enum!(StatementKind "statement kind" {
     CopyServerFile = 9, CopyProgram = 10, Create = 11, Alter = 12, Drop = 13, Grant = 14, Role = 15,
     SetRole = 16, Set = 17, Transaction = 18, Cursor = 19, Prepare = 20, Explain = 21, Notify = 22,
     Lock = 23, Maintenance = 24, Do = 25, Call = 26, Discard = 27, Server = 28, Empty = 29, Unknown = 30,
+    AlterNew = 31,
 });

@@ -79,6 +79,8 @@ pub struct MaskingEffect {
     pub is_precaution: bool,
     /// The masked columns that it filters, joins, groups or aggregates, if there are any.
     pub computed_on: Option<Arc<[ColumnRef]>>,
+    /// True if the statement is an EXPLAIN whose estimates were turned off.
+    pub lost_costs: bool,
 }
 
 /// Returns a denial by one of Writ's built-in rules, without evaluating policy.
@@ -152,7 +154,8 @@ impl DecisionRequest<'_> {
         let (rewritten, written_back) = match rewrite {
             Ok(found) => {
                 facts.opaque.extend(found.defined_over);
-                masking.is_precaution = found.is_precaution;
+                (masking.is_precaution, masking.lost_costs) =
+                    (found.is_precaution, found.lost_costs);
                 masking.computed_on =
                     (!found.computed_on.is_empty()).then(|| found.computed_on.into());
                 match found.rewrite {

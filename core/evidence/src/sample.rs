@@ -24,7 +24,7 @@ pub enum Population {
     Changes,
 }
 
-const CHANGES: [&str; 4] = ["create", "alter", "drop", "truncate"];
+const CHANGES: [&str; 5] = ["create", "alter", "alter_new", "drop", "truncate"];
 
 impl Population {
     fn has(self, row: &StatementRow) -> bool {

@@ -35,6 +35,8 @@ pub enum StatementKind {
     Alter,
     /// DROP of anything.
     Drop,
+    /// ALTER or DROP, but only of relations that the session has just created.
+    AlterNew,
     /// GRANT, REVOKE, ALTER DEFAULT PRIVILEGES.
     Grant,
     /// CREATE, ALTER or DROP of a role; REASSIGN or DROP OWNED.
@@ -89,6 +91,7 @@ impl StatementKind {
             Self::Create => "create",
             Self::Alter => "alter",
             Self::Drop => "drop",
+            Self::AlterNew => "alter_new",
             Self::Grant => "grant",
             Self::Role => "role",
             Self::SetRole => "set_role",
@@ -159,6 +162,8 @@ pub enum OpaqueReason {
     /// DDL that could make already allowed statements read masked data or run unchecked code. The
     /// detail names the object that they would use.
     Replacement(String),
+    /// A DO block in a change that is approved as a whole. It covers the rest of its query string.
+    DoBlock(String),
 }
 
 macro_rules! names_of_reasons {
@@ -200,6 +205,7 @@ names_of_reasons! {
     Oracle = "oracle",
     Comparison = "comparison",
     Replacement = "replacement",
+    DoBlock = "do_block",
 }
 
 /// One relation that a statement uses, and which of its columns.
@@ -320,6 +326,9 @@ pub struct DdlFacts {
     pub replaces: BTreeSet<ReplacedObject>,
     /// Relations that are renamed or moved to another schema.
     pub moves: BTreeSet<RenamedRelation>,
+    /// The schemas and names of the permanent relations that exist afterwards and did not before.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub creates: BTreeSet<(String, String)>,
 }
 
 /// The new names of a renamed relation and its columns.
@@ -487,17 +496,24 @@ impl StatementFacts {
     /// decided. Creating a table or an index does not.
     #[must_use]
     pub fn redefines(&self) -> bool {
-        let is_new =
-            |kind: &StatementKind| !matches!(kind, StatementKind::Alter | StatementKind::Drop);
+        let is_new = |kind: &StatementKind| {
+            !matches!(kind, StatementKind::Alter | StatementKind::Drop | StatementKind::AlterNew)
+        };
         let holds =
             |kind: &String| matches!(kind.as_str(), "table" | "index" | "sequence" | "schema");
-        let DdlFacts { kinds, replaces, moves, schemas: _ } = &self.defined;
+        let DdlFacts { kinds, replaces, moves, schemas: _, creates: _ } = &self.defined;
         self.session.contains(&SessionEffect::Definitions)
             && !(self.kinds.iter().all(is_new)
                 && kinds.iter().all(holds)
                 && replaces.is_empty()
                 && moves.is_empty()
                 && self.opaque.is_empty())
+    }
+
+    /// Returns true if the query has a DO block that is approved as part of a change.
+    #[must_use]
+    pub fn has_do_block(&self) -> bool {
+        self.opaque.iter().any(|why| matches!(why, OpaqueReason::DoBlock(_)))
     }
 
     /// Returns true if the query creates or drops named prepared statements.

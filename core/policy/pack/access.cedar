@@ -51,4 +51,4 @@ permit (principal, action == Action::"WithoutApproval", resource);
 
 // No default rule permits Administer (GRANT, roles, SET ROLE, server settings, COPY to programs and
 // server files). RunOpaque (DO, CALL, untrusted functions, statements that cannot be analyzed) is
-// also denied, with the exceptions in guardrails.cedar, which all require a DBA's approval.
+// also denied, with the exceptions in guardrails.cedar, which all require an approval.

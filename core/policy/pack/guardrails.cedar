@@ -152,3 +152,18 @@ when { context.opaque.contains("oracle") };
 @reason("the statement would reveal how masked values compare; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("comparison") };
+
+// A DO block runs only from a file that was approved as a whole (`writ approvals request`). No mask
+// applies inside it, so its approver must be somebody who may see the data unmasked.
+
+@id("pack.do-blocks-in-changes")
+permit (principal, action == Action::"RunOpaque", resource)
+when { context.opaque.contains("do_block") && !(principal is Agent) };
+
+@id("pack.hold-do-blocks")
+@approvers("admins")
+@quorum("1")
+@expires("5m")
+@reason("a DO block can read and copy masked data, so an administrator must approve it")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.opaque.contains("do_block") };

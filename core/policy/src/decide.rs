@@ -244,7 +244,7 @@ fn questions(
     if !facts.opaque.is_empty() || has(&[K::Unknown, K::Do, K::Call]) {
         asked.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
-    if has(&[K::Create, K::Alter, K::Drop, K::Maintenance]) {
+    if has(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
         let place = |schema: &Option<String>| match schema {
             Some(schema) => schema_uid(s, schema),
             None => Ok(database.clone()),

@@ -91,6 +91,15 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
             )
         }
         OpaqueReason::UntrustedFunction(_) => untrusted(detail),
+        OpaqueReason::DynamicSql(_) if detail == "DO" => (
+            "DO runs dynamic SQL that cannot be analysed".to_owned(),
+            "send the inner statement itself, or have the whole file approved with `writ approvals request --file FILE`",
+        ),
+        OpaqueReason::DoBlock(_) => (
+            "no policy permits this principal to run a DO block, even in an approved change"
+                .to_owned(),
+            "ask a person or a service to request and run the change",
+        ),
         OpaqueReason::DynamicSql(_) => (
             format!("{detail} runs dynamic SQL that cannot be analysed"),
             "send the inner statement itself",

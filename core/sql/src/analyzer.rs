@@ -241,6 +241,7 @@ impl<'a> Analyzer<'a> {
             if changes {
                 self.changes.note();
             }
+            self.changes.alterations += usize::from(matches!(kind, K::Alter | K::Drop));
             self.facts.kinds.insert(kind);
         }
     }

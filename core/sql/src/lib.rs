@@ -15,6 +15,7 @@ mod builtin_functions;
 mod charset;
 mod compiled_functions;
 mod ddl;
+mod hints;
 mod impact;
 mod lineage;
 mod masking;
@@ -31,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use ddl::concurrent_ddl::code_may_run;
+pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
 pub use masking::hmac_masks::MASK_KEY_SETTINGS;
 pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
@@ -107,6 +109,8 @@ pub struct RewriteOutcome {
     pub is_precaution: bool,
     /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
     pub computed_on: Vec<ColumnRef>,
+    /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
+    pub lost_costs: bool,
 }
 
 /// Returns true if an error that quotes a row of this relation would reveal a masked value.
@@ -219,7 +223,9 @@ fn facts_of(
     let changes = RelationChangeList::default();
     let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
     let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.facts);
-    walk_all(&mut walk, &mut tree);
+    let destroys_existing = walk_all(&mut walk, &mut tree);
+    ddl::new_relations::conclude(&mut walk, destroys_existing);
+    ddl::do_blocks::cover_in_change(&tree, names, &mut walk.facts);
     let more = AnalysisExtras {
         defines_for_itself: walk.has_defined(),
         asks_settings: walk.asks_settings,
@@ -231,14 +237,19 @@ fn facts_of(
     Ok((!walk.too_deep).then(|| (walk.into_facts(), more)))
 }
 
-/// Analyses every statement of a query string in order.
-fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) {
+/// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
+/// the session has not just created.
+fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
+    let mut destroys_existing = false;
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.facts.statements = walk.facts.statements.saturating_add(1);
         let keeps_code = statement.node.as_ref().is_some_and(Analyzer::keeps_code);
         let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::keeps_relations);
+        let (is_on_new, before) =
+            (ddl::new_relations::are_targets(walk, statement), walk.changes.alterations);
         walk.statement(statement);
+        destroys_existing |= !is_on_new && walk.changes.alterations > before;
         walk.code_changed |= !keeps_code;
         walk.temporary_gone |= !keeps_relations;
         let ran_code = std::mem::take(&mut walk.ran_code);
@@ -255,7 +266,13 @@ fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) {
     if walk.facts.statements == 0 {
         walk.facts.kinds.insert(StatementKind::Empty);
     }
+    destroys_existing
 }
+
+const TOO_LONG_TO_REWRITE: &str =
+    "the statement is too long to be rewritten for masking; send fewer rows at a time";
+const DEFINITION_NOT_ALONE: &str =
+    "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
 
 impl Analysis {
     /// Returns the statement facts.
@@ -423,6 +440,10 @@ impl Analysis {
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<RewriteOutcome, OpaqueReason> {
+        // Its approver may see the data, and it returns no rows.
+        if self.facts.has_do_block() {
+            return Ok(RewriteOutcome::default());
+        }
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
         let tells = side_channels::may_tell(catalog, masks, &self.facts);
         if let Some(moved) = self.moves_among_others(catalog, masks) {
@@ -461,8 +482,7 @@ impl Analysis {
             }
             if !walk.defined_over.is_empty() {
                 if self.facts.statements > 1 {
-                    let why = "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
-                    return Err(OpaqueReason::Rewrite(why.to_owned()));
+                    return Err(OpaqueReason::Rewrite(DEFINITION_NOT_ALONE.to_owned()));
                 }
                 let defined_over = std::mem::take(&mut walk.defined_over);
                 return Ok(Some(RewriteOutcome { defined_over, ..RewriteOutcome::default() }));
@@ -471,18 +491,17 @@ impl Analysis {
                 return Ok(Some(RewriteOutcome::default()));
             }
             if self.is_shortened {
-                let why = "the statement is too long to be rewritten for masking; send fewer rows at a time";
-                return Err(OpaqueReason::Limit(why.to_owned()));
+                return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
-            side_channels::quiet(&mut tree, tells, expects);
+            let lost_costs = side_channels::quiet(&mut tree, tells, expects);
             let written_back = std::mem::take(&mut walk.kept);
             let is_precaution =
                 !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
             let spliced = sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree);
             let rewrite =
                 Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
-            let empty = RewriteOutcome::default();
-            Ok(Some(RewriteOutcome { rewrite, written_back, is_precaution, computed_on, ..empty }))
+            let outcome = RewriteOutcome { rewrite, written_back, ..RewriteOutcome::default() };
+            Ok(Some(RewriteOutcome { is_precaution, computed_on, lost_costs, ..outcome }))
         })
     }
 }

@@ -18,6 +18,7 @@ use writ_model::{
 use crate::builtin_functions;
 use crate::builtin_functions::FunctionDisclosure;
 use crate::masking::mask;
+use crate::statements::utility::is_off;
 use crate::system_catalogs::SystemColumn;
 
 /// The allowlist of system relations and their columns.
@@ -119,8 +120,9 @@ pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &Statement
 }
 
 /// With `work`, removes the options that make PostgreSQL report its activity. With `costs`, also
-/// turns off the planner's estimates in EXPLAIN.
-pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) {
+/// turns off the planner's estimates in EXPLAIN. Returns true if the only statement thus loses its estimates.
+pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) -> bool {
+    let (is_alone, mut lost_costs) = (tree.stmts.len() == 1, false);
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
@@ -130,6 +132,8 @@ pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) {
                     explain.options.push(off("buffers"));
                 }
                 if costs {
+                    let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_off(it));
+                    lost_costs = is_alone && !explain.options.iter().any(is_costs_off);
                     // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
                     explain.options.retain(|option| name_of(option) != "costs");
                     explain.options.push(off("costs"));
@@ -141,6 +145,7 @@ pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) {
             _ => {}
         }
     }
+    lost_costs
 }
 
 fn silence(options: &mut Vec<Node>) {

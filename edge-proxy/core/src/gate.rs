@@ -13,7 +13,7 @@ use writ_model::{
     BasisDigest, Budget, BudgetWindow, Decision, DurationMs, Limits, PrincipalId, RuleId,
     StatementFacts, Timestamp, Verdict,
 };
-use writ_sql::{MaskWriteBack, QualifiedSql};
+use writ_sql::{MaskWriteBack, QualifiedSql, StatementHints};
 
 use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
@@ -399,6 +399,19 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn stamp(&self) -> DecisionVersion;
     /// Decides `text`.
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision>;
+    /// Decides `text` with what only this session knows. The decision is not cached.
+    fn rule_with(
+        &mut self,
+        text: &[u8],
+        _: StatementHints,
+        now: Timestamp,
+    ) -> Arc<StatementDecision> {
+        self.rule(text, now)
+    }
+
+    /// Reports an error from the server. An earlier CREATE may thus have failed, or been rolled back.
+    fn note_failure(&mut self) {}
+
     /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
     /// the current stamp, with `None` for a statement that this session does not know.
     fn rule_execute(

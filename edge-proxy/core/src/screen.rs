@@ -54,6 +54,8 @@ pub struct ScreeningRules {
     pub tables: BTreeMap<u32, BTreeSet<i16>>,
     /// The tags that the principal may not see, as indexes into [`ValueDetector::tags`].
     pub hidden: BTreeSet<usize>,
+    /// True if the result is a plan without estimates, which gets constant ones. This is never merged.
+    pub adds_costs: bool,
 }
 
 impl ScreeningRules {
@@ -325,6 +327,7 @@ mod tests {
         ScreeningRules {
             tables: [(20_070, [2, 3].into()), (20_071, [].into())].into(),
             hidden: hidden.iter().copied().collect(),
+            adds_costs: false,
         }
     }
 

@@ -8,6 +8,7 @@ mod definitions;
 pub(crate) mod do_blocks;
 pub(crate) mod foreign_tables;
 pub(crate) mod implicit_alter;
+pub(crate) mod new_relations;
 mod statement_kinds;
 pub(crate) mod temporary_relations;
 pub(crate) mod type_widening;
@@ -166,6 +167,7 @@ impl Analyzer<'_> {
                 self.keys_take_names(relation, element);
             }
             self.define(relation, create.if_not_exists, false);
+            self.made.has_children |= !create.inh_relations.is_empty();
         }
         self.loose(|walk| {
             create.table_elts.iter_mut().filter(|n| !likes(n)).for_each(|e| walk.element(e));

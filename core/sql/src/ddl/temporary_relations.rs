@@ -4,11 +4,12 @@
 //! These statements remove nobody else's rows, so they do not count as destructive.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::StatementKind as Kind;
 use writ_model::facts::WriteExtent;
+use writ_model::{RelationKind, StatementKind as Kind};
 
 use crate::analyzer::Analyzer;
 use crate::ddl::catalog_changes::is_relation;
+use crate::ddl::new_relations;
 use crate::resolve::overlay::RowOrigin;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
@@ -41,6 +42,27 @@ impl Analyzer<'_> {
             && is_relation(drop.remove_type())
             && drop.behavior() != pb::DropBehavior::DropCascade
             && drop.objects.iter().all(own)
+    }
+
+    /// Returns true if a write affects only the session's own rows: the table is temporary, or the
+    /// session has just created it.
+    pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
+        let (schema, name) = (&relation.schemaname, &relation.relname);
+        if self.names_changed || self.definitions_changed {
+            return false;
+        }
+        match (self.made(schema, name), self.names.resolve(self.catalog, schema, name)) {
+            (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
+                made.content == RowOrigin::Own && !made.hooked
+            }
+            (None, ResolvedRelation::Temporary) => !self.names.temp_active.contains(name),
+            (None, ResolvedRelation::Relation(found)) => {
+                found.kind == RelationKind::Table
+                    && !found.has_triggers
+                    && new_relations::is_hinted(self, found)
+            }
+            _ => false,
+        }
     }
 
     /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records

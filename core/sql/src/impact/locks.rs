@@ -43,7 +43,8 @@ pub(super) fn of<'c>(
     facts: &StatementFacts,
     context: ImpactContext<'c>,
 ) -> Vec<(&'c Relation, TableLock)> {
-    let kinds = [Kind::Create, Kind::Alter, Kind::Drop, Kind::Truncate, Kind::Maintenance];
+    let kinds =
+        [Kind::Create, Kind::Alter, Kind::AlterNew, Kind::Drop, Kind::Truncate, Kind::Maintenance];
     if !kinds.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }

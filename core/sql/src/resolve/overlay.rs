@@ -197,15 +197,24 @@ pub(crate) struct CreatedRelation {
 /// The relations that the query string creates, by schema and name. An empty schema means that it
 /// is unknown.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CreatedRelations(BTreeMap<(String, String), CreatedRelation>);
+pub(crate) struct CreatedRelations {
+    by_name: BTreeMap<(String, String), CreatedRelation>,
+    /// True if one of them is a partition or inherits, and so may hold another relation's rows.
+    pub(crate) has_children: bool,
+}
 
 impl CreatedRelations {
+    /// Iterates over the schemas and names.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &(String, String)> {
+        self.by_name.keys()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_name.is_empty()
     }
 
     pub(crate) fn insert(&mut self, schema: &str, name: &str, made: CreatedRelation) {
-        self.0.insert((schema.to_owned(), name.to_owned()), made);
+        self.by_name.insert((schema.to_owned(), name.to_owned()), made);
     }
 
     /// Returns the created relation that a name may refer to. An unqualified name is looked up in
@@ -237,13 +246,13 @@ impl CreatedRelations {
         let holds = |path: &[&str], s: &str| path.iter().any(|of_path| plain(of_path) == s);
         let seen = |s: &str| s.is_empty() || path.is_none_or(|p| holds(p, s));
         let fits = |s: &str| if schema.is_empty() { seen(s) } else { s == schema };
-        self.0.iter().find(|((s, n), _)| n == name && fits(s))
+        self.by_name.iter().find(|((s, n), _)| n == name && fits(s))
     }
 
     /// Records that writes to a created relation have further effects.
     pub(crate) fn hook(&mut self, schema: &str, name: &str) {
         let schema = plain(schema);
-        for ((s, n), made) in &mut self.0 {
+        for ((s, n), made) in &mut self.by_name {
             made.hooked |= n == name && (s == schema || schema.is_empty());
         }
     }
@@ -253,12 +262,12 @@ impl CreatedRelations {
     pub(crate) fn remove(&mut self, schema: &str, name: &str) -> Option<(String, CreatedRelation)> {
         let schema = plain(schema);
         let fits = |k: &&(String, String)| k.1 == name && (k.0 == schema || schema.is_empty());
-        let mut named = self.0.keys().filter(fits);
+        let mut named = self.by_name.keys().filter(fits);
         let key = match (named.next(), named.next()) {
             (Some(only), None) => only.clone(),
             _ => return None,
         };
-        self.0.remove(&key).map(|made| (key.0, made))
+        self.by_name.remove(&key).map(|made| (key.0, made))
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_model::Relation;
 
+use crate::hints::StatementHints;
 use crate::resolve::overlay::CatalogOverlay;
 
 /// The session state that names are resolved with.
@@ -27,6 +28,8 @@ pub struct NameContext {
     /// The schemas in the search path that do not exist or are not accessible to this role. They
     /// take precedence once they become available.
     pub missing: Vec<String>,
+    /// What the session knows about the statement at hand.
+    pub hints: StatementHints,
 }
 
 /// The default search path of a role.
@@ -51,6 +54,7 @@ impl Default for NameContext {
                 missing: Vec::new(),
             }),
             missing: Vec::new(),
+            hints: StatementHints::default(),
         }
     }
 }

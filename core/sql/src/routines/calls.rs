@@ -8,6 +8,7 @@ use writ_model::{OpaqueReason, StatementKind};
 use crate::analyzer::Analyzer;
 use crate::builtin_functions;
 use crate::builtin_functions::{FunctionDisclosure, is_dynamic, is_system_schema, is_untrusted};
+use crate::hints::{ParameterValues, UNBOUND_SETTING};
 use crate::masking::mask::quoted;
 use crate::masking::{equality_filters, mask};
 use crate::resolve::scope::{ColumnLookup, RangeSource};
@@ -137,13 +138,36 @@ impl Analyzer<'_> {
         };
         let pinned = self.pinned_setting.clone().filter(|_| by_name);
         let written = args.first().and_then(settings::written_name);
-        match written.or(pinned) {
+        // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
+        let parameter = match args.first().and_then(|it| it.node.as_ref()) {
+            Some(NodeEnum::ParamRef(it)) if !named && !self.in_body && !self.in_view() => {
+                usize::try_from(it.number - 1).ok()
+            }
+            _ => None,
+        };
+        let bound = match (parameter, &self.names.hints.parameters) {
+            (Some(_), ParameterValues::Unbound) => {
+                self.facts.settings.insert(UNBOUND_SETTING.to_owned());
+                return self.kind(StatementKind::Set);
+            }
+            (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
+            _ => None,
+        };
+        match written.or(pinned).or(bound) {
             Some(setting) if !named => {
                 if guardrails::is_access_mode(&setting) {
                     self.effect(SessionEffect::ReadWrite);
                 }
                 self.setting(&setting);
                 self.guard_charset(&setting, args.get(1).and_then(parse::constant));
+            }
+            // A newer catalog would not help, so this is not a reason about the session.
+            None if parameter.is_some() => {
+                self.names_change();
+                self.opaque(OpaqueReason::UnknownNode(
+                    "set_config with a parameter that is no setting's name, or beside a table,"
+                        .into(),
+                ));
             }
             _ => {
                 self.names_change();

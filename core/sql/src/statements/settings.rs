@@ -11,7 +11,7 @@ use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 
 /// The name prefix of the gateway's own settings.
-const SETTINGS_PREFIX: &str = "writ.";
+pub(crate) const SETTINGS_PREFIX: &str = "writ.";
 /// The name prefix of the settings that no client may read.
 const MASK_KEY_PREFIX: &str = "writ.mask";
 
@@ -73,7 +73,7 @@ pub(crate) fn meaning(name: &str) -> SettingEffect {
 }
 
 /// Returns true if `name` is a valid setting name: identifiers separated by dots.
-fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     let is_word = |part: &str| {
         !part.is_empty()
             && !part.starts_with(|c: char| c.is_ascii_digit())

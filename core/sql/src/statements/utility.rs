@@ -421,7 +421,7 @@ pub(crate) fn runs(explain: &pb::ExplainStmt) -> bool {
     })
 }
 
-fn is_off(option: &pb::DefElem) -> bool {
+pub(crate) fn is_off(option: &pb::DefElem) -> bool {
     let Some(arg) = option.arg.as_deref() else { return false };
     match &arg.node {
         Some(NodeEnum::Boolean(b)) => !b.boolval,

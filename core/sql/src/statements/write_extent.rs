@@ -15,7 +15,7 @@ use writ_model::{Relation, RelationKind};
 
 use crate::analyzer::Analyzer;
 use crate::masking::{client_values, equality_filters};
-use crate::resolve::overlay::{CatalogOverlay, RowOrigin};
+use crate::resolve::overlay::CatalogOverlay;
 use crate::resolve::scope::{ColumnLookup, RangeEntry, family};
 use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::dml::assigned;
@@ -93,11 +93,13 @@ pub(crate) struct WriteExtents {
     shown: u32,
     least: WriteExtent,
     along: u32,
+    /// The number of times that an object was found to be altered or dropped.
+    pub(crate) alterations: usize,
 }
 
 impl Default for WriteExtents {
     fn default() -> Self {
-        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0 }
+        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0, alterations: 0 }
     }
 }
 
@@ -203,7 +205,9 @@ impl Analyzer<'_> {
         let few = self.is_own(relation) || self.names_few(condition, found, entry, along);
         let extent = if few {
             WriteExtent::Bounded
-        } else if condition.is_some_and(|c| tautologies::bounds(c, target)) {
+        } else if condition.is_some_and(|c| tautologies::bounds(c, target))
+            || found.is_some_and(|it| has_one_row(self.catalog, it))
+        {
             WriteExtent::Filtered
         } else {
             WriteExtent::Everything
@@ -340,24 +344,6 @@ impl Analyzer<'_> {
         self.shown(extent, along);
     }
 
-    /// Returns true if a relation is the session's own: a temporary table, or one that this query
-    /// string created and filled.
-    pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
-        let (schema, name) = (&relation.schemaname, &relation.relname);
-        let found = self.names.resolve(self.catalog, schema, name);
-        if self.names_changed || self.definitions_changed {
-            return false;
-        }
-        match self.made(schema, name) {
-            Some(made) => {
-                let is_new =
-                    matches!(found, ResolvedRelation::Temporary | ResolvedRelation::Unknown);
-                is_new && made.content == RowOrigin::Own && !made.hooked
-            }
-            None => found == ResolvedRelation::Temporary && !self.names.temp_active.contains(name),
-        }
-    }
-
     /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
     /// actions change for each.
     fn names_few(
@@ -375,6 +361,14 @@ impl Analyzer<'_> {
         BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }
             .are_few(condition)
     }
+}
+
+/// Returns true if the server's statistics show exactly one row. They can be out of date, so a write to such a
+/// table counts as filtered, not as bounded.
+fn has_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
+    relation.kind == RelationKind::Table
+        && catalog.stands_alone(relation)
+        && (1.0..2.0).contains(&relation.row_estimate)
 }
 
 /// Returns the row limit of a bounded write if foreign key actions change `along` more rows for

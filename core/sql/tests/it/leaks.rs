@@ -345,13 +345,13 @@ fn dropping_what_is_temporary_is_no_destruction() {
         ("CREATE TEMP TABLE x (a int); DROP TABLE x, orders", StatementKind::Drop),
         ("CREATE TEMP TABLE x (a int); DROP TABLE public.x", StatementKind::Drop),
         ("CREATE TEMP TABLE orders (a int); DROP TABLE orders", StatementKind::Drop),
-        ("CREATE TABLE x (a int); DROP TABLE x", StatementKind::Drop),
+        ("CREATE TABLE x (a int); DROP TABLE x", StatementKind::AlterNew),
         ("DROP TABLE x; CREATE TEMP TABLE x (a int)", StatementKind::Drop),
     ] {
         let analysis = analyze(text, &catalog(), &names);
         let kinds = &analysis.facts().kinds;
-        let both = [StatementKind::Discard, StatementKind::Drop];
-        let found: Vec<_> = both.into_iter().filter(|k| kinds.contains(k)).collect();
+        let rising = [StatementKind::Discard, StatementKind::AlterNew, StatementKind::Drop];
+        let found: Vec<_> = rising.into_iter().filter(|k| kinds.contains(k)).collect();
         assert_eq!(found.last(), Some(&kind), "{text}");
     }
 }

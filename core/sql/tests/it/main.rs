@@ -7,6 +7,7 @@ mod extent;
 mod facts;
 mod generate;
 mod guard;
+mod hints;
 mod kept;
 mod kinds;
 mod leaks;

@@ -93,7 +93,7 @@ pub const DROP_MARK: &str = "RELEASE SAVEPOINT writ_probe";
 /// Each part counts the user-defined rows of a system catalog and sums a hash of every row's
 /// version. The maximum `xmin` is not enough, because a transaction that began earlier may commit
 /// later. ANALYZE creates no new row version, so the hash also covers the order of magnitude of
-/// each row estimate, and whether a table that was never analysed has rows.
+/// each row estimate, and whether a small table has no row, one row or more.
 ///
 /// The cost is one pass over `pg_attribute`: about 1 to 3 ms with few tables, and 30 to 50 ms for a
 /// thousand tables of ten columns on a busy machine.
@@ -103,8 +103,8 @@ SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
   (SELECT pg_catalog.concat_ws(':', pg_catalog.count(*), pg_catalog.sum(
       pg_catalog.hashtextextended(pg_catalog.concat_ws(':', c.xmin::pg_catalog.text,
         pg_catalog.round(pg_catalog.log(GREATEST(c.reltuples::pg_catalog.float8, 1::pg_catalog.float8))),
-        CASE WHEN c.reltuples OPERATOR(pg_catalog.<=) 0::pg_catalog.float4
-          THEN pg_catalog.pg_stat_get_live_tuples(c.oid) OPERATOR(pg_catalog.>) 0::pg_catalog.int8 END),
+        CASE WHEN c.reltuples OPERATOR(pg_catalog.<=) 1::pg_catalog.float4
+          THEN LEAST(pg_catalog.pg_stat_get_live_tuples(c.oid), 2::pg_catalog.int8) END),
         c.oid::pg_catalog.int8)))
     FROM pg_catalog.pg_class AS c
     WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid

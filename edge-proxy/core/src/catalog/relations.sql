@@ -23,10 +23,10 @@ SELECT pg_catalog.json_build_object(
           SELECT FROM pg_catalog.pg_options_to_table(c.reloptions) AS o
           WHERE CASE WHEN o.option_name OPERATOR(pg_catalog.=) 'security_barrier'::pg_catalog.text
             THEN o.option_value::pg_catalog.bool END)),
-        -- ANALYZE leaves small tables out: what was counted as it came in tells whether they have rows.
-        CASE WHEN c.reltuples OPERATOR(pg_catalog.<=) 0::pg_catalog.float4
+        -- Autovacuum does not analyze small tables, so their rows are taken from the activity counters.
+        CASE WHEN c.reltuples OPERATOR(pg_catalog.<=) 1::pg_catalog.float4
               AND pg_catalog.pg_stat_get_live_tuples(c.oid) OPERATOR(pg_catalog.>) 0::pg_catalog.int8
-          THEN 1::pg_catalog.float4 ELSE c.reltuples END)), '[]'::pg_catalog.json)
+          THEN pg_catalog.pg_stat_get_live_tuples(c.oid)::pg_catalog.float4 ELSE c.reltuples END)), '[]'::pg_catalog.json)
     FROM pg_catalog.pg_class AS c
     JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace
     LEFT JOIN (

@@ -10,7 +10,7 @@ use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
-use writ_sql::{QualifiedSql, ShapeTemplate};
+use writ_sql::{QualifiedSql, ShapeTemplate, StatementHints};
 
 use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::StatementDecision;
@@ -48,7 +48,9 @@ impl PolicyGate {
             decision
         });
         // Different SQL with the same facts may have a different row estimate.
-        let shares = expected.is_none() && !self.state.policies.wants_estimates();
+        let shares = expected.is_none()
+            && !self.state.policies.wants_estimates()
+            && question.names.hints == StatementHints::default();
         if shares
             && let Some(known) =
                 answered.known.filter(|known| is_built_from(known, &decided, masks))
@@ -229,7 +231,11 @@ impl PolicyGate {
             question.sensitive,
         );
         if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
-            ruling.screen = self.screen(&ruling.facts, question.asker.context.now).map(Arc::new);
+            let mut screen = self.screen(&ruling.facts, question.asker.context.now);
+            if ruling.masking.lost_costs {
+                screen.get_or_insert_default().adds_costs = true;
+            }
+            ruling.screen = screen.map(Arc::new);
         }
         ruling.inputs = inputs;
         ruling.estimated = expected.is_some();

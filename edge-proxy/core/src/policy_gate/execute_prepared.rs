@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use writ_model::StatementFacts;
 use writ_model::facts::{DdlFacts, RowsUse};
+use writ_model::{OpaqueReason, StatementFacts};
 
 use crate::approver_view::PREPARED_BEFORE;
 use crate::gate::StatementDecision;
@@ -25,15 +25,20 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
         compares,
         rows: RowsUse { upserts, copies },
         uncounted_changes,
-        defined: DdlFacts { schemas, kinds: sorts, replaces, moves },
+        defined: DdlFacts { schemas, kinds: sorts, replaces, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,
         executes: _,
         prepares: _,
         deallocates: _,
-        settings: _,
+        settings,
     } = other;
+    if settings.contains(writ_sql::UNBOUND_SETTING) {
+        facts.opaque.insert(OpaqueReason::UnknownNode(
+            "EXECUTE of set_config with a parameter as the name".into(),
+        ));
+    }
     facts.kinds.extend(kinds.iter().copied());
     facts.reads.extend(reads.iter().cloned());
     facts.writes.extend(writes.iter().cloned());

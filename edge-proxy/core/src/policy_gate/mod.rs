@@ -18,6 +18,7 @@ mod refresh;
 mod retained_access;
 mod rolled_back;
 mod screening;
+mod session_hints;
 mod staleness;
 pub mod state;
 mod state_source;
@@ -30,6 +31,7 @@ use connection::{database_gone, may_connect};
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
 use rolled_back::RolledBackStatements;
+use session_hints::RecentlyCreated;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
@@ -43,7 +45,7 @@ use writ_model::{
     Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, SessionChannel,
     StatementFacts, StatementKind, Timestamp, Usage, Verdict,
 };
-use writ_sql::{DefaultSearchPath, NameContext, StatementShape};
+use writ_sql::{DefaultSearchPath, NameContext, StatementHints, StatementShape};
 
 use crate::gate::{
     CatalogView, DecisionVersion, Gate, LeakBudgetBalance, LocalCatalogResult, RemainingBudgets,
@@ -77,6 +79,7 @@ struct ConnectionDetails {
 #[derive(Default)]
 struct EarlierStatements {
     undone: RolledBackStatements,
+    created: RecentlyCreated,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }
@@ -232,6 +235,35 @@ impl PolicyGate {
         self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
 
+    /// Decides `text` without hints, from the cache if possible.
+    #[inline]
+    fn rule_shared(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
+        if self.rows_undone(text).is_some() {
+            return Arc::new(self.decide(text, None, now));
+        }
+        if let Some(ruling) = self.scope.known(text) {
+            return ruling;
+        }
+        let has_shape = self.shape.take(text);
+        if has_shape && let Some(ruling) = self.scope.of_shape(&self.shape, text) {
+            return ruling;
+        }
+        let ruling = Arc::new(self.decide(text, None, now));
+        // Not cacheable: a rename depends on what the name recently referred to, and stopping a
+        // session depends on whether it exists. A copy of the catalog is too large to keep.
+        let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
+        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&ruling.facts) {
+            return ruling;
+        }
+        self.scope.remember(&ruling);
+        // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
+        // cached by shape.
+        if has_shape && ruling.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
+            self.scope.note_shape(&self.shape, &ruling, || self.template(&ruling, now));
+        }
+        ruling
+    }
+
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
     #[inline]
     fn rows_undone(&self, text: &[u8]) -> Option<u64> {
@@ -257,30 +289,29 @@ impl Gate for PolicyGate {
     }
 
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
-        if self.rows_undone(text).is_some() {
-            return Arc::new(self.decide(text, None, now));
+        let ruling = self.rule_shared(text, now);
+        match ruling.decision.verdict {
+            Verdict::Allow => ruling,
+            _ => self.reconsider(ruling, now),
         }
-        if let Some(ruling) = self.scope.known(text) {
-            return ruling;
+    }
+
+    fn rule_with(
+        &mut self,
+        text: &[u8],
+        hints: StatementHints,
+        now: Timestamp,
+    ) -> Arc<StatementDecision> {
+        self.sql_names.hints = hints;
+        let ruling = self.decide(text, None, now);
+        self.sql_names.hints = StatementHints::default();
+        Arc::new(ruling)
+    }
+
+    fn note_failure(&mut self) {
+        if let Some(earlier) = &mut self.earlier {
+            earlier.created.forget_unseen();
         }
-        let has_shape = self.shape.take(text);
-        if has_shape && let Some(ruling) = self.scope.of_shape(&self.shape, text) {
-            return ruling;
-        }
-        let ruling = Arc::new(self.decide(text, None, now));
-        // Not cacheable: a rename depends on what the name recently referred to, and stopping a
-        // session depends on whether it exists. A copy of the catalog is too large to keep.
-        let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
-        if is_momentary || text == CATALOG_CALL.as_bytes() || self.is_labelled(&ruling.facts) {
-            return ruling;
-        }
-        self.scope.remember(&ruling);
-        // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
-        // cached by shape.
-        if has_shape && ruling.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
-            self.scope.note_shape(&self.shape, &ruling, || self.template(&ruling, now));
-        }
-        ruling
     }
 
     fn basis(&self, ruling: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
@@ -407,6 +438,7 @@ impl Gate for PolicyGate {
             standard_conforming_strings: names.standard_conforming_strings,
             missing: names.missing.clone(),
             default_path: Arc::clone(&self.default_path),
+            hints: StatementHints::default(),
         };
         if names != *self.names {
             self.key.set_names(&names);
@@ -473,6 +505,9 @@ impl Gate for PolicyGate {
 
     #[inline]
     fn note_forwarded(&mut self, facts: &StatementFacts, now: Timestamp) {
+        if !facts.session.is_empty() {
+            self.note_created(facts, now);
+        }
         if let Some(delegated) = &self.key.delegated {
             self.earlier.get_or_insert_default().tags_when_forwarded = delegated.has_read.len();
             self.charge_delegation(facts, now);

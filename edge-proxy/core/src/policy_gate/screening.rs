@@ -39,7 +39,7 @@ impl PolicyGate {
             return None;
         }
         let hidden = self.hidden(&columns, detect, now);
-        (!hidden.is_empty()).then_some(ScreeningRules { tables, hidden })
+        (!hidden.is_empty()).then_some(ScreeningRules { tables, hidden, adds_costs: false })
     }
 
     /// Returns the detector's tags that policy would mask in any of these columns.

@@ -112,6 +112,7 @@ fn hides_columns(why: &OpaqueReason) -> bool {
         | R::UnknownRelation(_)
         | R::UnknownColumn(_)
         | R::DynamicSql(_)
+        | R::DoBlock(_)
         | R::Session(_) => true,
         R::UntrustedFunction(_)
         | R::Rewrite(_)

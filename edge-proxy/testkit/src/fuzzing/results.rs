@@ -24,7 +24,7 @@ pub fn results(data: &[u8]) {
 /// Screens arbitrary bytes as row descriptions, data rows and COPY data.
 fn anything(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
-    let screen = ScreeningRules { tables, hidden: BTreeSet::from([0]) };
+    let screen = ScreeningRules { tables, hidden: BTreeSet::from([0]), adds_costs: false };
     let described = usize::from(choices.byte());
     let plan = ScreeningPlan::of(&screen, choices.bytes(described));
     let binary = choices.flag();

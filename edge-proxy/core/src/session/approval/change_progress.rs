@@ -30,6 +30,8 @@ pub(in crate::session) struct ChangePosition {
     pub(in crate::session) next: usize,
     /// The definitions produced by the statements that have run.
     left: DependencyDigests,
+    /// True if a DO block has run. Its effect on definitions is unknown.
+    after_block: bool,
 }
 
 impl ChangeProgress {
@@ -59,7 +61,17 @@ impl ChangeProgress {
     }
 
     pub(in crate::session) fn stands_on(&self, now: &DependencyDigests) -> bool {
-        now.things.iter().all(|(thing, definition)| self.expects(thing) == Some(definition))
+        // An approved block may have altered tables and added objects. A name must still mean the same.
+        let may_differ = |thing: &HalfDigest| match now.sorts.get(thing) {
+            Some((DependencyAspect::Shape, _)) => true,
+            Some((DependencyAspect::Identity | DependencyAspect::Code, _)) => {
+                self.expects(thing).is_none()
+            }
+            Some((DependencyAspect::Lookup, _)) | None => false,
+        };
+        now.things.iter().all(|(thing, definition)| {
+            self.expects(thing) == Some(definition) || self.now.after_block && may_differ(thing)
+        })
     }
 
     /// Records the definitions that can be attributed to the statement that `ran`: the objects that
@@ -94,6 +106,7 @@ impl ChangeProgress {
             .map(|(thing, definition)| (*thing, *definition))
             .collect();
         self.now.left.things.extend(left);
+        self.now.after_block |= ran.has_do_block();
     }
 
     /// Returns the position of these statements if they are next in the change. Each position can

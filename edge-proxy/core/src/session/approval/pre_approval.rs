@@ -15,6 +15,7 @@ use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_
 use writ_model::{
     ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
 };
+use writ_sql::StatementHints;
 
 use super::change_progress::{ChangeProgress, held_with};
 use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
@@ -122,6 +123,7 @@ fn stops_others(facts: &StatementFacts) -> bool {
                 | K::Truncate
                 | K::Alter
                 | K::Drop
+                | K::AlterNew
                 | K::Lock
                 | K::Maintenance
                 | K::Do
@@ -391,7 +393,14 @@ impl<G: Gate> Session<G> {
         let mut defines = false;
         for (number, one) in written.iter().enumerate() {
             let text = file.get(one.range.clone()).unwrap_or_default();
-            let ruling = self.gate.rule(text.as_bytes(), now);
+            let mut ruling = self.gate.rule(text.as_bytes(), now);
+            if ruling.is_refused_block() {
+                ruling = self.gate.rule_with(
+                    &ruling.text,
+                    StatementHints { in_change: true, ..StatementHints::default() },
+                    now,
+                );
+            }
             let decision = match (&ruling.decision.verdict, defines) {
                 (Verdict::Deny(_), true) => self.gate.once_defined(&ruling),
                 _ => Decision::clone(&ruling.decision),
@@ -435,7 +444,10 @@ impl<G: Gate> Session<G> {
         let changes = has_place(facts);
         // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
         // can be pre-approved.
-        let alters = facts.kinds.iter().all(|kind| *kind == StatementKind::Alter);
+        let alters = facts
+            .kinds
+            .iter()
+            .all(|kind| matches!(kind, StatementKind::Alter | StatementKind::AlterNew));
         let defines =
             (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
         if changes && !defines && self.gate.reads_masked(facts) {

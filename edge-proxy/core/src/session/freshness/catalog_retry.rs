@@ -24,7 +24,7 @@ fn may_be_outdated(ruling: &StatementDecision) -> bool {
         | R::Oracle(_)
         | R::Comparison(_)
         | R::Replacement(_) => true,
-        R::Syntax(_) | R::Limit(_) | R::UnknownNode(_) | R::DynamicSql(_) => false,
+        R::Syntax(_) | R::Limit(_) | R::UnknownNode(_) | R::DynamicSql(_) | R::DoBlock(_) => false,
     };
     let opaque = &ruling.facts.opaque;
     let refused = matches!(ruling.decision.verdict, Verdict::Deny(_));

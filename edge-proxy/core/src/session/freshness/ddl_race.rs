@@ -255,6 +255,8 @@ impl<G: Gate> Session<G> {
         let unread = std::mem::take(&mut self.ddl_race.unread);
         let stands = match stood {
             _ if unread => false,
+            // An approved block returns no rows, whatever the definitions are.
+            _ if matches!(&running[..], [one] if one.facts.has_do_block()) => true,
             // The statement's own DDL changed its dependencies, and its only output is
             // CommandComplete.
             _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
@@ -464,9 +466,9 @@ impl<G: Gate> Session<G> {
 
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
 fn only_defines(facts: &StatementFacts) -> bool {
-    use StatementKind::{Alter, Create, Drop};
+    use StatementKind::{Alter, AlterNew, Create, Drop};
     facts.rows.copies == ValueRetention::No
-        && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | Drop))
+        && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | AlterNew | Drop))
 }
 
 /// Returns true if `input` reaches CommandComplete without any result rows or errors.

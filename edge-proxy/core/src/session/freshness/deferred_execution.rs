@@ -12,6 +12,7 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, StatementDecision};
+use crate::session::protocol::bound_settings;
 use crate::session::protocol::prepared_names::Portal;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -40,6 +41,9 @@ impl<G: Gate> Session<G> {
         let same_names = portal.names == *self.gate.names();
         if same_names || !before.facts.executes.is_empty() {
             let fresh = self.rule_again(&before.text, cx)?;
+            let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
+            let fresh = bound_settings::bound(&mut self.gate, &fresh, &portal.bind, cx.now)
+                .unwrap_or(fresh);
             let denied = matches!(fresh.decision.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
         }

@@ -1,6 +1,7 @@
 //! Protects masked data beyond query rewriting: in results, messages, cursors and rollbacks (E3).
 
 pub(super) mod mask_notices;
+mod plan_costs;
 pub(super) mod retained_access;
 pub(super) mod rollback_oracle;
 pub(super) mod screening;

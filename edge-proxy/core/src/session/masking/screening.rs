@@ -8,6 +8,7 @@ use std::sync::Arc;
 use writ_model::facts::CursorUse;
 use writ_model::sqlstate;
 
+use super::plan_costs;
 use super::retained_access::RetainedData;
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::EndReason;
@@ -99,7 +100,9 @@ impl<G: Gate> Session<G> {
     /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
     /// are screened when they are read later.
     pub(crate) fn note_screened(&mut self, ruling: &StatementDecision) {
-        let Some(screen) = ruling.screen.as_deref() else { return };
+        let Some(screen) = ruling.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
+            return;
+        };
         let facts = &ruling.facts;
         let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
         if facts.cursors.iter().any(declares) {
@@ -147,8 +150,14 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) {
         let start = cx.out.to_client.len();
-        self.put(whole, cx);
         let tag = whole.first().copied().unwrap_or_default();
+        match (screen.adds_costs && tag == b'D')
+            .then(|| plan_costs::row(frame::body(whole)))
+            .flatten()
+        {
+            Some(row) => self.put_parts(b'D', &[&row], cx),
+            None => self.put(whole, cx),
+        }
         match tag {
             b'T' => return self.note_columns(frame::body(whole)),
             b'H' => {

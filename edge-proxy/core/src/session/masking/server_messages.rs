@@ -7,6 +7,7 @@ use writ_model::sqlstate::SqlState;
 use crate::gate::Gate;
 use crate::message_redaction::{MARKER, RedactionRules, cleared, without_quoted};
 use crate::screen::ValueDetector;
+use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
 use crate::wire::write::DiagnosticMessage;
 use crate::wire::{frame, write};
@@ -36,6 +37,16 @@ fn is_of_code(body: &[u8]) -> bool {
     field(b'C').starts_with(b"P0") || !(context.is_empty() || is_clients)
 }
 
+/// The message that replaces the error of an approved DO block.
+const BLOCK_FAILED: &[u8] = b"a statement with a DO block failed; the details are hidden because some data is masked for you";
+
+/// Returns true if a masked principal's DO block is running. It reads unmasked data, and chooses its own messages.
+fn is_in_masked_block<G: Gate>(session: &Session<G>) -> bool {
+    let front = session.replies.pending.front().and_then(PendingReply::run);
+    front.is_some_and(|run| run.ruling.facts.has_do_block())
+        && session.gate.hidden_in_messages().is_some()
+}
+
 impl<G: Gate> Session<G> {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
@@ -61,6 +72,9 @@ impl<G: Gate> Session<G> {
 
     /// Forwards a notice, redacted if necessary.
     pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+        if is_in_masked_block(self) {
+            return;
+        }
         match self.cleared_fields(body) {
             None => self.put(whole, cx),
             Some(fields) => self.put_parts(b'N', &[&fields], cx),
@@ -69,6 +83,23 @@ impl<G: Gate> Session<G> {
 
     /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
     pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
+        if is_in_masked_block(self) {
+            let field = |name| frame::error_field(body, name).unwrap_or_default();
+            return Some(
+                [
+                    b"S",
+                    field(b'S'),
+                    b"\0V",
+                    field(b'V'),
+                    b"\0C",
+                    field(b'C'),
+                    b"\0M",
+                    BLOCK_FAILED,
+                    b"\0\0",
+                ]
+                .concat(),
+            );
+        }
         let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
         let of_code = is_of_code(body);
         // PostgreSQL's own data errors can quote a value that screening would hide in a result.
@@ -103,11 +134,7 @@ impl<G: Gate> Session<G> {
     }
 
     fn is_screened(&self) -> bool {
-        let front = self
-            .replies
-            .pending
-            .front()
-            .and_then(crate::session::protocol::pending::PendingReply::run);
+        let front = self.replies.pending.front().and_then(PendingReply::run);
         front.is_some_and(|run| run.ruling.screen.is_some())
     }
 
@@ -117,11 +144,7 @@ impl<G: Gate> Session<G> {
         let own = |settings: &std::collections::BTreeSet<String>| {
             settings.iter().any(|setting| setting.as_bytes() == name)
         };
-        let front = self
-            .replies
-            .pending
-            .front()
-            .and_then(crate::session::protocol::pending::PendingReply::run);
+        let front = self.replies.pending.front().and_then(PendingReply::run);
         if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.ruling.facts.settings))
         {
             return None;

@@ -8,8 +8,9 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
+use super::bound_settings;
 use super::client::MessageOutcome;
-use super::pending::{DescribeTarget, PendingReply, UndoRecord};
+use super::pending::{PendingReply, UndoRecord};
 use super::prepared_names::{Portal, PreparedStatement, portal_name};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
@@ -33,6 +34,8 @@ pub(crate) struct RevalidatedStatement {
     lacks: bool,
     /// True if the statement was decided again.
     changed: bool,
+    /// The decision on the bind values, if the statement's own is provisional.
+    bound: Option<Arc<StatementDecision>>,
 }
 
 /// An Execute message.
@@ -99,7 +102,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
-        session.rule(self.text, cx).map(Ok)
+        let ruling = session.rule(self.text, cx)?;
+        Some(Ok(bound_settings::provisional(&mut session.gate, ruling, cx.now)))
     }
 
     fn bounds(
@@ -173,7 +177,17 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let names = &session.prepared;
         let known = names.statements.get(self.statement);
         match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
-            Some(prepared) => session.renewed(self.statement, prepared, cx),
+            Some(prepared) => {
+                Some(session.renewed(self.statement, prepared, cx)?.map(|mut renewed| {
+                    renewed.bound = bound_settings::bound(
+                        &mut session.gate,
+                        &renewed.prepared.ruling,
+                        self.tail,
+                        cx.now,
+                    );
+                    renewed
+                }))
+            }
             None => Some(Err(session.unknown_statement(self.statement))),
         }
     }
@@ -194,7 +208,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
         let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
-        session.admit_bound(&ruled.prepared.ruling, bind, cx)
+        session.admit_bound(ruled.bound.as_ref().unwrap_or(&ruled.prepared.ruling), bind, cx)
     }
 
     fn send(
@@ -435,16 +449,17 @@ impl<G: Gate> Session<G> {
         // E1: the target of an EXECUTE can change without a change of configuration.
         if prepared.stamp == stamp && prepared.ruling.facts.executes.is_empty() {
             let lacks = !self.backend_has(name, &prepared);
-            return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false }));
+            return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false, bound: None }));
         }
         let fresh = self.rule_again(&prepared.ruling.text, cx)?;
+        let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
         if matches!(fresh.decision.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
         let differs = fresh.sent() != prepared.ruling.sent();
         let prepared = PreparedStatement { ruling: fresh, stamp, ..prepared };
         let lacks = differs || !self.backend_has(name, &prepared);
-        Some(Ok(RevalidatedStatement { prepared, lacks, changed: true }))
+        Some(Ok(RevalidatedStatement { prepared, lacks, changed: true, bound: None }))
     }
 
     /// Stores a revalidated statement, and prepares it again if the server has different SQL or
@@ -455,7 +470,7 @@ impl<G: Gate> Session<G> {
         renewed: RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> Arc<StatementDecision> {
-        let RevalidatedStatement { prepared, lacks, changed } = renewed;
+        let RevalidatedStatement { prepared, lacks, changed, bound } = renewed;
         let undo = match changed {
             true => self.prepared.set_statement(name, Some(prepared.clone())),
             false => UndoRecord::Nothing,
@@ -463,66 +478,7 @@ impl<G: Gate> Session<G> {
         if lacks {
             self.prepare_again(name, &prepared, undo, cx);
         }
-        prepared.ruling
-    }
-
-    pub(crate) fn client_describe(
-        &mut self,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
-        let Some((what, name)) = frame::target(frame::body(whole)) else {
-            return self.malformed(b'D', cx);
-        };
-        if !self.name_is_sure(name) {
-            let ruling = self.unsure_name();
-            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
-        }
-        if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
-            return MessageOutcome::Wait;
-        }
-        if what == b'S' && !self.backend_is_own() {
-            match self.restore(name, cx) {
-                None => return MessageOutcome::Wait,
-                Some(Err(refused)) => return self.refuse_series(&refused, ProtocolKind::Parse, cx),
-                Some(Ok(())) => {}
-            }
-        }
-        cx.out.control().extend_from_slice(whole);
-        self.replies.in_series();
-        let prepared = if what == b'S' { self.prepared.statements.get(name) } else { None };
-        let described = prepared.map(|prepared| {
-            Box::new(DescribeTarget { name: name.into(), types: Arc::clone(&prepared.types) })
-        });
-        self.replies.pending.push_back(PendingReply::Describe(described));
-        MessageOutcome::Taken
-    }
-
-    pub(crate) fn client_close(
-        &mut self,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
-        let Some((what, name)) = frame::target(frame::body(whole)) else {
-            return self.malformed(b'C', cx);
-        };
-        if !self.name_is_sure(name) {
-            let ruling = self.unsure_name();
-            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
-        }
-        if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
-            return MessageOutcome::Wait;
-        }
-        cx.out.control().extend_from_slice(whole);
-        self.replies.in_series();
-        let undo = if what == b'S' {
-            self.note_prepared(name, None);
-            self.prepared.set_statement(name, None)
-        } else {
-            self.prepared.set_portal(name, None)
-        };
-        self.replies.pending.push_back(PendingReply::Close(undo));
-        MessageOutcome::Taken
+        bound.unwrap_or(prepared.ruling)
     }
 
     /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
@@ -552,7 +508,7 @@ impl<G: Gate> Session<G> {
 
     /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
     /// the statement is now denied, and `None` if the decision is pending.
-    fn restore(
+    pub(super) fn restore(
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,

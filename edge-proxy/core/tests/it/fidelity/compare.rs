@@ -166,12 +166,12 @@ pub(crate) fn fits(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
         "SET" | "RESET" | "SHOW" => any(&[Kind::Set, Kind::SetRole, Kind::Server]),
         "LOAD" => any(&[Kind::Server]),
         "GRANT" | "REVOKE" => any(&[Kind::Grant, Kind::Role]),
-        "COMMENT" | "SECURITY" => any(&[Kind::Alter]),
+        "COMMENT" | "SECURITY" => any(&[Kind::Alter, Kind::AlterNew]),
         "REASSIGN" => any(&[Kind::Role]),
         "CREATE" => any(&[Kind::Create, Kind::Role, Kind::Server]),
-        "ALTER" => any(&[Kind::Alter, Kind::Role, Kind::Grant, Kind::Server]),
+        "ALTER" => any(&[Kind::Alter, Kind::AlterNew, Kind::Role, Kind::Grant, Kind::Server]),
         // What a session made for itself it discards.
-        "DROP" => any(&[Kind::Drop, Kind::Discard, Kind::Role, Kind::Server]),
+        "DROP" => any(&[Kind::Drop, Kind::AlterNew, Kind::Discard, Kind::Role, Kind::Server]),
         "IMPORT" => any(&[Kind::Server]),
         _ => false,
     }

@@ -1,0 +1,44 @@
+//! What a session knows about one statement besides its SQL.
+//!
+//! The default knows nothing, and so gives the strictest analysis. A decision that used hints holds only for
+//! that session at that moment, and must not be shared.
+
+use std::collections::BTreeSet;
+
+/// The entry in `StatementFacts::settings` for a name that Bind has yet to supply. Such a statement may be
+/// prepared, but must not run.
+pub const UNBOUND_SETTING: &str = "?";
+
+/// The longest value that PostgreSQL's type `name` does not truncate, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Facts from the session that let a statement be analysed more exactly.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct StatementHints {
+    /// The OIDs of the relations that the session has just created.
+    pub new_relations: BTreeSet<u32>,
+    /// The values of the parameters, for those that name a setting.
+    pub parameters: ParameterValues,
+    /// True if the statement is part of a change that is approved as a whole, or is submitted as one.
+    pub in_change: bool,
+}
+
+/// The values of a statement's parameters.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub enum ParameterValues {
+    /// They will not be known before the statement runs.
+    #[default]
+    Unknown,
+    /// The statement is only prepared, and will be decided again with its values.
+    Unbound,
+    /// The values in order. One that cannot be a setting's name is `None`.
+    Bound(Vec<Option<String>>),
+}
+
+/// Returns a bind value in lower case, if it names the same setting in every encoding and as every string type.
+#[must_use]
+pub fn setting_name(value: &[u8]) -> Option<String> {
+    let text =
+        std::str::from_utf8(value).ok().filter(|it| it.is_ascii() && it.len() <= NAME_BYTES_MAX)?;
+    crate::statements::settings::is_name(text).then(|| text.to_ascii_lowercase())
+}

@@ -1,0 +1,75 @@
+//! Decides `set_config($1, …)` on the name that Bind supplies (E1), as PostGraphile and PostgREST need.
+//!
+//! The SQL alone is refused. Parse gets a provisional decision, which is never admitted to run. Each Bind then
+//! gets its own decision, which stays with its portal.
+
+use std::sync::Arc;
+
+use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
+use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
+
+use crate::gate::{Gate, StatementDecision};
+use crate::wire::frame;
+
+/// Returns true for a query that calls `set_config` and uses no relation. One that does might need a row estimate.
+fn only_sets(facts: &StatementFacts) -> bool {
+    facts.functions.contains("pg_catalog.set_config")
+        && facts.kinds.iter().all(|kind| {
+            !kind.changes() && !matches!(kind, StatementKind::Prepare | StatementKind::Cursor)
+        })
+        && facts.reads.is_empty()
+        && facts.writes.is_empty()
+}
+
+#[cold]
+fn decide(
+    gate: &mut impl Gate,
+    ruling: Arc<StatementDecision>,
+    parameters: ParameterValues,
+    now: Timestamp,
+) -> Arc<StatementDecision> {
+    match only_sets(&ruling.facts) {
+        true => gate.rule_with(
+            &ruling.text,
+            StatementHints { parameters, ..StatementHints::default() },
+            now,
+        ),
+        false => ruling,
+    }
+}
+
+/// Returns the decision on preparing a statement.
+#[inline]
+pub(crate) fn provisional(
+    gate: &mut impl Gate,
+    ruling: Arc<StatementDecision>,
+    now: Timestamp,
+) -> Arc<StatementDecision> {
+    match ruling.decision.verdict {
+        Verdict::Deny(_) => decide(gate, ruling, ParameterValues::Unbound, now),
+        _ => ruling,
+    }
+}
+
+/// Returns the decision on a statement with the formats and values `bind`, if `ruling` is provisional.
+#[inline]
+pub(crate) fn bound(
+    gate: &mut impl Gate,
+    ruling: &Arc<StatementDecision>,
+    bind: &[u8],
+    now: Timestamp,
+) -> Option<Arc<StatementDecision>> {
+    if ruling.facts.settings.is_empty() || !ruling.facts.settings.contains(UNBOUND_SETTING) {
+        return None;
+    }
+    let mut names = Vec::new();
+    frame::walk_values(bind, |_, value| names.push(value.and_then(writ_sql::setting_name)));
+    let hints =
+        StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
+    let bound = gate.rule_with(&ruling.text, hints, now);
+    if matches!(bound.decision.verdict, Verdict::Deny(_)) || bound.sent() == ruling.sent() {
+        return Some(bound);
+    }
+    let what = "the statement must be rewritten for this setting, but is already prepared";
+    Some(gate.refuse(writ_model::sqlstate::REFUSED, what, "write the setting's name as a constant"))
+}
