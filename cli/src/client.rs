@@ -1,6 +1,7 @@
 //! gRPC clients for the control plane. They verify its certificate against the CA and authenticate
 //! with a bearer token.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use tonic::metadata::{Ascii, MetadataValue};
@@ -11,12 +12,15 @@ use writ_node::endpoints::KnownEndpoints;
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::{ExpectedPeer, PeerRole};
 use writ_node::{endpoints, peer};
+use writ_proto::approvals::APPROVAL_KEY;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
+use crate::commands::approvals::wait_for;
 use crate::failure::{Failure, Result, chain, file};
 use crate::known_nodes;
+use crate::output::note;
 use crate::settings::ClientSettings;
 
 /// Timeout for one connection attempt.
@@ -141,10 +145,43 @@ pub(crate) async fn find_database(
     Ok(database_reference::resolve(reference, all, |it| (&it.environment, &it.name))?)
 }
 
-/// Submits one command.
+/// Submits one command. See [`once_approved`] for a command that needs a second administrator.
 pub(crate) async fn submit(
     admin: &mut AdminClient,
     command: v1::command::Command,
 ) -> Result<v1::SubmitReply> {
-    Ok(admin.submit(v1::Command { command: Some(command) }).await?.into_inner())
+    let command = v1::Command { command: Some(command) };
+    once_approved(admin, false, async |admin| admin.submit(command.clone()).await).await
+}
+
+/// Returns the id of the request that a call has made for a second administrator. The id is empty if the
+/// call must be repeated with a plan.
+pub(crate) fn awaited_request(status: &tonic::Status) -> Option<&str> {
+    status.metadata().get(APPROVAL_KEY)?.to_str().ok()
+}
+
+/// Makes a call that may need a second administrator. On a terminal, or if `wait` is set, waits for the
+/// approval and repeats the call. Otherwise fails with the request's id.
+pub(crate) async fn once_approved<T>(
+    admin: &mut AdminClient,
+    wait: bool,
+    call: impl AsyncFn(&mut AdminClient) -> std::result::Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T> {
+    let status = match call(admin).await {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) => status,
+    };
+    let Some(id) = awaited_request(&status).filter(|_| wait || std::io::stderr().is_terminal())
+    else {
+        return Err(status.into());
+    };
+    note(&format!("This change needs a second administrator: writ approvals approve {id}"));
+    let approval = wait_for(admin, id).await?;
+    if approval.status() != v1::ApprovalStatus::Granted {
+        return Err(Failure::no(format!(
+            "nothing has changed, because {id} has ended: {}",
+            approval.ended_reason
+        )));
+    }
+    Ok(call(admin).await?.into_inner())
 }

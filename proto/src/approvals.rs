@@ -10,6 +10,10 @@ use writ_model::{ApprovalStep, DurationMs, Timestamp};
 use crate::convert::{ConvertError, id};
 use crate::v1;
 
+/// The metadata key of an error that says that a command needs a second administrator. Its value is the id
+/// of the request. The value is empty if a policy was sent without a plan, so that no request was made.
+pub const APPROVAL_KEY: &str = "writ-approval";
+
 fn ids<T: std::str::FromStr<Err = IdError>, C: FromIterator<T>>(
     field: &'static str,
     texts: &[String],
@@ -139,6 +143,12 @@ impl v1::Principal {
 }
 
 impl v1::ApprovalRequest {
+    /// Returns true if the request is for SQL on one database.
+    #[must_use]
+    pub fn has_statement(&self) -> bool {
+        self.access.is_none() && self.config.is_none()
+    }
+
     /// Returns the impact report, or `None` if there is none that this version can read.
     #[must_use]
     pub fn impact(&self) -> Option<Impact> {
@@ -207,6 +217,12 @@ impl v1::ApprovalRequest {
 }
 
 impl v1::Approval {
+    /// Returns the change that the request is for, if it is a change to the configuration.
+    #[must_use]
+    pub fn config(&self) -> Option<&v1::ConfigChange> {
+        self.request.as_ref()?.config.as_ref()
+    }
+
     /// Returns the access that the request is for, if it is a request for temporary access.
     #[must_use]
     pub fn access(&self) -> Option<&v1::RequestedAccess> {

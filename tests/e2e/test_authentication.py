@@ -161,20 +161,6 @@ def environment(dev, *more):
     admin(dev, "environments", "add", "prod", "--staleness-max", "24h", "--when-stale", "read-only", *more)
 
 
-def confirmed(dev):
-    """Another way to log in takes two administrators; `user:admin` is the other one here."""
-    prod = next(e for e in json.loads(admin(dev, "environments", "list", "--json").stdout) if e["name"] == "prod")
-    assert prod["certificate_names"] is None and prod["waiting"]["by"] == "user:ada", prod
-    change = prod["waiting"]["change"]
-    alone = admin(dev, "environments", "confirm", change, check=False)
-    assert alone.returncode == 1 and "other than user:ada" in alone.stderr, alone
-    home = {"XDG_CONFIG_HOME": os.path.join(dev.dir, "home-of-admin"), "WRIT_TOKEN": ""}
-    back = dev.writ("cluster", "recover", "--config", os.path.join(dev.dir, "control-plane.toml"), "user:admin").stdout
-    subprocess.run([dev.binary, "login", "--invitation"], input=back, env={**dev.env, **home}, check=True,
-                   capture_output=True, text=True, timeout=60)
-    dev.writ("environments", "confirm", change, env=home)
-
-
 def test_a_client_logs_in_by_its_certificate(dev):
     ours, theirs = Authority(dev, "ours"), Authority(dev, "theirs")
     admin(dev, "identities", "add", "service:certified", "--group", "developers")
@@ -184,7 +170,6 @@ def test_a_client_logs_in_by_its_certificate(dev):
     assert "no password supplied" in answer(dev, "certified", None, **good)
     environment(dev, "--client-ca", ours.certificate, "--client-names", "uri-or-common-name")
     try:
-        confirmed(dev)
         reaches(dev, "certified", None, "service:certified", **good)
         assert answer(dev, "service:certified", None, **good) == "service:certified"
         by_name = ours.issue("by-name", common_name="certified")
@@ -227,10 +212,6 @@ def test_a_bearer_token_logs_in_by_oauthbearer(dev):
     sasl = OAuthClient(dev)
     token = dev.password("DEVELOPER")
     environment(dev, "--oauth-issuer", "https://id.example.org/realm", "--oauth-scope", "openid postgres")
-    prod = next(e for e in json.loads(admin(dev, "environments", "list", "--json").stdout) if e["name"] == "prod")
-    if prod["waiting"]:  # The previous test logged in a second administrator.
-        home = {"XDG_CONFIG_HOME": os.path.join(dev.dir, "home-of-admin"), "WRIT_TOKEN": ""}
-        dev.writ("environments", "confirm", prod["waiting"]["change"], env=home)
     try:
         def offered():
             with sasl.connect("user:dana") as stream:

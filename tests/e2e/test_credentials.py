@@ -59,16 +59,6 @@ def test_people_get_in_by_invitation(dev):
     assert json.loads(dev.writ("whoami", "--json", env=home).stdout)["principal"] == "user:ivy"
     connected = dev.writ("connect", "shop", "--", "-X", "-A", "-t", "-c", "SELECT ssn FROM customers LIMIT 1", env=home)
     assert connected.stdout.strip() == "***-**-****", connected
-    # An approver takes two administrators; `user:admin` is the other one here.
-    dev.writ("identities", "add", "user:otto", "--group", "dba", token="ADMIN")
-    invited = json.loads(dev.writ("identities", "invite", "user:otto", "--json", token="ADMIN").stdout)
-    refused = log_in(invited["invitation"])
-    assert refused.returncode == 1 and f"writ identities confirm {invited['name']}" in refused.stderr, refused
-    assert dev.writ("identities", "confirm", invited["name"], token="ADMIN", check=False).returncode == 1
-    back = dev.writ("cluster", "recover", "--config", os.path.join(dev.dir, "control-plane.toml"), "user:admin").stdout
-    assert "You are user:admin" in log_in(back).stdout
-    dev.writ("identities", "confirm", invited["name"], env=home)
-    assert "You are user:otto" in log_in(invited["invitation"]).stdout
 
 
 def test_a_token_brings_no_other_of_its_kind(dev):

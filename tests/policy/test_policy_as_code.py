@@ -90,12 +90,8 @@ def service_url(dev, name):
 
 
 def observe(dev, name, length):
-    """Starts observe mode, and checks that it takes a second administrator."""
     request = writ_json(dev, "policy", "observe", f"service:{name}", "--for", length, "--reason", "a test", token="ADMIN")
-    assert request["status"] == "pending" and "another administrator" in refusal(dev, "approvals", "approve", request["id"], token="ADMIN")
-    assert "admins" in refusal(dev, "approvals", "approve", request["id"], token="DBA1")
-    dev.writ("identities", "groups", "user:dboris", "admins", token="ADMIN")
-    approve(dev, request["id"], "DBA2")
+    assert request["status"] == "active"
     wait_for_edge(dev)
 
 

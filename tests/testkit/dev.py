@@ -132,6 +132,17 @@ class WritDev:
         until("the instance to recover", is_ready, RECOVERY_SECONDS_MAX)
         self.apply_policy("")
 
+    def add_second_administrator(self):
+        """Makes DBA2 an administrator. From then on, loosening a control needs two."""
+        self.writ("identities", "groups", "user:dboris", "dba", "admins", token="ADMIN")
+
+    def approved(self, *args):
+        """Runs a command as ADMIN that must need a second administrator, with DBA2's approval."""
+        refused = self.writ(*args, token="ADMIN", check=False)
+        assert refused.returncode == 1 and "nothing has changed yet" in refused.stderr, refused
+        self.writ("approvals", "approve", re.search(r"apr-\w+", refused.stderr)[0], token="DBA2")
+        return self.writ(*args, token="ADMIN")
+
     def spare_port(self, number):
         """Returns one of ten reserved ports (0 to 9) that `writ dev` does not use."""
         return self.port_base + 10 + number

@@ -23,8 +23,8 @@ use crate::output::{OutputFormat, note, say, sentence};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
-/// A step that has an effect, and whether a second administrator must confirm it.
-type PlannedStep = (Step, bool);
+/// A step that has an effect, with what it needs from a second administrator.
+type PlannedStep = (Step, v1::ChangeResult);
 
 /// Runs `writ apply`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<CommandOutcome> {
@@ -71,12 +71,15 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     if !args.yes && !is_confirmed() {
         return Err(Failure::no("nothing was applied"));
     }
+    let changes = request(planned.iter().map(|(step, _)| step), false);
     let epoch =
-        admin.apply(request(planned.iter().map(|(step, _)| step), false)).await?.into_inner().epoch;
+        client::once_approved(&mut admin, false, async |admin| admin.apply(changes.clone()).await)
+            .await?
+            .epoch;
     let mut text =
         format!("\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).");
     (value["applied"], value["epoch"]) = (json!(true), json!(epoch));
-    if planned.iter().any(|(_, waits)| *waits) {
+    if planned.iter().any(|(_, result)| result.needs_confirmation) {
         text += "\nAnother administrator must confirm the marked changes; see `writ identity-providers list`.";
     }
     for user in planned.iter().filter(|_| args.invite).filter_map(|(step, _)| new_user(step)) {
@@ -135,7 +138,7 @@ async fn plan(
     let steps = plan::steps(manifest, &current, directory)?;
     let results = admin.apply(request(steps.iter(), true)).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
-    Ok(effective.map(|(step, result)| (step, result.needs_confirmation)).collect())
+    Ok(effective.collect())
 }
 
 async fn current_state(admin: &mut AdminClient) -> Result<CurrentState> {
@@ -180,22 +183,23 @@ fn new_user(step: &Step) -> Option<&str> {
     Some(add.principal.as_ref()?.id.as_str()).filter(|id| id.starts_with("user:"))
 }
 
-fn show((step, waits): &PlannedStep) {
+fn show((step, result): &PlannedStep) {
     let sign = match step.action {
         Action::Add => '+',
         Action::Change => '~',
         Action::Remove => '-',
     };
-    say!("{sign} {}{}", step.label, if *waits { " (needs a second administrator)" } else { "" });
+    let waits = result.needs_confirmation || result.needs_approval;
+    say!("{sign} {}{}", step.label, if waits { " (needs a second administrator)" } else { "" });
     step.details.iter().for_each(|line| say!("    {line}"));
     if step.action == Action::Change && step.details.is_empty() {
         say!("    a secret changes");
     }
 }
 
-fn to_json((step, waits): &PlannedStep) -> Value {
+fn to_json((step, result): &PlannedStep) -> Value {
     let action = format!("{:?}", step.action).to_lowercase();
-    json!({ "action": action, "object": step.label, "details": step.details, "needs_confirmation": waits })
+    json!({ "action": action, "object": step.label, "details": step.details, "needs_confirmation": result.needs_confirmation, "needs_approval": result.needs_approval })
 }
 
 /// Asks the user, if there is one.

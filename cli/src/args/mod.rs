@@ -45,8 +45,8 @@ pub(crate) use identity_providers::{
 };
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use policy::{
-    ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyCommand, SnapshotArgs,
-    SuggestArgs,
+    ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyApprovalArgs,
+    PolicyCommand, SnapshotArgs, SuggestArgs,
 };
 pub(crate) use setup::{ApplyArgs, InitArgs, JoinArgs, MachineArgs, Plane};
 pub(crate) use tokens::TokenCommand;

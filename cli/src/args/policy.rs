@@ -55,6 +55,8 @@ pub(crate) enum PolicyCommand {
         /// Number from `writ policy history` [default: the previous version]
         #[arg(value_name = "VERSION")]
         number: Option<usize>,
+        #[command(flatten)]
+        approval: PolicyApprovalArgs,
     },
     /// Let a service's statements run without holds for a limited time, and record which would be held
     Observe(ObserveArgs),
@@ -92,6 +94,17 @@ pub(crate) struct ApplyPolicyArgs {
     /// Fail unless the set in force still has this digest, which `writ policy plan` prints
     #[arg(long, value_name = "DIGEST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) replaces: Option<String>,
+    #[command(flatten)]
+    pub(crate) approval: PolicyApprovalArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyApprovalArgs {
+    /// If a second administrator must approve, wait for the decision [default on a terminal]
+    #[arg(long)]
+    pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) lake: LakeAddress,
 }
 
 #[derive(Debug, Args)]
@@ -124,14 +137,18 @@ pub(crate) struct SnapshotArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PlanFormat {
     Text,
+    List,
     Markdown,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     /// Cedar files, or directories that contain them
-    #[arg(required = true)]
+    #[arg(required_unless_present = "request")]
     pub(crate) paths: Vec<PathBuf>,
+    /// Use the policy that this approval request proposes
+    #[arg(long, value_name = "ID", conflicts_with = "paths")]
+    pub(crate) request: Option<String>,
     /// Replay the statements of this period
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration_ms)]
     pub(crate) since: u64,

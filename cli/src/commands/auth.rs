@@ -290,7 +290,11 @@ async fn issue(
     settings: &ClientSettings,
     request: v1::IssueTokenRequest,
 ) -> Result<CommandOutcome> {
-    let reply = client::connect(settings).await?.issue_token(request).await?.into_inner();
+    let mut admin = client::connect(settings).await?;
+    let reply = client::once_approved(&mut admin, false, async |admin| {
+        admin.issue_token(request.clone()).await
+    })
+    .await?;
     let value = json!({ "token": reply.token, "expires_at": moment(reply.expires_at_micros) });
     sentence(settings.format, &reply.token, &value);
     Ok(CommandOutcome::Done)

@@ -89,7 +89,10 @@ pub(super) async fn run(
         None => Some(database),
     };
     if wanted.is_some() {
-        submit(admin, Command::AddDatabase(v1::AddDatabase { database: wanted })).await?;
+        let add = v1::Command {
+            command: Some(Command::AddDatabase(v1::AddDatabase { database: wanted })),
+        };
+        super::sample_logins::approved(dir, async |admin| admin.submit(add.clone()).await).await?;
     }
     Ok(name)
 }
@@ -184,7 +187,7 @@ fn theirs(url: &str) -> Result<(PgTarget, v1::UpstreamTls)> {
 /// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
 /// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
 pub(super) async fn join_token(
-    admin: &mut AdminClient,
+    (admin, dir): (&mut AdminClient, &Path),
     kind: v1::NodeKind,
     name: &str,
     has_certificate: bool,
@@ -202,7 +205,13 @@ pub(super) async fn join_token(
         valid_ms: JOIN_VALID_MS,
         replaces: if is_enrolled { name.to_owned() } else { String::new() },
     };
-    Ok(Some(admin.issue_join_token(request).await?.into_inner().join_token))
+    Ok(Some(
+        super::sample_logins::approved(dir, async |admin| {
+            admin.issue_join_token(request.clone()).await
+        })
+        .await?
+        .join_token,
+    ))
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample};
 use super::{env, launch, ready, sample_logins};
-use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::pg_client::{self, PgTarget};
 
@@ -140,7 +139,11 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
             true => {
                 let (principal, audience) = (client.role.to_owned(), format!("edge/{ENVIRONMENT}"));
                 let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
-                let password = admin.issue_token(request).await?.into_inner().token;
+                let password = sample_logins::approved(&dir, async |admin| {
+                    admin.issue_token(request.clone()).await
+                })
+                .await?
+                .token;
                 let user = client.role.trim_start_matches("service:").to_owned();
                 PgTarget { user, password, ..developer.clone() }
             }
@@ -203,7 +206,8 @@ async fn hold(dir: Arc<Path>, target: PgTarget, sql: &str, verdict: Option<bool>
         let reason =
             if approve { "" } else { "Prices change through the catalog service" }.to_owned();
         let vote = v1::VoteApproval { id, approve, reason, sessions: 0 };
-        client::submit(&mut dba, v1::command::Command::VoteApproval(vote)).await.map(drop)
+        dba.submit(v1::Command { command: Some(v1::command::Command::VoteApproval(vote)) }).await?;
+        Ok(())
     };
     tokio::join!(session.simple_query(sql), decide).1
 }

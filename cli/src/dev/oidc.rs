@@ -29,8 +29,6 @@ const MAPPINGS: [(&str, &str); 5] = [
     ("Compliance", "auditors"),
     ("Analytics", "analysts"),
 ];
-/// The administrator who confirms the registration.
-const SECOND_ADMIN: &str = "user:ada";
 
 fn home(dir: &Path) -> PathBuf {
     dir.join("oidc")
@@ -108,12 +106,12 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         Kind::Mapping(v1::GroupMapping { provider: NAME.to_owned(), provider_group, group })
     });
     let mut admin = sample_logins::admin(dir).await?;
-    let mut second = sample_logins::log_in(dir, SECOND_ADMIN).await?.0;
+
     for trust in
         [provider, scim_token(NAME.to_owned(), &scim_secret(dir)?)].into_iter().chain(mappings)
     {
         if let Ok(proposal) = submit(&mut admin, add(trust)).await?.waiting.parse() {
-            submit(&mut second, Change::Confirm(proposal)).await?;
+            submit(&mut sample_logins::second_admin(dir).await?, Change::Confirm(proposal)).await?;
         }
     }
     Ok(())

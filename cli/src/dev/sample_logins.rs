@@ -17,8 +17,8 @@ use crate::login_key::LoginKey;
 use crate::planes::{self, ControlPlaneFile};
 use crate::settings::{ClientSettings, write_private};
 
-/// The built-in administrator.
-const ADMIN: &str = "user:admin";
+/// The first administrator. There is no second one, so that changes need no approval until one is added.
+pub(super) const ADMIN: &str = "user:ada";
 
 /// The tokens of one sample principal.
 pub(super) struct SampleTokens {
@@ -30,9 +30,41 @@ pub(super) struct SampleTokens {
     pub(super) lake: Option<String>,
 }
 
-/// Returns a client that is logged in as the built-in administrator.
+/// Returns a client that is logged in as the first administrator.
 pub(super) async fn admin(dir: &Path) -> Result<AdminClient> {
     Ok(log_in(dir, ADMIN).await?.0)
+}
+
+/// Returns a client of an administrator other than the first, for a change that needs one.
+pub(super) async fn second_admin(dir: &Path) -> Result<AdminClient> {
+    let all = admin(dir).await?.list_identities(v1::Empty {}).await?.into_inner().principals;
+    let is_second = |it: &&v1::Principal| {
+        it.id != ADMIN
+            && it.id.starts_with("user:")
+            && !it.disabled
+            && it.groups.iter().any(|group| group == "admins")
+    };
+    let none = || {
+        Failure::no(
+            "this change needs a second administrator, who was removed less than a day ago; use another --data-dir",
+        )
+    };
+    Ok(log_in(dir, &all.iter().find(is_second).ok_or_else(none)?.id).await?.0)
+}
+
+/// Makes a call as the first administrator. If it needs a second one, approves it and repeats it.
+pub(super) async fn approved<T>(
+    dir: &Path,
+    call: impl AsyncFn(&mut AdminClient) -> std::result::Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T> {
+    let mut first = admin(dir).await?;
+    let id = match call(&mut first).await {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) => client::awaited_request(&status).map(str::to_owned).ok_or(status)?,
+    };
+    let vote = v1::VoteApproval { id, approve: true, reason: "writ dev".to_owned(), sessions: 0 };
+    client::submit(&mut second_admin(dir).await?, v1::command::Command::VoteApproval(vote)).await?;
+    Ok(call(&mut first).await?.into_inner())
 }
 
 /// Logs in as `id`, and returns the client and its token.

@@ -221,7 +221,7 @@ async fn start_control_plane(
         sso_token_valid_seconds: None,
         oidc_issuer: None,
         oidc_client_id: None,
-        first_admin: None,
+        first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
         http_listen: choices.oidc.then(|| choices.http()),
         http_cert_file: None,
         http_key_file: None,
@@ -245,7 +245,7 @@ async fn join(admin: &mut AdminClient, dir: &Path, plane: Plane) -> Result<Optio
         _ => (v1::NodeKind::Lake, LAKE),
     };
     let has_certificate = writ_node::is_enrolled(&dir.join(plane.name()));
-    bootstrap::join_token(admin, kind, name, has_certificate).await
+    bootstrap::join_token((admin, dir), kind, name, has_certificate).await
 }
 
 fn host_names() -> Vec<String> {

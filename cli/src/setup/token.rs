@@ -116,7 +116,11 @@ impl IssuedToken {
             valid_ms,
             replaces: replaces.clone(),
         };
-        let reply = client::connect(settings).await?.issue_join_token(request).await?.into_inner();
+        let mut admin = client::connect(settings).await?;
+        let reply = client::once_approved(&mut admin, false, async |admin| {
+            admin.issue_join_token(request.clone()).await
+        })
+        .await?;
         let details = v1::TokenDetails {
             cluster: reply.cluster,
             kind: plane.name().to_owned(),

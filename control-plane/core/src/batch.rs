@@ -1,7 +1,7 @@
 //! Several commands that take effect together, or not at all.
 
 use crate::command::{Command, Submission};
-use crate::decide::{CommandContext, decide, seal};
+use crate::decide::{CommandContext, decide_part, seal};
 use crate::event::Event;
 use crate::policy::PolicyCheck;
 use crate::refusal::Refusal;
@@ -18,7 +18,7 @@ pub fn decide_each(
     let mut state = state.clone();
     let mut step = |command: &Command| {
         let submission = Submission { actor: actor.clone(), at, command: command.clone() };
-        let events = decide(&state, &submission, check_policies)?;
+        let events = decide_part(&state, &submission, check_policies)?;
         let applied = seal(&state, &submission, events.clone())
             .and_then(|sealed| sealed.iter().try_for_each(|envelope| state.apply(envelope)));
         applied.map(|()| events).map_err(|error| Refusal::Invalid(error.to_string()))

@@ -25,6 +25,20 @@ pub fn decide(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
+    let events = decide_part(state, submission, check_policies)?;
+    match submission.command {
+        // A trust has its own confirmation. Approvals are frequent, and have their own rules.
+        Command::Federation(_) | Command::Approvals(_) => Ok(events),
+        _ => approvals::config_changes::admit(state, (&submission.actor, submission.at), events),
+    }
+}
+
+/// Like [`decide`], without the check for a second administrator. A batch gets that check as a whole.
+pub(crate) fn decide_part(
+    state: &ControlState,
+    submission: &Submission,
+    check_policies: PolicyCheck<'_>,
+) -> Result<Vec<Event>, Refusal> {
     let by = (&submission.actor, submission.at);
     match &submission.command {
         Command::Bootstrap { cluster, admin, token_key } => {

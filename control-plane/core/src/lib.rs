@@ -30,6 +30,7 @@ pub mod state;
 pub use approvals::approval::{
     Approval, ApprovalRequest, ApprovalStatus, RequestDelegation, TouchedColumn, Vote,
 };
+pub use approvals::config_changes::{ConfigChange, UnapprovedChange};
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
 pub use approvals::waiters::{Waiter, WaiterList, WaitingSession};
 pub use command::{Command, Submission};

@@ -2,6 +2,8 @@
 
 use writ_model::config::ActorError;
 
+use crate::approvals::config_changes::UnapprovedChange;
+
 /// The category of a refusal, which determines the status code that the caller sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalKind {
@@ -65,6 +67,9 @@ pub enum Refusal {
     /// The principal cannot act.
     #[error(transparent)]
     Actor(#[from] ActorError),
+    /// C7: the command loosens a control, and no second administrator has approved it.
+    #[error("nothing has changed, because a second administrator must approve this")]
+    NeedsApproval(Box<UnapprovedChange>),
     /// The command conflicts with an existing object or a limit.
     #[error("{0}")]
     Conflict(String),
@@ -151,6 +156,7 @@ impl Refusal {
             | Self::Actor(ActorError::Unknown(_)) => RefusalKind::NotFound,
             Self::Actor(_)
             | Self::Conflict(_)
+            | Self::NeedsApproval(_)
             | Self::Scim { scim_type: "uniqueness", .. }
             | Self::ApprovalState { .. }
             | Self::HowMany { .. }

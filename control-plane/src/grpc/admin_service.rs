@@ -129,6 +129,7 @@ impl AdminService for AdminHandler {
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
         let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
+        let plan = convert::plan(request.get_ref());
         let command =
             convert::command(request.into_inner(), (fresh, caller.authenticated_at()), &seal)?;
         let (environment, disabled) = match &command {
@@ -140,7 +141,7 @@ impl AdminService for AdminHandler {
             }
             _ => (None, None),
         };
-        let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        let outcome = self.submit_change(&caller, command, plan).await?;
         let state = self.leader.state();
         let waiting =
             environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));

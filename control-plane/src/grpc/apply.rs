@@ -1,6 +1,7 @@
 //! The `Apply` call, which makes several changes atomically or reports what they would do.
 
 use tonic::Status;
+use writ_control_core::approvals::config_changes::needing_approval;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::notifications::NotificationCommand;
 use writ_control_core::{Command, Event, batch};
@@ -19,12 +20,13 @@ fn labelled(label: &str, error: &Status) -> Status {
     Status::new(error.code(), format!("{label}: {}", error.message()))
 }
 
-fn result(events: &[Event]) -> v1::ChangeResult {
+fn result(events: &[Event], needs_approval: bool) -> v1::ChangeResult {
     let is_proposal =
         |it: &Event| matches!(it, Event::TrustProposed { .. } | Event::LoginsProposed { .. });
     v1::ChangeResult {
         has_effect: !events.is_empty(),
         needs_confirmation: events.iter().any(is_proposal),
+        needs_approval,
     }
 }
 
@@ -47,7 +49,10 @@ impl AdminHandler {
         }
         let (state, by) = (self.leader.state(), (&caller.name(), self.leader.log_time()));
         let results = match batch::decide_each(&state, by, &commands, &|_| Ok(())) {
-            Ok(events) => events.iter().map(|events| result(events)).collect(),
+            Ok(events) => events
+                .iter()
+                .map(|it| result(it, needing_approval(&state, by, it).is_some()))
+                .collect(),
             Err((index, refusal)) if dry_run => {
                 let label = checks.get(index).map_or("", |(label, _)| label);
                 return Err(labelled(label, &status(&refusal.into())));
@@ -64,8 +69,8 @@ impl AdminHandler {
         if dry_run {
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
         }
-        let outcome = self.leader.submit(caller.name(), Command::Batch(commands)).await;
-        Ok(v1::ApplyReply { results, epoch: outcome.map_err(|error| status(&error))?.epoch.0 })
+        let outcome = self.submit_change(caller, Command::Batch(commands), String::new()).await?;
+        Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
     }
 
     /// Converts a change. For a channel, also returns its decrypted target.

@@ -7,7 +7,7 @@ use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState,
 use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
-use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
+use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, READERS, unknown};
 use crate::grpc::convert::{id, model, some, status, texts};
 use crate::grpc::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
 use crate::grpc::tokens::Caller;
@@ -18,7 +18,9 @@ pub(crate) fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) 
     let id = &actor.principal.id;
     let request = &approval.request;
 
-    state.is_member(id, &APPROVAL_READERS)
+    // A DBA may read neither the policy nor the statements in a plan.
+    let readers: &[&str] = if request.config.is_some() { &READERS } else { &APPROVAL_READERS };
+    state.is_member(id, readers)
         || request.principal == *id
         || approval.involved.contains(id)
         || state.is_member(id, &request.approver_groups())

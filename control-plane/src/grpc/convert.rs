@@ -180,6 +180,14 @@ pub(crate) fn declarative(wire: v1::command::Command) -> Result<Command, Status>
     })
 }
 
+/// Returns the plan that comes with a new policy, or an empty text.
+pub(crate) fn plan(wire: &v1::Command) -> String {
+    match &wire.command {
+        Some(v1::command::Command::ApplyPolicies(wire)) => wire.plan.clone(),
+        _ => String::new(),
+    }
+}
+
 fn apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
     let v1::PolicySet { files } = some("policies", wire.policies)?;
     let files = files.into_iter().map(Into::into).collect();

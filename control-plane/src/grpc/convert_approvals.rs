@@ -2,8 +2,8 @@
 
 use tonic::Status;
 use writ_control_core::{
-    Approval, ApprovalRequest, ApprovalStatus, ControlState, RequestDelegation, TouchedColumn,
-    Vote, Waiter,
+    Approval, ApprovalRequest, ApprovalStatus, ConfigChange, ControlState, RequestDelegation,
+    TouchedColumn, Vote, Waiter,
 };
 use writ_model::approval::template::Template;
 use writ_model::pre_approval::{DigestList, PreApproval};
@@ -87,6 +87,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         impact,
         template: wire.template.map(model).transpose()?.map(Box::new),
         access: wire.access.map(model).transpose()?,
+        config: None,
     })
 }
 
@@ -143,6 +144,10 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         impact_json: String::new(),
         template: request.template.as_deref().map(Into::into),
         access: request.access.as_ref().map(Into::into),
+        config: request
+            .config
+            .as_ref()
+            .map(|it| v1::ConfigChange { actions: it.actions.clone(), ..Default::default() }),
     }
 }
 
@@ -242,6 +247,13 @@ pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
     listed
 }
 
+fn wire_config(ConfigChange { actions, policies, diff, plan }: &ConfigChange) -> v1::ConfigChange {
+    let policies = policies
+        .as_ref()
+        .map(|files| v1::PolicySet { files: files.iter().map(Into::into).collect() });
+    v1::ConfigChange { actions: actions.clone(), policies, diff: diff.clone(), plan: plan.clone() }
+}
+
 /// Converts an approval, including each of its sessions.
 pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
     let sessions = approval.seats.iter().map(|seat| v1::WaitingSession {
@@ -253,7 +265,11 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
         requested_at_micros: seat.asked_at.0,
     });
     let wire = wire_approval(approval);
-    let request = wire.request.map(|it| it.with_impact(approval.request.impact.as_deref()));
+    let config = approval.request.config.as_deref().map(wire_config);
+    let request = wire.request.map(|it| v1::ApprovalRequest {
+        config,
+        ..it.with_impact(approval.request.impact.as_deref())
+    });
     v1::Approval { sessions: sessions.collect(), request, ..wire }
 }
 

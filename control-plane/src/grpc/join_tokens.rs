@@ -7,7 +7,7 @@ use writ_model::DurationMs;
 use writ_proto::v1;
 
 use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::convert::{self, id, status};
+use crate::grpc::convert::{self, id};
 use crate::grpc::tokens::Caller;
 
 /// Default lifetime of a join token.
@@ -31,7 +31,7 @@ impl AdminHandler {
             expires_at,
             replaces,
         };
-        self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+        self.submit_change(caller, command.into(), String::new()).await?;
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
         Ok(v1::IssueJoinTokenReply { join_token, expires_at_micros: expires_at.0, cluster })
     }

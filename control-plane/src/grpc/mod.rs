@@ -7,6 +7,7 @@ mod approvals;
 mod channels;
 pub(crate) mod cluster_service;
 pub(crate) mod cluster_status;
+mod config_changes;
 pub(crate) mod console;
 pub(crate) mod convert;
 pub(crate) mod convert_approvals;

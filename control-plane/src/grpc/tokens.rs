@@ -19,7 +19,7 @@ use writ_proto::v1;
 
 use crate::app::IdGenerator;
 use crate::grpc::admin_service::{AdminHandler, READERS};
-use crate::grpc::convert::{id, invalid, status};
+use crate::grpc::convert::{id, invalid};
 use crate::leader::LeaderHandle;
 use crate::pki::key_files::SigningKey;
 use crate::pki::keys::ControlPlaneKeys;
@@ -237,9 +237,9 @@ impl AdminHandler {
         token: IssuedToken,
     ) -> Result<(IssuedToken, Arc<ControlState>), Status> {
         let command = Command::Identity(identity::IdentityCommand::IssueToken { token });
-        let outcome = self.leader.submit(caller.name(), command).await;
+        let outcome = self.submit_change(caller, command, String::new()).await?;
         // Sign the token as it was recorded in the log, which also holds for a retried request.
-        let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
+        let given = outcome.events.into_iter().find_map(|e| match e {
             Event::TokenIssued { token } => Some(token),
             _ => None,
         });

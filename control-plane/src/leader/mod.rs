@@ -349,7 +349,10 @@ impl LeaderHandle {
     ) -> Result<Option<Result<(), String>>, SubmitError> {
         let Command::Policy(command) = &submission.command else { return Ok(None) };
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.
-        decide(&self.state(), submission, &|_| Ok(()))?;
+        match decide(&self.state(), submission, &|_| Ok(())) {
+            Ok(_) | Err(Refusal::NeedsApproval(_)) => {}
+            Err(refusal) => return Err(refusal.into()),
+        }
         let _turn = self.compiles.lock().await;
         let (check, files) = (Arc::clone(&self.check_policies), command.files().to_vec());
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;

@@ -99,9 +99,10 @@ async fn a_policy_that_does_not_compile_changes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invitation_says_whether_another_administrator_has_to_stand_for_it() {
     let world = World::new().await;
+    world.add("user:dana", &["developers"], "").await;
+    world.add("user:ben", &["dba"], "").await;
     world.person("user:eve", &["admins"], "").await;
-    for (who, group, confirmed) in [("user:dana", "developers", true), ("user:ben", "dba", false)] {
-        world.add(who, &[group], "").await;
+    for (who, confirmed) in [("user:dana", true), ("user:ben", false)] {
         let request = v1::InviteRequest { principal: who.to_owned(), valid_ms: 0 };
         let invited = world.admin().invite(request).await.expect("invited").into_inner();
         assert_eq!(invited.confirmed, confirmed, "{who}");
@@ -120,8 +121,8 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
     let world = World::new().await;
     world.shop().await;
     let mut edge = world.edge("edge-1").await;
-    let mut ada = world.person("user:ada", &["admins"], "").await;
     let mut audrey = world.person("user:audrey", &["auditors"], "").await;
+    let mut ada = world.person("user:ada", &["admins"], "").await;
     let ca_pem = a_ca();
     let certificates =
         v1::ClientCertificates { ca_pem: ca_pem.clone(), names: v1::CertificateNames::Uri.into() };

@@ -4,6 +4,7 @@ use tonic::Code;
 use writ_node::idempotent_retry::REQUEST_HEADER;
 use writ_node::key_proof::ProofPurpose;
 use writ_node::token::{TokenError, TokenVerifier};
+use writ_proto::approvals::APPROVAL_KEY;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -103,17 +104,42 @@ async fn an_answer_stands_for_its_own_request_alone() {
 async fn an_answer_that_comes_again_brings_nothing_back() {
     let world = World::new().await;
     world.add("service:batch", &[], "").await;
-    let mut ada = world.person("user:ada", &["admins"], "").await;
+    world.add("user:ada", &["admins"], "").await;
+    let adas_token = world.token_of("user:ada").await;
+    let mut ada = world.with_token(&adas_token);
+    let approve_one = async || {
+        let waiting = world
+            .with_token(&adas_token)
+            .issue_token(token_for("service:batch", "edge/prod"))
+            .await
+            .expect_err("it waits");
+        let id = waiting
+            .metadata()
+            .get(APPROVAL_KEY)
+            .expect("an id")
+            .to_str()
+            .expect("ascii")
+            .to_owned();
+        world
+            .run(Command::VoteApproval(v1::VoteApproval {
+                id,
+                approve: true,
+                ..Default::default()
+            }))
+            .await;
+    };
     let mut ask = async |name: &str| {
         let mut request = tonic::Request::new(token_for("service:batch", "edge/prod"));
         request.metadata_mut().insert(REQUEST_HEADER, name.parse().expect("ascii"));
         ada.issue_token(request).await.map(drop).map_err(|status| status.code())
     };
     for name in ["first", "second"] {
+        approve_one().await;
         assert_eq!((ask(name).await, ask(name).await), (Ok(()), Ok(())), "control: it stands");
     }
     let end = v1::EndTokens { principal: "service:batch".into() };
     world.run(Command::EndTokens(end)).await;
+    approve_one().await;
     assert_eq!(ask("first").await, Err(Code::FailedPrecondition), "its token has ended");
     ask("third").await.expect("control: she may have a new one");
     let groups = v1::SetGroups { id: "user:ada".into(), groups: vec!["developers".into()] };

@@ -347,6 +347,7 @@ pub(crate) fn database(name: &str) -> v1::Database {
 pub(crate) fn policies(text: &str) -> Command {
     let files = vec![v1::PolicyFile { name: "a.cedar".into(), text: text.to_owned() }];
     Command::ApplyPolicies(v1::ApplyPolicies {
+        plan: "a plan".to_owned(),
         policies: Some(v1::PolicySet { files }),
         replaces: String::new(),
     })

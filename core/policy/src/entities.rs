@@ -104,8 +104,10 @@ pub(crate) fn uid(kind: &str, id: &str) -> Result<EntityUid, BuildError> {
     Ok(EntityUid::from_type_name_and_id(kind, EntityId::new(id)))
 }
 
-/// Joins names so that no two paths share an id, whatever characters the names hold.
-fn path(parts: &[&str]) -> String {
+/// Returns the id of an entity, such as `shop/public/orders`. No two paths share an id, whatever
+/// characters the names hold.
+#[must_use]
+pub fn entity_id(parts: &[&str]) -> String {
     let escaped: Vec<String> =
         parts.iter().map(|p| p.replace('%', "%25").replace('/', "%2F")).collect();
     escaped.join("/")
@@ -137,22 +139,22 @@ pub(crate) fn table_uid(
     schema: &str,
     name: &str,
 ) -> Result<EntityUid, BuildError> {
-    uid("Table", &path(&[s.database.name.as_str(), schema, name]))
+    uid("Table", &entity_id(&[s.database.name.as_str(), schema, name]))
 }
 
 pub(crate) fn column_uid(s: &PolicySubject<'_>, c: &ColumnRef) -> Result<EntityUid, BuildError> {
-    uid("Column", &path(&[s.database.name.as_str(), &c.schema, &c.relation, &c.column]))
+    uid("Column", &entity_id(&[s.database.name.as_str(), &c.schema, &c.relation, &c.column]))
 }
 
 pub(crate) fn schema_uid(s: &PolicySubject<'_>, schema: &str) -> Result<EntityUid, BuildError> {
-    uid("Schema", &path(&[s.database.name.as_str(), schema]))
+    uid("Schema", &entity_id(&[s.database.name.as_str(), schema]))
 }
 
 pub(crate) fn function_uid(
     s: &PolicySubject<'_>,
     f: &CalledFunction,
 ) -> Result<EntityUid, BuildError> {
-    uid("Function", &path(&[s.database.name.as_str(), &f.schema, &f.name]))
+    uid("Function", &entity_id(&[s.database.name.as_str(), &f.schema, &f.name]))
 }
 
 /// A function that a statement calls.

@@ -13,6 +13,7 @@ mod depth;
 mod entities;
 mod evaluator;
 mod explain;
+mod guarded_groups;
 mod holds;
 mod limits;
 mod masks;
@@ -21,7 +22,8 @@ mod tokens;
 
 pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pack};
 pub use depth::DEPTH_MAX;
-pub use entities::{ColumnSensitivity, PolicySubject, RequestContext};
+pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};
+pub use guarded_groups::{GuardedGroups, guarded_groups};
 pub use references::{PolicyReference, ReferenceKind, references, strings_near};
 pub use writ_model::config::PolicyFile;
 

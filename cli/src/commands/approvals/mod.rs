@@ -13,6 +13,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use self::script::ScriptRequest;
+pub(crate) use self::script::wait_for;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Result};
@@ -75,7 +76,7 @@ async fn list(
         if value["awaits_confirmation"] == json!(true) {
             value["status"] = json!("unconfirmed");
         }
-        if value["access"].is_object() {
+        if value["access"].is_object() || value["change"].is_object() {
             value["statement"] = value["summary"].clone();
         }
     }
@@ -113,7 +114,8 @@ async fn show(
     let users = impact::recent_users(settings, lake, &request).await;
     let mut value = row(approval, now_micros());
     value["impact"] = impact::document(&request, &users);
-    let details = impact::lines(&request, &users);
+    let mut details = impact::lines(&request, &users);
+    details.extend(request.config.iter().flat_map(|change| change_lines(&value, change)));
     if settings.format == OutputFormat::Table {
         value["statement"] = json!(closed_up(value["statement"].as_str().unwrap_or_default()));
         value["columns"] =
@@ -128,6 +130,7 @@ async fn show(
         value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
         let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
         let hidden: &[&str] = match request.access {
+            _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
             Some(_) => &["database", "environment", "waiting"],
             None if is_measured => &["rows_estimate"],
             None => &[],
@@ -144,6 +147,20 @@ async fn show(
         .collect();
     object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
+}
+
+/// Returns the parts of a configuration change, as pairs of a title and a text.
+fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("Needs approval", change.actions.join("\n"))];
+    if change.policies.is_some() {
+        let id = request["id"].as_str().unwrap_or_default();
+        let plan = format!(
+            "{}\n\nThe requester supplied this plan. To compute it yourself: writ policy plan --request {id}",
+            change.plan
+        );
+        lines.extend([("Policy change", closed_up(&change.diff)), ("Plan", closed_up(&plan))]);
+    }
+    lines
 }
 
 /// The fields of a request that precede its impact report, as titles and keys.
@@ -278,6 +295,9 @@ fn outcome(approval: &v1::Approval) -> String {
                 text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
             }
         }
+        v1::ApprovalStatus::Granted if approval.config().is_some() => {
+            text.push_str("; its author can now run the command again")
+        }
         v1::ApprovalStatus::Granted if covered > 1 => {
             text.push_str(&format!(" for {covered} sessions, once each"));
         }
@@ -325,6 +345,9 @@ fn print_change(settings: &ClientSettings, approval: v1::Approval) {
     let word = |key: &str| crate::output::word(value.get(key));
     match settings.format {
         OutputFormat::Json => crate::output::document_line(&value),
+        OutputFormat::Table if value["statement"] == "" => {
+            crate::output::say!("{}  {:<9} {}", word("id"), word("status"), word("summary"))
+        }
         OutputFormat::Table => crate::output::say!(
             "{}  {:<9} {} on {}: {} (waiting {}, {})",
             word("id"),
@@ -351,15 +374,19 @@ pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {
     }
 }
 
-fn row(approval: v1::Approval, now: i64) -> Value {
-    let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
-    let confirmation = match (approval.confirmer.as_str(), approval.confirmed_at_micros) {
-        (person, 0) if is_unconfirmed => {
+fn confirmation(approval: &v1::Approval) -> String {
+    match (approval.confirmer.as_str(), approval.confirmed_at_micros) {
+        (person, 0) if approval.awaits_confirmation() => {
             format!("waiting for {person}: writ approvals confirm {}", approval.id)
         }
         (_, 0) => String::new(),
         (person, at) => format!("confirmed by {person} at {}", moment(at)),
-    };
+    }
+}
+
+fn row(approval: v1::Approval, now: i64) -> Value {
+    let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
+    let confirmation = confirmation(&approval);
     let awaits_review = approval.awaits_review();
     let request = approval.request.unwrap_or_default();
     let who = match request.on_behalf_of.as_slice() {
@@ -377,6 +404,7 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "template": request.template.as_ref().map(templates::terms),
         "access": request.access.as_ref().map(access::terms),
         "access_ends_at": moment(approval.access_ends_at_micros),
+        "change": request.config.as_ref().map(|it| json!({ "actions": it.actions, "diff": it.diff, "plan": it.plan })),
     });
     let mut value = json!({
         "id": approval.id,

@@ -91,7 +91,7 @@ pub(super) async fn submit(
 }
 
 /// Waits until a request is no longer pending.
-pub(super) async fn wait_for(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
+pub(crate) async fn wait_for(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
     eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
     decided(admin, id).await.map_err(|error| {
         Failure::usage(format!("{id} is requested, but --wait could not get its status: {error}"))

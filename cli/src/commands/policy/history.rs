@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use writ_control_plane::policy_diff;
 use writ_model::approval::access::TemporaryMembership;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{ApprovalId, GroupName, Principal, PrincipalId, Timestamp};
 use writ_proto::v1;
 
 use super::files;
+use crate::args::PolicyApprovalArgs;
 use crate::client::{self, AdminClient};
 use crate::commands::databases::done;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{moment, rows, sentence};
 use crate::settings::ClientSettings;
 
-/// The events that change the inputs of decisions.
+/// The events that change the inputs of decisions, or approve such a change.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum DecisionInputEvent {
@@ -43,8 +45,20 @@ enum DecisionInputEvent {
         id: PrincipalId,
         request: ApprovalId,
     },
+    ApprovalVoted {
+        id: ApprovalId,
+        vote: Vote,
+    },
+    ApprovalUsed {
+        id: ApprovalId,
+    },
     #[serde(other)]
     Other,
+}
+
+#[derive(Deserialize)]
+struct Vote {
+    approver: PrincipalId,
 }
 
 /// One policy set, without the default pack.
@@ -53,25 +67,30 @@ pub(super) struct PolicyVersion {
     epoch: u64,
     pub(super) at: i64,
     by: String,
+    approved_by: Vec<PrincipalId>,
     pub(super) files: Vec<PolicyFile>,
 }
 
 /// The policy sets and the principals of all epochs.
+#[derive(Default)]
 pub(super) struct PolicyHistory {
     /// In order. Version 0 is the default pack alone.
     pub(super) versions: Vec<PolicyVersion>,
     /// The states of each principal, by the epoch in which they began.
     principals: BTreeMap<PrincipalId, BTreeMap<u64, Principal>>,
+    /// The voters of the approvals that have not been used yet.
+    voters: BTreeMap<ApprovalId, Vec<PrincipalId>>,
+    /// The time and the actor of the last use of an approval, with its voters.
+    last_used: Option<((i64, String), Vec<PrincipalId>)>,
 }
 
 impl PolicyHistory {
     pub(super) async fn load(admin: &mut AdminClient) -> Result<Self> {
-        let mut history =
-            Self { versions: vec![PolicyVersion::default()], principals: BTreeMap::new() };
+        let mut history = Self { versions: vec![PolicyVersion::default()], ..Self::default() };
         let mut events =
             admin.list_events(v1::ListEventsRequest { from: 1, follow: false }).await?.into_inner();
         while let Some(event) = events.message().await? {
-            if ["policies_", "principal_", "access_"]
+            if ["policies_", "principal_", "access_", "approval_voted", "approval_used"]
                 .iter()
                 .any(|start| event.kind.starts_with(start))
             {
@@ -93,7 +112,20 @@ impl PolicyHistory {
         use DecisionInputEvent as E;
         match change {
             E::PoliciesApplied { files } => {
-                self.versions.push(PolicyVersion { epoch, at: at_micros, by: actor, files })
+                let used =
+                    self.last_used.take().filter(|(by, _)| *by == (at_micros, actor.clone()));
+                let approved_by = used.map(|(_, voters)| voters).unwrap_or_default();
+                self.versions.push(PolicyVersion {
+                    epoch,
+                    at: at_micros,
+                    by: actor,
+                    approved_by,
+                    files,
+                })
+            }
+            E::ApprovalVoted { id, vote } => self.voters.entry(id).or_default().push(vote.approver),
+            E::ApprovalUsed { id } => {
+                self.last_used = self.voters.remove(&id).map(|it| ((at_micros, actor), it))
             }
             E::PrincipalAdded { principal } => {
                 _ = self.principals.insert(principal.id.clone(), [(epoch, principal)].into())
@@ -148,40 +180,29 @@ impl PolicyHistory {
     }
 }
 
-/// Returns the names of the files that were added, changed or removed, each with its text before and after.
-fn changed_files(
-    before: &[PolicyFile],
-    after: &[PolicyFile],
-) -> BTreeMap<String, (Option<String>, Option<String>)> {
-    let mut all: BTreeMap<String, (Option<String>, Option<String>)> = BTreeMap::new();
-    for PolicyFile { name, text } in writ_policy::with_default_pack(before) {
-        all.entry(name).or_default().0.get_or_insert_default().push_str(&text);
-    }
-    for PolicyFile { name, text } in writ_policy::with_default_pack(after) {
-        all.entry(name).or_default().1.get_or_insert_default().push_str(&text);
-    }
-    all.retain(|_, (before, after)| before != after);
-    all
-}
-
 /// Runs `writ policy history`.
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let history = PolicyHistory::load(&mut client::connect(settings).await?).await?;
     let row = |(number, pair): (usize, &[PolicyVersion])| {
-        let (before, PolicyVersion { at, by, files, epoch }) = (&pair[0].files, &pair[1]);
-        let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
-            (None, _) => format!("added {name}"),
-            (_, None) => format!("removed {name}"),
-            _ => format!("changed {name}"),
-        });
+        let (before, PolicyVersion { at, by, approved_by, files, epoch }) =
+            (&pair[0].files, &pair[1]);
+        let changes =
+            policy_diff::changed_files(before, files).into_iter().map(
+                |(name, texts)| match texts {
+                    (None, _) => format!("added {name}"),
+                    (_, None) => format!("removed {name}"),
+                    _ => format!("changed {name}"),
+                },
+            );
         let changes: Vec<String> = changes.collect();
-        json!({ "version": number, "at": moment(*at), "by": by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
+        json!({ "version": number, "at": moment(*at), "by": by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
     };
     let list: Vec<Value> = (1..).zip(history.versions.windows(2)).map(row).collect();
     let columns = [
         ("VERSION", "version"),
         ("APPLIED", "at"),
         ("BY", "by"),
+        ("APPROVED BY", "approved_by"),
         ("DIGEST", "digest"),
         ("CHANGES", "changes"),
     ];
@@ -215,15 +236,7 @@ pub(super) async fn diff(
         Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
     };
     let ((from, before), (to, after)) = (load(&from)?, load(&to)?);
-    let patch = |(name, (before, after)): (String, (Option<String>, Option<String>))| {
-        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-        let lines = similar::TextDiff::from_lines(&before, &after);
-        lines
-            .unified_diff()
-            .header(&format!("{name} ({from})"), &format!("{name} ({to})"))
-            .to_string()
-    };
-    let patch: String = changed_files(&before, &after).into_iter().map(patch).collect();
+    let patch = policy_diff::unified((&from, &before), (&to, &after));
     let text = if patch.is_empty() {
         format!("{from} and {to} are the same")
     } else {
@@ -237,14 +250,16 @@ pub(super) async fn diff(
 pub(super) async fn roll_back(
     settings: &ClientSettings,
     number: Option<usize>,
+    approval: &PolicyApprovalArgs,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     let number = number.map_or_else(|| history.previous(), Ok)?;
     let reply = super::submit(
-        &mut admin,
+        (settings, &mut admin),
         history.files(number)?,
         policy_digest(history.files(history.current())?),
+        approval,
     )
     .await?;
     done(settings, &format!("the files of version {number} are in force"), reply)

@@ -23,7 +23,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::databases::done;
-use crate::args::{ApplyPolicyArgs, PolicyCommand};
+use crate::args::{ApplyPolicyArgs, PolicyApprovalArgs, PolicyCommand};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, note, sentence};
@@ -46,7 +46,9 @@ pub(crate) async fn run(
         PolicyCommand::Apply(arguments) => apply(settings, arguments).await,
         PolicyCommand::History => history::list(settings).await,
         PolicyCommand::Diff { from, to } => history::diff(settings, from, to).await,
-        PolicyCommand::Rollback { number } => history::roll_back(settings, number).await,
+        PolicyCommand::Rollback { number, approval } => {
+            history::roll_back(settings, number, &approval).await
+        }
         PolicyCommand::Observe(arguments) => observe::run(settings, arguments).await,
         PolicyCommand::Suggest(arguments) => suggest::run(settings, &arguments).await,
         PolicyCommand::Sees { who, database, column, policies } => {
@@ -107,13 +109,13 @@ async fn check(
 }
 
 fn with_advice(mut unknown: Vec<String>) -> Vec<String> {
-    let advice = "correct the names, or add --allow-unknown if they will exist later";
+    let advice = "correct the names, refresh a saved snapshot with `writ policy snapshot`, or add --allow-unknown if they will exist later";
     unknown.extend((!unknown.is_empty()).then(|| advice.to_owned()));
     unknown
 }
 
 async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
-    let ApplyPolicyArgs { paths, allow_unknown, replaces } = arguments;
+    let ApplyPolicyArgs { paths, allow_unknown, replaces, approval } = arguments;
     let files = files::read(&paths)?;
     files::compile(&files)?
         .warnings()
@@ -134,17 +136,35 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
         counted(files.len() as u64, "policy file"),
         if files.len() == 1 { "is" } else { "are" }
     );
-    done(settings, &what, submit(&mut admin, &files, replaces.unwrap_or_default()).await?)
+    done(
+        settings,
+        &what,
+        submit((settings, &mut admin), &files, replaces.unwrap_or_default(), &approval).await?,
+    )
 }
 
 /// Replaces the set in force, which must have the digest `replaces` unless that is empty.
 async fn submit(
-    admin: &mut AdminClient,
+    (settings, admin): (&ClientSettings, &mut AdminClient),
     files: &[PolicyFile],
     replaces: String,
+    PolicyApprovalArgs { wait, lake }: &PolicyApprovalArgs,
 ) -> Result<v1::SubmitReply> {
-    let policies = Some(v1::PolicySet { files: files.iter().map(Into::into).collect() });
-    client::submit(admin, Command::ApplyPolicies(v1::ApplyPolicies { policies, replaces })).await
+    let command = |plan: &str| {
+        let policies = Some(v1::PolicySet { files: files.iter().map(Into::into).collect() });
+        let apply =
+            v1::ApplyPolicies { policies, replaces: replaces.clone(), plan: plan.to_owned() };
+        v1::Command { command: Some(Command::ApplyPolicies(apply)) }
+    };
+    // A plan takes time, so it is made only for a new request.
+    let plan = match admin.submit(command("")).await {
+        Err(status) if client::awaited_request(&status) == Some("") => {
+            plan::for_approver((settings, lake), files).await
+        }
+        Err(status) if client::awaited_request(&status).is_some() => String::new(),
+        reply => return Ok(reply?.into_inner()),
+    };
+    client::once_approved(admin, *wait, async |admin| admin.submit(command(&plan)).await).await
 }
 
 async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOutcome> {

@@ -9,7 +9,7 @@ use writ_decision::simulation::{CatalogSnapshot, DatabaseProfile};
 use writ_model::config::{ColumnClassification, PolicyFile};
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::ids::DETECTED_TAGS;
-use writ_policy::{PolicyReference, ReferenceKind as Kind, references};
+use writ_policy::{PolicyReference, ReferenceKind as Kind, entity_id, references};
 
 use super::installation::{self, PrincipalMap};
 use super::snapshot::SchemaSnapshot;
@@ -24,15 +24,6 @@ const EDITS_MAX: usize = 3;
 /// The names that exist, by kind.
 #[derive(Debug, Default)]
 pub(super) struct KnownNames(BTreeMap<Kind, BTreeSet<String>>);
-
-/// Returns the id of an entity in a policy.
-pub(super) fn entity_id(parts: &[&str]) -> String {
-    parts
-        .iter()
-        .map(|part| part.replace('%', "%25").replace('/', "%2F"))
-        .collect::<Vec<_>>()
-        .join("/")
-}
 
 impl KnownNames {
     /// Returns the names that exist in every installation.

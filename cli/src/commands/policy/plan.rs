@@ -8,15 +8,17 @@ use writ_decision::replay::{
     UnrecordedInputs,
 };
 use writ_decision::simulation::{DatabaseProfile, sample_delegation};
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{Database, PolicyFile, policy_digest};
 use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
 use writ_policy::{Policies, RequestContext, strings_near, with_default_pack};
+use writ_proto::v1;
 
 use super::history::PolicyHistory;
 use super::report::PlanReport;
 use super::traffic::{self, RecordedTraffic, StatementGroup};
 use super::{files, installation, names};
-use crate::args::PlanArgs;
+use crate::args::{LakeAddress, PlanArgs, PlanFormat};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::note;
@@ -43,6 +45,9 @@ const CASE_COLUMNS: [&str; 11] = [
     "purpose",
     "hour",
 ];
+
+/// The period that the plan in an approval request covers.
+const APPROVER_PERIOD: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 type ReplayResult = std::result::Result<DecisionChanges, ReplayObstacle>;
 
@@ -166,9 +171,53 @@ fn context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestConte
 
 /// Runs `writ policy plan`.
 pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Result<CommandOutcome> {
-    let (files, period) = (files::read(&arguments.paths)?, DurationMs(arguments.since));
-    let (proposed, mut admin) = (files::compile(&files)?, client::connect(settings).await?);
-    let unknown = names::unknown_online(settings, &mut admin, &files).await?;
+    let files = match arguments.request.clone() {
+        Some(id) => proposed_in(settings, id).await?,
+        None => files::read(&arguments.paths)?,
+    };
+    let report = replay((settings, &arguments.lake), &files, DurationMs(arguments.since)).await?;
+    report.print(settings.format, arguments.format);
+    Ok(if report.widens() || report.replayed() == 0 {
+        CommandOutcome::No
+    } else {
+        CommandOutcome::Done
+    })
+}
+
+/// Returns the files that an approval request proposes.
+async fn proposed_in(settings: &ClientSettings, id: String) -> Result<Vec<PolicyFile>> {
+    let missing = Failure::no(format!("{id} does not propose a policy"));
+    let approval = client::connect(settings)
+        .await?
+        .show_approval(v1::ShowApprovalRequest { id })
+        .await?
+        .into_inner();
+    let set = approval.config().and_then(|it| it.policies.clone()).ok_or(missing)?;
+    Ok(set.files.into_iter().map(Into::into).collect())
+}
+
+/// Returns the plan for an approval request, or the reason why there is none. A lake that is down must not
+/// block a change of policy.
+pub(super) async fn for_approver(
+    lake: (&ClientSettings, &LakeAddress),
+    files: &[PolicyFile],
+) -> String {
+    note("replaying recent statements for the approver");
+    let mut text = match replay(lake, files, APPROVER_PERIOD).await {
+        Ok(report) => report.paragraphs(PlanFormat::List).join("\n\n"),
+        Err(failure) => format!("The effect is unknown, because there is no plan: {failure}"),
+    };
+    text.truncate(text.floor_char_boundary(SHOWN_TEXT_BYTES_MAX));
+    text
+}
+
+async fn replay(
+    (settings, lake): (&ClientSettings, &LakeAddress),
+    files: &[PolicyFile],
+    period: DurationMs,
+) -> Result<PlanReport> {
+    let (proposed, mut admin) = (files::compile(files)?, client::connect(settings).await?);
+    let unknown = names::unknown_online(settings, &mut admin, files).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     // An edge can lag behind, so the version before the one in force at the start counts too.
     let first = history
@@ -178,14 +227,14 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
     let past = || history.versions.iter().map(|it| &it.files).enumerate().skip(first);
     let all: Vec<PolicyFile> = past()
         .flat_map(|(_, files)| files.clone())
-        .chain(with_default_pack(&files))
+        .chain(with_default_pack(files))
         .chain(writ_policy::default_pack())
         .collect();
     let keys = OPTIONAL_KEYS
         .into_iter()
         .filter(|(attributes, _)| strings_near(&all, attributes).is_some());
     let keys: Vec<&str> = keys.map(|(_, column)| column).collect();
-    let traffic = RecordedTraffic::load((settings, &arguments.lake), period, None, &keys).await?;
+    let traffic = RecordedTraffic::load((settings, lake), period, None, &keys).await?;
     if traffic.groups.is_empty() {
         return Err(Failure::no(format!(
             "no statement was recorded in the last {}; use a longer --since",
@@ -219,10 +268,5 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
         }
         report.add(group, replayer.replay(&traffic, group));
     }
-    report.print(settings.format, arguments.format);
-    Ok(if report.widens() || report.replayed() == 0 {
-        CommandOutcome::No
-    } else {
-        CommandOutcome::Done
-    })
+    Ok(report)
 }

@@ -138,7 +138,11 @@ impl PlanReport {
     pub(super) fn print(&self, output: OutputFormat, format: PlanFormat) {
         match output {
             OutputFormat::Json => crate::output::document(&self.document()),
-            OutputFormat::Table => say!("{}", self.paragraphs(format).join("\n\n")),
+            OutputFormat::Table => say!(
+                "{}\n\nTo apply exactly this change, add `--replaces {}` to `writ policy apply`.",
+                self.paragraphs(format).join("\n\n"),
+                self.replaces
+            ),
         }
     }
 
@@ -161,7 +165,7 @@ impl PlanReport {
         })
     }
 
-    fn paragraphs(&self, format: PlanFormat) -> Vec<String> {
+    pub(super) fn paragraphs(&self, format: PlanFormat) -> Vec<String> {
         let is_markdown = format == PlanFormat::Markdown;
         // Clients choose SQL and names, and must not be able to add links or markup to a pull request.
         let code = |text: &str| match is_markdown {
@@ -178,7 +182,7 @@ impl PlanReport {
         }];
         let (replayed, period) = (grouped(self.replayed()), self.period.describe());
         let mut facts = vec![format!(
-            "Replayed {replayed} of {} from the last {period}.",
+            "Replayed {replayed} of {} from the last {period}. The plan says nothing about statements that nobody sent.",
             counted(self.statements, "statement")
         )];
         for (kind, ids) in &self.rules {
@@ -207,14 +211,20 @@ impl PlanReport {
             ]
         });
         let rows: Vec<Vec<String>> = rows.collect();
-        match is_markdown {
+        match format {
             _ if rows.is_empty() => {}
-            true => {
+            PlanFormat::List => {
+                let item = |row: &Vec<String>| {
+                    format!("{} for {}: {} ({}×)\n  {}", row[0], row[2], row[1], row[3], row[4])
+                };
+                all.push(rows.iter().map(item).collect::<Vec<_>>().join("\n"));
+            }
+            PlanFormat::Markdown => {
                 let lines: String =
                     rows.iter().map(|row| format!("\n| {} |", row.join(" | "))).collect();
                 all.push(format!("| Change | Rule or column | Principal | Statements | Example |\n|---|---|---|---:|---|{lines}"));
             }
-            false => all.push(grid(
+            PlanFormat::Text => all.push(grid(
                 &["CHANGE", "RULE OR COLUMN", "PRINCIPAL", "STATEMENTS", "EXAMPLE"],
                 rows,
             )),
@@ -222,10 +232,6 @@ impl PlanReport {
         all.extend((self.changes.len() > ROWS_MAX).then(|| {
             format!("{} more rows are in the output of --json.", self.changes.len() - ROWS_MAX)
         }));
-        all.push(format!(
-            "To apply exactly this change, add {} to `writ policy apply`.",
-            code(&format!("--replaces {}", self.replaces))
-        ));
         all
     }
 }

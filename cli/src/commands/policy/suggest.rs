@@ -8,9 +8,9 @@ use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function};
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::text::counted;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
+use writ_policy::entity_id;
 
 use super::files;
-use super::names::entity_id;
 use super::report::shortened;
 use super::traffic::{RecordedTraffic, StatementGroup};
 use crate::args::SuggestArgs;

@@ -152,7 +152,7 @@ pub(super) fn page(
     let shown = if is_queue { rows.len() } else { ROWS_MAX };
     let open_id = open.as_ref().map(|(id, _)| *id);
     let content = html! {
-        (view::heading("Inbox", "Statements, templates and access that wait for approval."))
+        (view::heading("Inbox", "Statements, templates, access and configuration changes that wait for approval."))
         (live("inbox-tabs", &view::tabs("Lists", &tabs)))
         .inbox.split[open.is_some()] {
             section.card.list aria-label=(view.names().1) {
@@ -187,7 +187,7 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
     let content = html! {
         a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
             span.summary { (Untrusted(&approval.summary)) }
-            @let preview = if request.access.is_some() { &request.reason } else { without_leading_comment(&request.statement_text) };
+            @let preview = if request.has_statement() { without_leading_comment(&request.statement_text) } else { &request.reason };
             code { (Excerpt(preview, 120)) }
             span.meta {
                 span.state {
@@ -196,7 +196,7 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
                         span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
                     } @else { (status_badge(approval)) }
                 }
-                @if request.access.is_none() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
+                @if request.has_statement() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
                 (time::moment(approval.requested_at_micros))
             }
         }

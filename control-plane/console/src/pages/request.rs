@@ -131,10 +131,11 @@ async fn page(
                 }
                 (facts(&approval, &request, user.now()))
             }))
-            @if request.access.is_none() {
+            @if request.has_statement() {
                 h3 { "Statement" }
                 (sql_block(&request.statement_text))
             }
+            @if let Some(change) = &request.config { (config_change(&approval.id, change)) }
             @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
             (live("impact", &impact::report(&request, users.as_ref())))
             // A live update must not change what the button approves, so the form has one version.
@@ -166,7 +167,9 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
         .filter(|it| !it.is_empty());
     html! {
         dl.facts {
-            (text_fact(if request.access.is_some() { "Requester's reason" } else { "Why it is held" }, &request.reason))
+            @if request.config.is_none() {
+                (text_fact(if request.access.is_some() { "Requester's reason" } else { "Why it is held" }, &request.reason))
+            }
             @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::moment(approval.access_ends_at_micros))) }
             @if request.access.as_ref().is_some_and(|it| it.emergency) {
                 (fact("Activity", &html! { a href=(crate::view::link("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
@@ -175,7 +178,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
             @if let Some(comment) = leading_comment(&request.statement_text) {
                 (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
-            @if request.access.is_none() { (fact("Sensitive columns", &sensitive_columns(request))) }
+            @if request.has_statement() { (fact("Sensitive columns", &sensitive_columns(request))) }
             (fact("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
             (fact(if is_pending { "Time left" } else { "Requested" }, &html! {
                 @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::moment(approval.requested_at_micros)) } }
@@ -185,7 +188,7 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                 (text::actor(&request.principal, &request.on_behalf_of.join(",")))
                 span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
             }))
-            @if request.access.is_none() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
+            @if request.has_statement() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
             @if approval.waiting > 1 {
                 (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.waiting)))
             }
@@ -209,6 +212,25 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                     }
                 }
             }))
+        }
+    }
+}
+
+fn config_change(id: &str, change: &v1::ConfigChange) -> Markup {
+    let tone = |line: &str| match line.chars().next() {
+        Some('+') => "good",
+        Some('-') => "bad",
+        _ => "",
+    };
+    html! {
+        h3 { "Needs approval" }
+        @for action in &change.actions { p { code { (Untrusted(action)) } } }
+        @if change.policies.is_some() {
+            h3 { "Policy change" }
+            pre.sql.diff { @for line in change.diff.lines() { code class=(tone(line)) { (Untrusted(line)) } } }
+            h3 { "Plan" }
+            pre.sql { @for line in change.plan.lines() { (Untrusted(line)) "\n" } }
+            p.hint { "The requester supplied this plan. To compute it yourself, run " code { "writ policy plan --request " (id) } "." }
         }
     }
 }
@@ -266,6 +288,7 @@ fn vote_form(
             @else if approval.awaits_review() { "The access started without an approval. Denying it also ends the access." }
             @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
             @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
+            @else if request.config.is_some() { "The change needs " (counted(request.quorum.into(), "approval")) ". Its author then has a day to make it." }
             @else if request.template.is_some() { "Matching statements then run without a hold." }
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
@@ -294,6 +317,9 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
 /// Returns the color, the title and the explanation of a request's state.
 fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
+    if let Some(verdict) = approval.config().and_then(|_| config_verdict(user, approval)) {
+        return verdict;
+    }
     match approval.status() {
         ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
             Tone::Warning,
@@ -344,6 +370,26 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
             (Tone::Neutral, "Cancelled.", approval.ended_reason.as_str())
         }
     }
+}
+
+/// Like [`verdict`], for the states in which a configuration change differs from a statement.
+fn config_verdict(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+) -> Option<(Tone, &'static str, &'static str)> {
+    Some(match approval.status() {
+        ApprovalStatus::Pending if is_own(approval, user) => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "To withdraw the request, run `writ approvals revoke`.",
+        ),
+        ApprovalStatus::Granted => {
+            (Tone::Good, "Approved.", "Its author can now run the command again.")
+        }
+        ApprovalStatus::Used => (Tone::Good, "Approved.", "The change was made."),
+        ApprovalStatus::Denied => (Tone::Bad, "Denied.", "Nothing was changed."),
+        _ => return None,
+    })
 }
 
 fn outcome(

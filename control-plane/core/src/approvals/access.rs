@@ -77,12 +77,36 @@ pub(super) fn name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
     text.parse().map_err(|_| Refusal::Invalid(format!("{text} is not a valid name")))
 }
 
+/// Returns the terms of a request that administrators approve.
+pub(super) fn administrators_terms(quorum: u32) -> Result<HoldTerms, Refusal> {
+    Ok(HoldTerms {
+        approvers: vec![name(crate::GROUP_ADMINS)?],
+        quorum,
+        expires: APPROVAL_EXPIRES_MAX,
+        ..HoldTerms::default()
+    })
+}
+
 pub(super) fn approval_request(
     state: &ControlState,
-    (id, user): (&ApprovalId, &PrincipalId),
+    by: (&ApprovalId, &PrincipalId),
     permitted: &PermittedAccess,
 ) -> Result<ApprovalRequest, Refusal> {
     let PermittedAccess { access, reason, rule, terms, basis } = permitted.clone();
+    Ok(ApprovalRequest {
+        reason,
+        access: Some(access),
+        ..statementless_request(state, by, (rule, terms), basis)?
+    })
+}
+
+/// Returns the fields that all requests without a statement share.
+pub(super) fn statementless_request(
+    state: &ControlState,
+    (id, user): (&ApprovalId, &PrincipalId),
+    (rule, terms): (RuleId, HoldTerms),
+    binding_digest: BindingDigest,
+) -> Result<ApprovalRequest, Refusal> {
     Ok(ApprovalRequest {
         idempotency_key: id.to_string(),
         principal: user.clone(),
@@ -101,10 +125,10 @@ pub(super) fn approval_request(
         approvers: terms.approvers,
         quorum: terms.quorum,
         expires: terms.expires.min(APPROVAL_EXPIRES_MAX),
-        reason,
+        reason: String::new(),
         rules: vec![rule],
         epoch: state.epoch,
-        binding_digest: basis,
+        binding_digest,
         joint_digest: None,
         ahead: None,
         step_up: terms.step_up,
@@ -115,7 +139,8 @@ pub(super) fn approval_request(
         earlier_steps: terms.earlier_steps,
         impact: None,
         template: None,
-        access: Some(access),
+        access: None,
+        config: None,
     })
 }
 

@@ -10,6 +10,7 @@ use writ_model::{
     EnvironmentName, Epoch, GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
 };
 
+use super::config_changes::ConfigChange;
 use super::waiters::{Waiter, WaiterList};
 
 /// A column that the held statement reads or writes.
@@ -108,9 +109,18 @@ pub struct ApprovalRequest {
     /// The access, if the request is for temporary access. It then has no statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<RequestedAccess>,
+    /// The change, if the request is for one to the configuration. It then has no statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<Box<ConfigChange>>,
 }
 
 impl ApprovalRequest {
+    /// Returns true if the request is for SQL on one database, and so comes from an edge.
+    #[must_use]
+    pub fn has_statement(&self) -> bool {
+        self.access.is_none() && self.config.is_none()
+    }
+
     /// Returns all steps in order. There are none if a confirmation is enough.
     #[must_use]
     pub fn steps(&self) -> Vec<ApprovalStep> {

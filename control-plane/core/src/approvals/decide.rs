@@ -13,7 +13,8 @@ use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
 use super::{
-    ApprovalCommand, access, confirmation, join, observe, pre_approval, step_up, templates,
+    ApprovalCommand, access, config_changes, confirmation, join, observe, pre_approval, step_up,
+    templates,
 };
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL};
@@ -100,6 +101,9 @@ pub(crate) fn decide(
         ApprovalCommand::RequestAccess { id, request } => {
             access::request(state, (actor, at), id, request)
         }
+        ApprovalCommand::RequestChange { id, change } => {
+            config_changes::request(state, (actor, at), id, change)
+        }
         ApprovalCommand::ObserveService { id, service, duration, reason } => {
             observe::request(state, (actor, at), (id, service), *duration, reason)
         }
@@ -118,7 +122,7 @@ fn serving<'s, 'a>(
     request: &ApprovalRequest,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let (edge, node) = needs_edge(state, actor)?;
-    if node.environment.as_ref() == Some(&request.environment) && request.access.is_none() {
+    if node.environment.as_ref() == Some(&request.environment) && request.has_statement() {
         return Ok((edge, node));
     }
     Err(Refusal::Forbidden {
@@ -286,6 +290,7 @@ pub(super) fn grant(
         (Some(template), ..) => template.lifetime,
         (_, Some(access), _) => access.duration,
         (.., Some(_)) => AHEAD_USABLE,
+        _ if request.config.is_some() => APPROVAL_EXPIRES_MAX,
         _ => GRANT_USABLE,
     };
     let mut events = templates::replaced(state, approval);
@@ -293,6 +298,7 @@ pub(super) fn grant(
     // Emergency access has already started.
     if request.access.is_some() && !approval.awaits_review() {
         access::check_basis(state, request)?;
+        observe::check_requester(state, request)?;
         events.extend(access::started(id, request, at));
     }
     Ok(events)
@@ -456,8 +462,8 @@ fn revoke(
     groups.extend([GROUP_ADMINS, GROUP_DBA]);
     groups.sort_unstable();
     groups.dedup();
-    // A requester may revoke their own pre-approval or access, because there is no session to cancel it.
-    let own = (approval.request.ahead.is_some() || approval.request.access.is_some())
+    // A requester may revoke their own pre-approval, access or change, because there is no session to cancel it.
+    let own = (approval.request.ahead.is_some() || !approval.request.has_statement())
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
         needs(state, actor, &groups)?;
@@ -502,6 +508,7 @@ fn own<'s>(
 
 fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
+        _ if approval.request.config.is_some() => "its author must run the command again",
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {
             "the edge is about to use it; revoke it with `writ approvals revoke`"

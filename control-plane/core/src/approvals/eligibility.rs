@@ -1,6 +1,6 @@
 //! Decides who may vote on a request (C4).
 
-use writ_model::{ApprovalStep, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{Actor, ApprovalStep, PrincipalId, PrincipalKind, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, Vote};
 use crate::event::ActorName;
@@ -122,10 +122,34 @@ fn is_approver(
         // The person who had the service's token issued could use it to vote twice.
         PrincipalKind::Service => return no("services cannot approve"),
     }
+    // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
+    if request.config.is_none() || request.quorum < 2 {
+        is_independent(state, &approver, at, approval)?;
+    }
+    if groups.is_empty() {
+        return no("it needs a confirmation and no approval");
+    }
+    if !state.is_member(id, &groups) {
+        return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
+    }
+    state.vouched(id, &groups)?;
+    state.confirmed(id, at)
+}
+
+/// Checks that `approver` is not the requester, and cannot be acting as the requester.
+fn is_independent(
+    state: &ControlState,
+    approver: &Actor,
+    at: Timestamp,
+    approval: &Approval,
+) -> Result<(), Refusal> {
+    let (id, request) = (&approver.principal.id, &approval.request);
+    let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
     if approver.involves(&request.principal) {
-        return no(match request.access {
-            Some(_) => "they cannot approve their own access",
-            None => "they cannot approve their own statement",
+        return no(match (&request.access, &request.config) {
+            (Some(_), _) => "they cannot approve their own access",
+            (_, Some(_)) => "they cannot approve their own change",
+            _ => "they cannot approve their own statement",
         });
     }
     let requester_chain = state.requester(request, at).map(|a| a.chain).unwrap_or_default();
@@ -159,12 +183,5 @@ fn is_approver(
             "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
         );
     }
-    if groups.is_empty() {
-        return no("it needs a confirmation and no approval");
-    }
-    if !state.is_member(id, &groups) {
-        return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
-    }
-    state.vouched(id, &groups)?;
-    state.confirmed(id, at)
+    Ok(())
 }

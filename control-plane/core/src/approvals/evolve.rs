@@ -35,7 +35,7 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         ended_reason: String::new(),
         confirmed_at: None,
     };
-    if request.access.is_none() {
+    if request.has_statement() {
         approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
     }
     state.approvals.insert(id.clone(), approval);
@@ -113,6 +113,9 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
     {
         let key = seat.who.idempotency_key.clone();
         approval.seats.begin(edge, &key, *end_is_told);
+    }
+    if approval.request.config.is_some() {
+        approval.status = ApprovalStatus::Used;
     }
     settle(approval);
 }

@@ -4,11 +4,13 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs, PrincipalId, Timestamp};
 
 pub mod access;
 pub mod approval;
+pub mod config_changes;
 pub mod confirmation;
 pub mod decide;
 mod eligibility;
 pub mod evolve;
 pub mod join;
+mod loosening;
 mod observe;
 pub mod pre_approval;
 pub mod step_up;
@@ -83,6 +85,11 @@ pub enum ApprovalCommand {
     RequestAccess {
         id: ApprovalId,
         request: Box<access::PermittedAccess>,
+    },
+    /// Requests approval for the change in a [`Refusal::NeedsApproval`](crate::Refusal::NeedsApproval).
+    RequestChange {
+        id: ApprovalId,
+        change: Box<config_changes::UnapprovedChange>,
     },
     /// Requests observe mode for a service.
     ObserveService {

@@ -2,13 +2,14 @@
 //! by their own clocks, and it shares the inbox and the rules for votes with temporary access.
 
 use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, RequestedAccess};
-use writ_model::{ApprovalId, DurationMs, HoldTerms, PrincipalId, PrincipalKind};
+use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
 
-use super::access::{NO_EDGE, PermittedAccess, approval_request, name, started};
+use super::access::{
+    NO_EDGE, PermittedAccess, administrators_terms, approval_request, name, started,
+};
 use super::approval::ApprovalRequest;
-use super::decide::{APPROVAL_EXPIRES_MAX, has_room};
+use super::decide::has_room;
 use super::validation::check_request;
-use crate::GROUP_ADMINS;
 use crate::decide::CommandContext;
 use crate::event::Event;
 use crate::identity::administrators::in_person;
@@ -51,12 +52,7 @@ pub(super) fn request(
         access: RequestedAccess { group: name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
         rule: name(OBSERVE_GROUP)?,
-        terms: HoldTerms {
-            approvers: vec![name(GROUP_ADMINS)?],
-            quorum: 1,
-            expires: APPROVAL_EXPIRES_MAX,
-            ..HoldTerms::default()
-        },
+        terms: administrators_terms(1)?,
         basis: state.access_basis(service),
     };
     let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
@@ -73,4 +69,18 @@ pub(super) fn request(
         .into_iter()
         .chain(at_once.into_iter().flat_map(|started| [granted.clone(), started]))
         .collect())
+}
+
+/// Fails if the administrator who requested observe mode no longer is one.
+pub(super) fn check_requester(
+    state: &ControlState,
+    request: &ApprovalRequest,
+) -> Result<(), Refusal> {
+    let requester = request.on_behalf_of.first().filter(|_| request.is_for_observe_mode());
+    match requester.filter(|id| !state.is_member(id, &[crate::GROUP_ADMINS])) {
+        Some(id) => Err(Refusal::Conflict(format!(
+            "{id} is no longer an administrator; request observe mode again"
+        ))),
+        None => Ok(()),
+    }
 }

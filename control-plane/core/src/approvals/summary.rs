@@ -11,13 +11,16 @@ use writ_model::{PrincipalId, PrincipalKind};
 
 use super::approval::ApprovalRequest;
 
-/// The maximum number of tables that a sentence names.
-const TABLES_NAMED_MAX: usize = 3;
+/// The maximum number of tables or actions that a sentence names.
+const NAMED_MAX: usize = 3;
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
 pub fn sentence(request: &ApprovalRequest) -> String {
     let behalf = request.on_behalf_of.last().map(|id| format!(", acting for {},", name(id)));
     let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
+    if let Some(change) = &request.config {
+        return format!("{who} wants to {}", list_first(change.actions.clone(), NAMED_MAX));
+    }
     match &request.access {
         Some(access) if request.is_for_observe_mode() => {
             let requester = request.on_behalf_of.last().map(name).unwrap_or_default();
@@ -41,6 +44,9 @@ pub fn sentence(request: &ApprovalRequest) -> String {
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
 pub fn consequence(request: &ApprovalRequest) -> String {
+    if request.config.is_some() {
+        return "allow this change".to_owned();
+    }
     if let Some(access) = request.access.as_ref().filter(|_| request.is_for_observe_mode()) {
         return format!("hold none of its statements for {}", access.duration.describe());
     }
@@ -182,8 +188,13 @@ fn cascades(request: &ApprovalRequest) -> String {
 }
 
 fn list(tables: &BTreeSet<String>) -> String {
-    let mut names: Vec<String> = tables.iter().take(TABLES_NAMED_MAX).cloned().collect();
-    let more = tables.len().saturating_sub(TABLES_NAMED_MAX);
+    list_first(tables.iter().cloned().collect(), NAMED_MAX)
+}
+
+/// Lists the first `count` of `names`, and counts the others.
+pub(super) fn list_first(mut names: Vec<String>, count: usize) -> String {
+    let more = names.len().saturating_sub(count);
+    names.truncate(count);
     names.extend((more > 0).then(|| format!("{more} more")));
     conjoined(names)
 }

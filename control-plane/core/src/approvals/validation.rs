@@ -46,8 +46,10 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         impact: _,
         template: _,
         access: _,
+        config,
     } = request;
     check_details(request)?;
+    at_most(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
     delegation.as_ref().map_or(Ok(()), |it| short("the purpose", &it.purpose))?;
     change.as_deref().map_or(Ok(()), pre_approval::check)?;
     short("the reason", reason)?;

@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 10;
+pub const LEVEL: u32 = 11;
+/// The level that added requests for configuration changes.
+const CONFIG_CHANGE_LEVEL: u32 = 11;
 
 /// The level that added impact reports, approval steps, templates and temporary access.
 pub(crate) const IMPACT_LEVEL: u32 = 10;

@@ -2,7 +2,9 @@
 
 use writ_model::ApprovalId;
 
-use super::{AGENT_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL};
+use super::{
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
+};
 use crate::notifications::message::NotificationKind;
 
 /// A pattern that matches the events of federated login and provisioning.
@@ -121,6 +123,9 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::ApprovalRequested { request, .. } if request.config.is_some() => {
+                CONFIG_CHANGE_LEVEL
+            }
             Self::ApprovalRequested { request, .. }
                 if request.impact.is_some()
                     || request.template.is_some()

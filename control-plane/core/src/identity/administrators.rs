@@ -18,7 +18,7 @@ use crate::{GROUP_ADMINS, GROUP_DBA};
 /// How long a user still counts as an administrator after being disabled, or after losing the group
 /// or their keys.
 pub const REMEMBERED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// The privileged groups, whose members make decisions for others.
+/// The groups whose members make decisions for others.
 const DECIDING_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
 /// The past status of users, with the time of the last event that may have reduced it.
@@ -50,7 +50,9 @@ impl ControlState {
     /// user's keys have expired, which all keys do after 90 days.
     #[must_use]
     pub fn takes_two(&self, id: &PrincipalId) -> bool {
-        self.decides(id) || self.ever_logged_in(id)
+        let privileged = self.guarded_groups(&[]).privileged;
+        self.is_member(id, &privileged.iter().map(String::as_str).collect::<Vec<_>>())
+            || self.ever_logged_in(id)
     }
 
     pub(crate) fn ever_logged_in(&self, id: &PrincipalId) -> bool {
@@ -84,12 +86,26 @@ impl ControlState {
 
     /// Returns true if an administrator other than `by` exists, or existed within the last day.
     pub(crate) fn has_another_administrator(&self, by: &ActorName, at: Timestamp) -> bool {
-        let is_other = |id: &&PrincipalId| *by != ActorName::Principal((*id).clone());
+        self.administrators(at).any(|id| *by != ActorName::Principal(id.clone()))
+    }
+
+    /// Returns true if there are two administrators, or were within the last day. If `caller` is one, it
+    /// counts even without a login key.
+    pub(crate) fn has_two_administrators(&self, caller: &PrincipalId, at: Timestamp) -> bool {
+        let is_one =
+            caller.kind() == PrincipalKind::User && self.is_member(caller, &[GROUP_ADMINS]);
+        let first = if is_one { Some(caller) } else { self.administrators(at).next() };
+        first.is_some_and(|first| self.administrators(at).any(|id| id != first))
+    }
+
+    /// Iterates over the users who count as administrators. A user can appear more than once.
+    fn administrators(&self, at: Timestamp) -> impl Iterator<Item = &PrincipalId> {
         let remembered = self.remembered.administrators.iter();
-        let remembered = remembered.filter(|(_, since)| is_recent(**since, at)).map(|(id, _)| id);
+        let remembered =
+            remembered.filter(move |(_, since)| is_recent(**since, at)).map(|(id, _)| id);
         let users = self.credentials.keys.keys().chain(self.credentials.federation.accounts.keys());
-        let now = users.filter(|id| self.administers(id, at));
-        remembered.chain(now).any(|id| is_other(&id))
+        let now = users.filter(move |id| self.administers(id, at));
+        remembered.chain(now)
     }
 }
 

@@ -173,7 +173,7 @@ impl Notification {
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         let asked = request.filter(|_| !is_unconfirmed);
-        let place = request.filter(|it| it.access.is_none());
+        let place = request.filter(|it| it.has_statement());
         let facts = NotificationFacts {
             confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
             environment: place.map(|it| it.environment.clone()),
@@ -276,7 +276,7 @@ impl ChannelFilter {
     pub fn matches(&self, message: &Notification) -> bool {
         let Self { environments, groups, events } = self;
         let NotificationFacts { environment, approvers, .. } = &message.facts;
-        // An emergency also needs an approver, and temporary access applies in every environment.
+        // An emergency also needs an approver, and a request without a statement applies in every environment.
         let is_emergency = message.kind == NotificationKind::EmergencyAccess;
         let is_everywhere = environment.is_none() && !approvers.is_empty();
         (events.is_empty()

@@ -25,19 +25,12 @@ const WAYS: [Way; 4] = [
             Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:admin") }),
         );
     }),
-    ("disables and enables", |world| {
-        world.ok(
-            ada(),
-            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:admin") }),
-        );
-        world.ok(
-            ada(),
-            Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:admin") }),
-        );
+    ("ends the tokens", |world| {
+        world.ok(ada(), identity::IdentityCommand::EndTokens { id: id("user:admin") }.into());
     }),
-    ("takes the groups away and gives them back", |world| {
+    ("takes the groups away and asks to give them back", |world| {
         world.ok(ada(), set_groups("user:admin", &[]));
-        world.ok(ada(), set_groups("user:admin", &["admins"]));
+        world.propose(&ada(), &set_groups("user:admin", &["admins"]));
     }),
 ];
 
@@ -90,9 +83,7 @@ fn nobody_becomes_the_only_administrator_by_what_she_does_to_the_other() {
         world.ok(ada(), trusts("ada's own"));
         assert_eq!(logins(&world).certificates, None, "{way}");
         // A day later she is: whoever is really gone holds nobody up for longer.
-        if way.ends_with("back") {
-            continue;
-        }
+
         world.later(REMEMBERED.0);
         world.invite("user:ada", "user:ben", 3);
         world.redeem("user:ben", 3).unwrap_or_else(|refusal| panic!("{way}: {refusal}"));
@@ -160,15 +151,15 @@ fn a_session_by_one_administrators_word_ends_where_it_would_decide() {
     world.ok(ada(), set_groups("user:ben", &[]));
     world.invite("user:ada", "user:ben", 1);
     world.redeem("user:ben", 1).expect("redeemed");
-    let events = world.ok(ada(), set_groups("user:ben", &["dba"]));
-    assert_eq!(kinds(&events), ["principal_groups_set", "tokens_ended"]);
+    let events = world.approved(ada(), "user:admin", set_groups("user:ben", &["dba"]));
+    assert_eq!(kinds(&events), ["approval_used", "principal_groups_set", "tokens_ended"]);
     assert_eq!(generation(&world, "user:ben"), 1);
     assert!(world.state.login_stands(&id("user:ben"), world.now).is_err());
     // Control: who was let in by two goes on.
     world.invite("user:ada", "user:dana", 2);
     world.ok(person("user:admin"), confirm(2));
     world.redeem("user:dana", 2).expect("redeemed");
-    world.ok(ada(), set_groups("user:dana", &["dba"]));
+    world.approved(ada(), "user:admin", set_groups("user:dana", &["dba"]));
     assert_eq!(generation(&world, "user:dana"), 0);
 }
 
@@ -239,7 +230,7 @@ fn ways_in_are_closed_by_one_and_other_rules_do_not_wait() {
 #[test]
 fn a_program_that_administers_opens_no_environment() {
     let mut world = World::with_two_administrators();
-    world.ok(ada(), set_groups("service:batch", &["admins"]));
+    world.approved(ada(), "user:admin", set_groups("service:batch", &["admins"]));
     let refused = world.refused(person("service:batch"), trusts("ada's own"));
     assert!(matches!(refused, Refusal::Forbidden { .. }), "{refused}");
     world.ok(person("service:batch"), with(LoginOptions::default()));
@@ -279,8 +270,8 @@ fn a_doubt_does_not_end_with_the_key_that_it_is_about() {
     renewed(&mut world);
     assert!(world.state.login_keys(&id("user:eve"), world.now).is_empty(), "her key has ended");
     // A session that it opened may not have, and ends where it would decide.
-    let events = world.ok(ada(), set_groups("user:eve", &["admins", "dba"]));
-    assert_eq!(kinds(&events), ["principal_groups_set", "tokens_ended"]);
+    let events = world.approved(ada(), "user:admin", set_groups("user:eve", &["admins", "dba"]));
+    assert_eq!(kinds(&events), ["approval_used", "principal_groups_set", "tokens_ended"]);
     let asked = world.request("apr-1", request("user:dana", &[]));
     let refused = world.refused(person("user:eve"), vote(&asked, true));
     assert!(matches!(refused, Refusal::Unconfirmed { .. }), "{refused}");
@@ -354,8 +345,9 @@ fn an_invitation_from_when_she_was_alone_opens_nothing_once_she_is_not() {
     }
     // A user without privileges can log in, but does not become a second administrator that way.
     world.redeem("user:dana", 3).expect("takes one");
-    let events = world.ok(person("user:admin"), set_groups("user:dana", &["admins"]));
-    assert_eq!(kinds(&events), ["principal_groups_set", "tokens_ended"]);
+    let events =
+        world.approved(person("user:admin"), "user:bob", set_groups("user:dana", &["admins"]));
+    assert_eq!(kinds(&events), ["approval_used", "principal_groups_set", "tokens_ended"]);
     world.ok(person("user:bob"), confirm(4));
     world.redeem("user:ben", 4).expect("two stand for it");
 }

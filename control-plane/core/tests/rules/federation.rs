@@ -163,7 +163,7 @@ fn an_addition_needs_a_second_administrator_once_there_is_one() {
     let mut world = company();
     world.ok(ActorName::System, login("okta", &json!({ "groups": ["Platform"] })));
     let robot = principal("service:robot", &["admins"], None);
-    world.ok(person(ADMIN), IdentityCommand::AddPrincipal { principal: robot }.into());
+    world.approved(person(ADMIN), EVE, IdentityCommand::AddPrincipal { principal: robot }.into());
     let user = "user:ben".parse().expect("id");
     let link = Trust::Link { provider: "okta".parse().expect("name"), subject: "7".into(), user };
     for trust in [provider("entra"), map("Interns", "dba"), workload(&[("sub", "job")]), link] {
@@ -211,8 +211,8 @@ fn one_administrator_cannot_promote_a_second_account_to_a_second_person() {
     let mut world = company();
     let (other, puppet) =
         (employee(&mut world, "kim", "Platform"), employee(&mut world, "sock", "None"));
-    world.ok(person(ADMIN), set_groups(ADMIN, &["admins", "dba"]));
-    world.ok(person(ADMIN), set_groups(&puppet, &["admins", "dba"]));
+    world.approved(person(ADMIN), &other, set_groups(ADMIN, &["admins", "dba"]));
+    world.approved(person(ADMIN), &other, set_groups(&puppet, &["admins", "dba"]));
     world.ok(person(ADMIN), add(provider("evil")));
     let proposal = world.state.last;
     let said = world.refused(person(&puppet), confirm(proposal)).to_string();

@@ -90,6 +90,7 @@ fn somebody_must_stay_administrator() {
     let enable = Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id() });
     let refusal = world.refused(person("user:admin"), enable.clone());
     assert!(matches!(refusal, Refusal::Actor(_)), "disabled is refused everywhere: {refusal}");
+    world.later(identity::administrators::REMEMBERED.0);
     world.ok(person("user:ben"), enable);
 }
 

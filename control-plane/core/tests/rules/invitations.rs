@@ -181,7 +181,7 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
         );
         world.invite("user:ada", who, number);
         world.redeem(who, number).expect("redeemed");
-        world.ok(ada(), set_groups(who, &["dba", "admins"]));
+        world.approved(ada(), "user:admin", set_groups(who, &["dba", "admins"]));
         let refused = world.refused(person(who), vote("apr-1"));
         assert!(matches!(refused, Refusal::Unconfirmed { .. }), "{refused}");
     }
@@ -199,13 +199,14 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     world.ok(ada(), set_groups("user:carol", &[]));
     world.invite("user:ada", "user:carol", 3);
     world.redeem("user:carol", 3).expect("redeemed");
-    world.ok(ada(), set_groups("user:carol", &["dba"]));
+    world.approved(ada(), "user:admin", set_groups("user:carol", &["dba"]));
     world.refused(person("user:carol"), vote("apr-1"));
     // Programs.
     let service = principal("service:approver", &["dba"], None);
-    world.ok(
+    world.approved(
         ada(),
-        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: service }),
+        "user:admin",
+        identity::IdentityCommand::AddPrincipal { principal: service }.into(),
     );
     world.refused(person("service:approver"), vote("apr-1"));
     // Control: the other administrator stands for one of them, and ben is who he always was.

@@ -30,7 +30,7 @@ fn a_join_token_ends_with_who_gave_it() {
     let prod = || Some("prod".parse().expect("id"));
     let gives = |world: &mut World| {
         let token = world.join_token(NodeKind::Edge, prod(), TOKEN, None);
-        world.ok(person("user:ada"), token);
+        world.approved(person("user:ada"), "user:admin", token);
     };
     let enroll = || enroll_command("edge-2", NodeKind::Edge, prod(), TOKEN);
     after(gives, None).ok(node("edge-2"), enroll());
@@ -66,8 +66,8 @@ fn a_way_to_log_in_is_not_opened_for_who_has_left() {
 #[test]
 fn the_passwords_that_somebody_may_know_are_listed() {
     let mut world = World::with_two_administrators();
-    world.ok(person("user:admin"), set("service:batch", 1, b"a"));
-    world.ok(person("user:ada"), set("service:batch", 1, b"b"));
+    world.approved(person("user:admin"), "user:ada", set("service:batch", 1, b"a"));
+    world.approved(person("user:ada"), "user:admin", set("service:batch", 1, b"b"));
     let batch = id("service:batch");
     assert_eq!(world.state.passwords_set_by(&id("user:ada")), [(&batch, 2)]);
     assert_eq!(world.state.passwords_set_by(&id("user:dana")), []);

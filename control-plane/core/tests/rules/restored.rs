@@ -21,7 +21,7 @@ fn giving() -> World {
     world.invite("user:ada", "user:dana", 1);
     let prod = Some("prod".parse().expect("id"));
     let token = world.join_token(NodeKind::Edge, prod, TOKEN, None);
-    world.ok(person("user:ada"), token);
+    world.approved(person("user:ada"), "user:admin", token);
     world
 }
 
@@ -55,7 +55,11 @@ fn what_was_given_before_the_copy_opens_nothing() {
     for (who, command) in [(system, copied), (node("edge-1"), passed)] {
         let mut world = giving();
         world.ok(who, command);
-        assert!(world.state.approvals.values().all(|a| a.status == ApprovalStatus::Cancelled));
+        let statuses: Vec<_> = world.state.approvals.values().map(|it| it.status).collect();
+        assert_eq!(
+            statuses,
+            [ApprovalStatus::Cancelled, ApprovalStatus::Cancelled, ApprovalStatus::Used]
+        );
         world.refused(node("edge-1"), use_grant(&apr));
         assert!(matches!(world.redeem("user:dana", 1), Err(Refusal::Invitation(_))));
         assert!(matches!(world.refused(node("edge-2"), enroll()), Refusal::JoinToken(_)));

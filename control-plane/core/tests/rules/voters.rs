@@ -68,7 +68,7 @@ fn who_gave_a_service_its_token_does_not_approve_what_its_agent_asks_for() {
 #[test]
 fn who_alone_let_somebody_in_does_not_approve_what_they_ask_for() {
     let mut world = World::with_two_administrators();
-    world.ok(person("user:admin"), set_groups("user:ada", &["admins", "dba"]));
+    world.approved(person("user:admin"), "user:ada", set_groups("user:ada", &["admins", "dba"]));
     world.invite("user:ada", "user:dana", 1);
     world.redeem("user:dana", 1).expect("she is new");
     let asked = world.request("apr-1", request("user:dana", &[]));

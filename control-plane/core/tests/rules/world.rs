@@ -115,6 +115,29 @@ impl World {
         self.try_run(actor, command).unwrap_or_else(|refusal| panic!("{text}: {refusal}"))
     }
 
+    /// Runs a command that must need a second administrator, and requests its approval.
+    pub(crate) fn propose(&mut self, actor: &ActorName, command: &Command) -> ApprovalId {
+        let Refusal::NeedsApproval(change) = self.refused(actor.clone(), command.clone()) else {
+            panic!("refused for another reason: {command:?}")
+        };
+        let (digest, id) =
+            (change.digest, format!("apr-change-{}", self.log.len()).parse().expect("id"));
+        self.ok(actor.clone(), approvals::ApprovalCommand::RequestChange { id, change }.into());
+        self.state.pending_change(digest, self.now).expect("requested").id.clone()
+    }
+
+    /// Runs a command that must need a second administrator, with the approval of `second`.
+    pub(crate) fn approved(
+        &mut self,
+        actor: ActorName,
+        second: &str,
+        command: Command,
+    ) -> Vec<Event> {
+        let id = self.propose(&actor, &command);
+        self.ok(person(second), vote(&id, true));
+        self.ok(actor, command)
+    }
+
     pub(crate) fn refused(&mut self, actor: ActorName, command: Command) -> Refusal {
         let before = self.state.clone();
         let text = format!("{command:?}");
@@ -265,6 +288,7 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         impact: None,
         template: None,
         access: None,
+        config: None,
     }
 }
 

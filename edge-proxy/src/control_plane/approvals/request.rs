@@ -65,6 +65,7 @@ pub(super) fn request(
         template,
         impact_json: String::new(),
         access: None,
+        config: None,
     }
     .with_impact(ask.impact.as_ref())
 }

@@ -1,0 +1,116 @@
+"""With two administrators, a change that loosens a control waits in the inbox (C7)."""
+
+import json
+import re
+
+import pytest
+
+from approvals.helpers import approve, refusal, show, wait_for_edge, writ_json
+from console.browsing import open_console, shows
+from testkit.dev import SSN, until
+
+pytestmark = [pytest.mark.control]
+
+UNMASK = '@id("dana-sees-all")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n'
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    dev = new_dev().start()
+    dev.add_second_administrator()
+    return dev
+
+
+def requested(dev, *args):
+    return re.search(r"apr-\w+", refusal(dev, *args, token="ADMIN"))[0]
+
+
+def sees_ssn(dev):
+    wait_for_edge(dev)
+    return bool(SSN.search(dev.psql("DEVELOPER", "SELECT ssn FROM customers WHERE id = 1")))
+
+
+def test_a_policy_waits_with_its_diff_and_plan(dev, chromium, tmp_path):
+    assert not sees_ssn(dev)
+    until("the statement in the lake", lambda: dev.lake("SELECT 1 FROM statements WHERE statement_text LIKE 'SELECT ssn%'"), 60, 0.5)
+    (tmp_path / "own.cedar").write_text(UNMASK, encoding="utf-8")
+    request = requested(dev, "policy", "apply", tmp_path)
+    change = show(dev, request, "DBA2")["change"]
+    assert '+@id("dana-sees-all")' in change["diff"] and "newly unmasked" in change["plan"]
+    assert "newly unmasked" in refusal(dev, "policy", "plan", "--request", request, token="DBA2")
+    assert "their own change" in refusal(dev, "approvals", "approve", request, token="ADMIN")
+    assert "there is no approval" in refusal(dev, "approvals", "show", request, token="DBA1")
+
+    waiting = dev.spawn("apply", dev.binary, "policy", "apply", "--wait", tmp_path, WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
+    until("the command to wait", lambda: request in (dev.work / "apply.log").read_text(encoding="utf-8"), 60)
+    assert not sees_ssn(dev)
+    page = open_console(dev, chromium, "DBA2")
+    page.goto("/inbox")
+    page.get_by_text("ada wants to change the policy").click()
+    shows(page, '+@id("dana-sees-all")')
+    page.get_by_role("button", name="Approve: allow this change").click()
+    assert waiting.wait(60) == 0 and sees_ssn(dev)
+    shows(page, "The change was made.")
+
+    dev.approved("policy", "rollback")
+    assert not sees_ssn(dev)
+    assert writ_json(dev, "policy", "history", token="ADMIN")[-1]["approved_by"] == ["user:dboris"]
+
+
+def test_unmasking_waits_and_masking_does_not(dev):
+    dev.approved("databases", "classify", "shop", "public.customers.ssn", "--harmless")
+    assert sees_ssn(dev)
+    dev.writ("databases", "classify", "shop", "public.customers.ssn", "--set", "pii.national_id", token="ADMIN")
+    assert not sees_ssn(dev)
+    dev.writ("databases", "classify", "shop", "public.orders.status", "--set", "secret.key", token="ADMIN")
+
+
+def test_credentials_and_privileged_groups_wait(dev):
+    dev.writ("identities", "add", "service:ci", token="ADMIN")
+    assert json.loads(dev.approved("identities", "password", "set", "service:ci", "--json").stdout)["password"]
+    dev.approved("join-token", "edge", "--environment", "prod")
+    dev.approved("identities", "groups", "service:ci", "admins")
+    service = {"WRIT_TOKEN": dev.approved("token", "issue", "service:ci", "--for", "control-plane").stdout.strip()}
+    unmask = ["databases", "classify", "shop", "public.customers.email", "--harmless"]
+    assert "two administrators must approve" in dev.writ(*unmask, env=service, check=False).stderr
+
+    denied = requested(dev, "identities", "groups", "user:dana", "pii-readers")
+    dev.writ("approvals", "deny", denied, "--reason", "use temporary access", token="DBA2")
+    assert requested(dev, "identities", "groups", "user:dana", "pii-readers") != denied
+
+
+def test_a_file_is_applied_as_a_whole(dev, tmp_path):
+    (tmp_path / "writ.yaml").write_text("groups:\n  testers: [newcomer]\n  on-call: [keeper]\n", encoding="utf-8")
+    planned = writ_json(dev, "apply", "-f", tmp_path / "writ.yaml", "--dry-run", token="ADMIN")["changes"]
+    refusal(dev, "apply", "-f", tmp_path / "writ.yaml", token="ADMIN")
+    assert "newcomer" not in dev.writ("identities", "list", token="ADMIN").stdout
+    assert [it["object"] for it in planned if it["needs_approval"]] == ["user:keeper, in on-call"]
+    dev.approved("apply", "-f", tmp_path / "writ.yaml")
+    assert {"user:newcomer", "user:keeper"} <= {it["id"] for it in writ_json(dev, "identities", "list", token="ADMIN")}
+
+
+def test_observe_mode_waits(dev):
+    dev.writ("identities", "add", "service:chat", token="ADMIN")
+    request = writ_json(dev, "policy", "observe", "service:chat", "--reason", "a test", token="ADMIN")
+    assert request["status"] == "pending" and "another administrator" in refusal(dev, "approvals", "approve", request["id"], token="ADMIN")
+    assert "admins" in refusal(dev, "approvals", "approve", request["id"], token="DBA1")
+    approve(dev, request["id"], "DBA2")
+    assert show(dev, request["id"])["access_ends_at"]
+
+
+def test_a_login_method_and_an_approvers_invitation_need_a_confirmation(dev):
+    prod = lambda: writ_json(dev, "environments", "list", token="ADMIN")[0]
+    dev.writ("environments", "add", "prod", "--oauth-issuer", "https://id.example.org/realm", "--oauth-scope", "openid", token="ADMIN")
+    assert prod()["waiting"]["by"] == "user:ada"
+    assert "other than user:ada" in refusal(dev, "environments", "confirm", prod()["waiting"]["change"], token="ADMIN")
+    dev.writ("environments", "confirm", prod()["waiting"]["change"], token="DBA2")
+    assert not prod()["waiting"]
+
+    dev.approved("identities", "add", "user:otto", "--group", "dba")
+    invited = writ_json(dev, "identities", "invite", "user:otto", token="ADMIN")
+    home = {"XDG_CONFIG_HOME": str(dev.work / "otto"), "WRIT_TOKEN": ""}
+    log_in = lambda: dev.writ("login", "--invitation", invited["invitation"], env=home, check=False)
+    assert f"writ identities confirm {invited['name']}" in log_in().stderr
+    refusal(dev, "identities", "confirm", invited["name"], token="ADMIN")
+    dev.writ("identities", "confirm", invited["name"], token="DBA2")
+    assert "You are user:otto" in log_in().stdout
