@@ -165,6 +165,7 @@ def test_pages_cover_all_users(dev):
 def test_bad_requests_are_refused_and_recorded(new_dev):
     # A new instance, because the log records only ten refusals per provider and hour.
     dev = new_dev().start("--oidc")
+    dev.add_second_administrator()  # A new SCIM token is then only a proposal.
     huge = {"displayName": "Everyone", "members": [{"value": f"scim-{number:026}"} for number in range(50_000)]}
     assert "at most 10000 members" in scim(dev, "POST", "/Groups", huge, 400)["detail"]
     scim(dev, "GET", "/Users", expect=401, token=dev.env["WRIT_TOKEN_ADMIN"])
