@@ -7,6 +7,9 @@
 
 use writ_model::config::PolicyFile;
 
+use crate::tokens::CedarToken::{Sign, Text, Word};
+use crate::tokens::tokens;
+
 /// The maximum depth of an expression. Each nested bracket, and each operator in a chain such as `a
 /// && b && c`, counts as a level.
 pub const DEPTH_MAX: usize = 500;
@@ -14,11 +17,6 @@ pub const DEPTH_MAX: usize = 500;
 const LEVEL_STACK_BYTES: usize = 64 * 1024;
 /// The fixed stack overhead, in bytes.
 const BASE_STACK_BYTES: usize = 512 * 1024;
-
-/// Keywords that join terms as `&&` does. `when` and `unless` join the conditions of a rule.
-const JOINING: [&str; 3] = ["if", "when", "unless"];
-/// Words that are operators within a term.
-const RELATING: [&str; 4] = ["in", "is", "has", "like"];
 
 /// The byte offset at which a policy exceeds [`DEPTH_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,57 +76,26 @@ fn of(text: &str) -> Result<usize, DepthExceeded> {
     let mut outer: Vec<BracketDepth> = Vec::new();
     let mut group = BracketDepth::default();
     let mut deepest = 0;
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        let length = token(rest, first);
-        let (token, after) = rest.split_at(length);
-        match first {
-            '(' | '[' | '{' => outer.push(std::mem::take(&mut group)),
-            ')' | ']' | '}' => {
+    for (offset, token) in tokens(text) {
+        match token {
+            Sign("(" | "[" | "{") => outer.push(std::mem::take(&mut group)),
+            Sign(")" | "]" | "}") => {
                 let inner = group.depth() + 1;
                 group = outer.pop().unwrap_or_default();
                 group.brackets = group.brackets.max(inner);
             }
-            ',' | ';' => group.separate(),
-            '&' | '|' => group.join(),
-            '+' | '-' | '*' | '.' | '!' | '=' | '<' | '>' => group.operators += 1,
-            _ if JOINING.contains(&token) => group.join(),
-            _ if RELATING.contains(&token) => group.operators += 1,
-            _ => {}
+            Sign("," | ";") => group.separate(),
+            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.join(),
+            Sign("+" | "-" | "*" | "." | "!" | "<" | ">" | "==" | "!=" | "<=" | ">=")
+            | Word("in" | "is" | "has" | "like") => group.operators += 1,
+            Sign(_) | Word(_) | Text(_) => {}
         }
         deepest = deepest.max(outer.len() + group.depth());
         if deepest > DEPTH_MAX {
-            return Err(DepthExceeded(text.len() - rest.len()));
+            return Err(DepthExceeded(offset));
         }
-        rest = after;
     }
     Ok(deepest)
-}
-
-/// Returns the length in bytes of the first token of `text`. A string, a comment and a word are
-/// each one token.
-fn token(text: &str, first: char) -> usize {
-    let until = |end: Option<usize>| end.unwrap_or(text.len());
-    match first {
-        '"' => {
-            let mut escaped = false;
-            let closes = text.char_indices().skip(1).find(|(_, c)| {
-                let closes = *c == '"' && !escaped;
-                escaped = *c == '\\' && !escaped;
-                closes
-            });
-            until(closes.map(|(at, _)| at + 1))
-        }
-        '/' if text.starts_with("//") => until(text.find('\n')),
-        '&' | '|' | '=' | '!' | '<' | '>' => {
-            let operators = ["&&", "||", "==", "!=", "<=", ">="];
-            if operators.iter().any(|operator| text.starts_with(operator)) { 2 } else { 1 }
-        }
-        c if c.is_alphanumeric() || c == '_' => {
-            until(text.find(|c: char| !c.is_alphanumeric() && c != '_'))
-        }
-        other => other.len_utf8(),
-    }
 }
 
 #[cfg(test)]
@@ -166,5 +133,12 @@ mod tests {
         assert!(of(&chain).is_ok());
         assert_eq!(of(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
         assert!(of(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(), "a long list is not deep");
+    }
+
+    #[test]
+    fn a_carriage_return_ends_a_comment() {
+        let brackets = "(".repeat(DEPTH_MAX + 1);
+        assert!(of(&format!("// comment\r{brackets}")).is_err());
+        assert_eq!(of(&format!("// comment {brackets}")), Ok(0), "control");
     }
 }

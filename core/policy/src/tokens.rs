@@ -7,7 +7,7 @@ pub(crate) enum CedarToken<'t> {
     Word(&'t str),
     /// The content of a string literal, with its escapes unchanged.
     Text(&'t str),
-    /// `::`, `==`, `!=`, or any other single character.
+    /// An operator of two characters, such as `::` or `&&`, or any other single character.
     Sign(&'t str),
 }
 
@@ -21,7 +21,12 @@ pub(crate) fn tokens(text: &str) -> Vec<(usize, CedarToken<'_>)> {
             '/' if rest.starts_with("//") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
             '"' => string_length(rest),
             _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-            _ if ["::", "==", "!="].iter().any(|sign| rest.starts_with(sign)) => 2,
+            _ if ["::", "==", "!=", "<=", ">=", "&&", "||"]
+                .iter()
+                .any(|sign| rest.starts_with(sign)) =>
+            {
+                2
+            }
             _ => first.len_utf8(),
         };
         let (token, after) = rest.split_at(length);
