@@ -80,8 +80,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         self.followed.borrow_mut().insert(function, Vec::new());
         let body = self.catalog.body(function).and_then(|body| body.body.as_deref());
         let text = body.unwrap_or_default();
-        let tokens =
-            derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
+        let tokens = derived_columns::tokens(text);
         let stored = TriggerBodyScan { tokens: &tokens, ..*self }.stored();
         let stored: Vec<_> = stored.into_iter().map(|all| (all.columns, all.by_name)).collect();
         self.followed.borrow_mut().insert(function, stored.clone());

@@ -26,9 +26,6 @@ use crate::resolve::search_path::NameContext;
 use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
 use crate::syntax_tree::parse;
 
-/// The maximum number of bytes of a trigger body that are analysed.
-pub(crate) const BODY_BYTES_MAX: usize = 64 * 1024;
-
 /// A column, and one column that its values are derived from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DerivedColumn {
@@ -120,9 +117,10 @@ fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<Derive
         return;
     }
     let Some(text) = catalog.body(hook.function).and_then(|b| b.body.as_deref()) else { return };
-    let tokens = tokens(text.get(..BODY_BYTES_MAX).unwrap_or(text));
+    let tokens = tokens(text);
+    let variables = declared_words(&tokens);
     let all = named(catalog, relation, &tokens, &tokens);
-    let sources_of = |made_of: &[String]| match uses_variables(&tokens, made_of) {
+    let sources_of = |made_of: &[String]| match uses_variables(&variables, made_of) {
         true => all.clone(),
         false => named(catalog, relation, made_of, made_of),
     };
@@ -195,12 +193,17 @@ fn whole_row(tokens: &[String]) -> bool {
     })
 }
 
-/// Returns true if an assignment uses a variable that the function declares.
-fn uses_variables(body: &[String], assignment: &[String]) -> bool {
-    let Some(start) = body.iter().position(|t| t == "declare") else { return false };
+/// Returns the words of a function's DECLARE section, which include the names of its variables.
+fn declared_words(body: &[String]) -> BTreeSet<&String> {
+    let Some(start) = body.iter().position(|t| t == "declare") else { return BTreeSet::new() };
     let end = body.iter().position(|t| t == "begin").unwrap_or(body.len());
     let declared = body.get(start + 1..end).unwrap_or(body);
-    assignment.iter().any(|t| is_word(t) && t != "new" && t != "old" && declared.contains(t))
+    declared.iter().filter(|t| is_word(t) && *t != "new" && *t != "old").collect()
+}
+
+/// Returns true if an assignment uses one of `variables`.
+fn uses_variables(variables: &BTreeSet<&String>, assignment: &[String]) -> bool {
+    assignment.iter().any(|token| variables.contains(token))
 }
 
 struct TriggerAssignment<'a> {
@@ -316,7 +319,7 @@ mod tests {
         assert!(whole_row(&tokens("NEW.a := to_jsonb(NEW)")));
         assert!(!whole_row(&tokens("NEW.a := NEW.b; RETURN NEW")));
         let body = tokens("DECLARE v text; BEGIN v := NEW.b; NEW.a := v; END");
-        assert!(uses_variables(&body, &tokens("v")));
-        assert!(!uses_variables(&body, &tokens("now()")));
+        assert!(uses_variables(&declared_words(&body), &tokens("v")));
+        assert!(!uses_variables(&declared_words(&body), &tokens("now()")));
     }
 }

@@ -149,8 +149,7 @@ fn writes_by_words(
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
-    let tokens =
-        derived_columns::tokens(text.get(..derived_columns::BODY_BYTES_MAX).unwrap_or(text));
+    let tokens = derived_columns::tokens(text);
     let followed = audit_triggers::FunctionWriteCache::default();
     let code = audit_triggers::TriggerBodyScan {
         catalog,

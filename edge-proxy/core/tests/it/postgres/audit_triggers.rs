@@ -94,3 +94,19 @@ fn logs_are_found_whatever_fills_them() {
         assert!(!found.contains(column), "{column}: {found:?}");
     }
 }
+
+#[test]
+fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
+    let Some(server) = PostgresServer::start() else { return };
+    let padding = "x ".repeat(40_000);
+    let schema = format!(
+        "CREATE TABLE people (id int, ssn text, bucket int); CREATE TABLE log (id int, v text);
+         CREATE FUNCTION remember(v text) RETURNS void LANGUAGE plpgsql AS $$
+           BEGIN /* {padding} */ INSERT INTO log (v) VALUES (v); END $$;
+         CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS $$
+           BEGIN /* {padding} */ NEW.bucket := right(NEW.ssn, 4)::int; PERFORM remember(NEW.ssn); RETURN NEW; END $$;
+         CREATE TRIGGER fill BEFORE INSERT ON people FOR EACH ROW EXECUTE FUNCTION fill();"
+    );
+    assert_eq!(server.script(&schema), "");
+    assert_eq!(Vec::from_iter(copies(&server)), ["log.v", "people.bucket"]);
+}
