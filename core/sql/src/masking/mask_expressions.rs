@@ -160,34 +160,67 @@ pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
+/// The redacted constants of the types that are not strings.
+const CONSTANTS: [(&[&str], &str); 16] = [
+    (&["\"char\""], "*"),
+    (
+        &[
+            "smallint",
+            "integer",
+            "bigint",
+            "real",
+            "double precision",
+            "numeric",
+            "money",
+            "oid",
+            "interval",
+        ],
+        "0",
+    ),
+    (&["boolean"], "false"),
+    (&["date"], "1900-01-01"),
+    (&["timestamp", "timestamp without time zone"], "1900-01-01 00:00:00"),
+    (&["timestamp with time zone"], "1900-01-01 00:00:00+00"),
+    (&["time", "time without time zone"], "00:00:00"),
+    (&["time with time zone"], "00:00:00+00"),
+    (&["uuid"], "00000000-0000-0000-0000-000000000000"),
+    (&["bytea", "tsvector"], ""),
+    (&["json", "jsonb"], "\"***\""),
+    (&["inet"], "0.0.0.0"),
+    (&["cidr"], "0.0.0.0/0"),
+    (&["macaddr"], "00:00:00:00:00:00"),
+    (&["point"], "(0,0)"),
+    (&["xml"], "<masked/>"),
+];
+
+/// The redacted strings, by the last part of a tag. Every other tag gets `***`.
+const LOOKS: [(&[&str], &str); 5] = [
+    (&["email", "e_mail"], "***@***.***"),
+    (&["ssn", "national_id", "tax_id"], "***-**-****"),
+    (&["phone", "phone_number"], "***-***-****"),
+    (&["card", "credit_card", "card_number", "pan"], "****-****-****-****"),
+    (&["ip", "ip_address"], "0.0.0.0"),
+];
+
 /// Returns the redacted constant for a type, or `None` if no constant is certain to be valid.
 fn constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
-    let fixed = match base {
-        "text" | "character varying" | "character" | "bpchar" | "name" | "citext" => {
-            let look: String = look(tag).chars().take(length.unwrap_or(usize::MAX)).collect();
-            return Some(look);
-        }
-        "\"char\"" => "*",
-        "smallint" | "integer" | "bigint" | "real" | "double precision" | "numeric" | "money"
-        | "oid" => "0",
-        "boolean" => "false",
-        "date" => "1900-01-01",
-        "timestamp" | "timestamp without time zone" => "1900-01-01 00:00:00",
-        "timestamp with time zone" => "1900-01-01 00:00:00+00",
-        "time" | "time without time zone" => "00:00:00",
-        "time with time zone" => "00:00:00+00",
-        "interval" => "0",
-        "uuid" => "00000000-0000-0000-0000-000000000000",
-        "bytea" | "tsvector" => "",
-        "json" | "jsonb" => "\"***\"",
-        "inet" => "0.0.0.0",
-        "cidr" => "0.0.0.0/0",
-        "macaddr" => "00:00:00:00:00:00",
-        "point" => "(0,0)",
-        "xml" => "<masked/>",
-        _ => return None,
-    };
-    Some(fixed.to_owned())
+    if matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext") {
+        return Some(look(tag).chars().take(length.unwrap_or(usize::MAX)).collect());
+    }
+    CONSTANTS.iter().find(|(types, _)| types.contains(&base)).map(|(_, text)| (*text).to_owned())
+}
+
+/// Returns true if a redacted constant is also an ordinary value, such as 0.
+pub(crate) fn is_ordinary_value(text: &str) -> bool {
+    matches!(text, "" | "0" | "false" | "00:00:00" | "00:00:00+00" | "(0,0)")
+}
+
+/// Returns true if `text` is the redacted constant of some column, and no ordinary value. A short
+/// string column has only the beginning of its tag's string.
+pub(crate) fn is_redacted_constant(text: &str) -> bool {
+    let is_constant = CONSTANTS.iter().any(|(_, constant)| *constant == text);
+    (is_constant || LOOKS.iter().any(|(_, look)| look.starts_with(text)))
+        && !is_ordinary_value(text)
 }
 
 /// Splits a type such as `character varying(11)` into its base name and its length.
@@ -212,12 +245,5 @@ pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
 /// Returns the redacted string for a tag.
 fn look(tag: &str) -> &'static str {
     let leaf = tag.rsplit('.').next().unwrap_or(tag);
-    match leaf {
-        "email" | "e_mail" => "***@***.***",
-        "ssn" | "national_id" | "tax_id" => "***-**-****",
-        "phone" | "phone_number" => "***-***-****",
-        "card" | "credit_card" | "card_number" | "pan" => "****-****-****-****",
-        "ip" | "ip_address" => "0.0.0.0",
-        _ => "***",
-    }
+    LOOKS.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
 }

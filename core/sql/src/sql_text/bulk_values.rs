@@ -8,6 +8,8 @@
 
 use std::collections::HashSet;
 
+use crate::masking::mask_expressions::is_redacted_constant;
+
 /// The length in bytes below which a statement is always analysed in full.
 const WHOLE_BYTES_MAX: usize = 256 << 10;
 /// The number of rows that are always retained. It exceeds the row limit of a bounded write.
@@ -34,16 +36,15 @@ const CASTS: [&str; 16] = [
     "varchar",
 ];
 
-/// The redacted value of a date.
-const REDACTED_DATE: &[u8] = b"1900-01-01";
-
 /// The class of a value, regardless of its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum BulkValueClass {
+enum BulkValueClass<'t> {
     Number,
-    Text(Option<&'static str>),
-    /// A string that may be a mask, and so has to be checked for write-back.
-    Starred,
+    Text {
+        cast: Option<&'static str>,
+        /// The string, if it is the mask of some column. The check for stored masks must see it.
+        mask: Option<&'t str>,
+    },
     Word(&'static str),
 }
 
@@ -112,7 +113,7 @@ fn first_list(text: &[u8]) -> Option<usize> {
 }
 
 /// Scans the row at `at`. Returns its end and the classes of its values.
-fn row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass>)> {
+fn row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> {
     if text.get(at) != Some(&b'(') {
         return None;
     }
@@ -130,21 +131,18 @@ fn row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass>)> {
 }
 
 /// Scans one value: a number, a plain string without a backslash, or a keyword such as NULL.
-fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass)> {
+fn value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
     match *text.get(at)? {
         b'\'' => {
             let end = string_end(text, at + 1)?;
+            let value = std::str::from_utf8(text.get(at + 1..end - 1)?).ok()?;
+            let mask = is_redacted_constant(value).then_some(value);
             if text.get(end..end + 2) != Some(b"::") {
-                let value = text.get(at + 1..end - 1)?;
-                let starred = value.contains(&b'*') || value == REDACTED_DATE;
-                return Some((
-                    end,
-                    if starred { BulkValueClass::Starred } else { BulkValueClass::Text(None) },
-                ));
+                return Some((end, BulkValueClass::Text { cast: None, mask }));
             }
             let cast = word(text, end + 2);
             let known = CASTS.into_iter().find(|known| known.as_bytes() == cast)?;
-            Some((end + 2 + cast.len(), BulkValueClass::Text(Some(known))))
+            Some((end + 2 + cast.len(), BulkValueClass::Text { cast: Some(known), mask }))
         }
         sign @ (b'-' | b'0'..=b'9') => {
             let from = at + usize::from(sign == b'-');
@@ -241,5 +239,20 @@ mod tests {
         assert_eq!(without_repeats("INSERT INTO r VALUES (1), (2)"), None);
         let text = format!("SELECT '{}'", "x".repeat(300_000));
         assert_eq!(without_repeats(&text), None);
+    }
+
+    #[test]
+    fn a_row_with_a_mask_is_retained_whatever_its_cast_and_its_neighbors() {
+        for (usual, mask) in [
+            ("'900-00-0000'::text", "'***-**-****'::text"),
+            ("'5 * 3'", "'***'"),
+            ("'***'", "'***@***.***'"),
+            ("'2025-01-01 10:00:00'::timestamp", "'1900-01-01 00:00:00'::timestamp"),
+            ("'10.0.0.1'", "'0.0.0.0'"),
+        ] {
+            let row = |n: u32| format!("({n}, {})", if n == 20_000 { mask } else { usual });
+            let short = without_repeats(&insert((0..30_000).map(row))).expect("shorter");
+            assert!(short.contains(&row(20_000)) && !short.contains(&row(20_001)), "{mask}");
+        }
     }
 }

@@ -107,15 +107,8 @@ impl MaskedAssignment<'_> {
     fn is_ordinary(&self) -> bool {
         match self.mask.kind {
             MaskKind::Null | MaskKind::Bucket(_) => true,
-            MaskKind::Redact => match mask_expressions::redacted(&self.column, self.mask) {
-                Some(text) => {
-                    matches!(
-                        text.as_str(),
-                        "" | "0" | "false" | "00:00:00" | "00:00:00+00" | "(0,0)"
-                    )
-                }
-                None => true,
-            },
+            MaskKind::Redact => mask_expressions::redacted(&self.column, self.mask)
+                .is_none_or(|text| mask_expressions::is_ordinary_value(&text)),
             _ => false,
         }
     }
