@@ -9,7 +9,7 @@ use crate::tables::{AccessRow, StatementRow};
 use crate::text::{SharedStr, StringInterner};
 
 /// The largest count shown, as in the lake's tables.
-const COUNT_MAX: u64 = 1 << 50;
+pub(super) const COUNT_MAX: u64 = 1 << 50;
 
 /// The position and time of a record.
 #[derive(Debug)]

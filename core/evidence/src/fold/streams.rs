@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use writ_audit::{Record, RecordBody};
 
+use super::statements::COUNT_MAX;
 use super::{TimedEvent, field};
 use crate::moment::Moment;
 use crate::tables::{PeriodSettings, StreamRow};
@@ -57,15 +58,18 @@ impl StreamCount {
         self.latest = self.latest.max(at.micros());
         match &record.body {
             // Without a first sequence number, the second field is a count; 0 means unknown.
-            RecordBody::Gap(gap) if gap.first == 0 => self.lost += gap.last.max(1),
-            RecordBody::Gap(gap) => {
-                self.lost += gap.last.saturating_sub(gap.first).saturating_add(1)
-            }
+            RecordBody::Gap(gap) if gap.first == 0 => self.lose(gap.last.max(1)),
+            RecordBody::Gap(gap) => self.lose(gap.last.saturating_sub(gap.first).saturating_add(1)),
             RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
                 self.unclean_starts += 1;
             }
             _ => {}
         }
+    }
+
+    /// Counts lost records. A source can report any number, and the sum must not wrap around to 0.
+    fn lose(&mut self, records: u64) {
+        self.lost = self.lost.saturating_add(records).min(COUNT_MAX);
     }
 }
 
@@ -153,4 +157,18 @@ pub(super) fn edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
         }
     }
     edges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forged_gaps_cannot_wrap_the_count_of_lost_records_to_zero() {
+        let mut stream = StreamCount::default();
+        stream.lose(1);
+        assert_eq!(stream.lost, 1);
+        stream.lose(u64::MAX);
+        assert_eq!(stream.lost, COUNT_MAX);
+    }
 }
