@@ -44,8 +44,9 @@ fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
             let days = i32::from_be_bytes(take_array(&mut rest)?);
             let months = i32::from_be_bytes(whole(rest)?);
             // ISO 8601 format, which PostgreSQL also accepts.
-            let (seconds, part) = (micros / 1_000_000, (micros % 1_000_000).abs());
-            write!(out, "P{months}M{days}DT{seconds}.{part:06}S")
+            let (sign, micros) = (if micros < 0 { "-" } else { "" }, micros.unsigned_abs());
+            let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
+            write!(out, "P{months}M{days}DT{sign}{seconds}.{part:06}S")
         }
         1700 => return numeric(bytes, out),
         2950 => return uuid(whole(bytes)?, out),
@@ -271,6 +272,8 @@ mod tests {
             (1184, "0002d27bffc3be50", "2025-03-04 05:06:07.250000+00"),
             (1184, "7fffffffffffffff", "infinity"),
             (1186, "00000002925cf4600000000200000001", "P1M2DT11045.500000S"),
+            (1186, "fffffffffff85ee00000000000000000", "P0M0DT-0.500000S"),
+            (1186, "ffffffffffe91ca00000000000000000", "P0M0DT-1.500000S"),
             (1700, "0002000000000002000c1388", "12.50"),
             (1700, "0003000240000000000100020003", "-100020003"),
             (1700, "0001ffff000000040005", "0.0005"),
