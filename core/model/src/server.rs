@@ -97,6 +97,15 @@ impl SessionAttrs {
         }
     }
 
+    /// Returns true if [`Self::fits`] looks at `default_transaction_read_only`.
+    #[must_use]
+    pub fn depends_on_read_only_default(self) -> bool {
+        match self {
+            Self::ReadWrite | Self::ReadOnly => true,
+            Self::Any | Self::Primary | Self::Standby | Self::PreferStandby => false,
+        }
+    }
+
     /// Returns true if a server qualifies, based on the parameters that it reports at login:
     /// `in_hot_standby` and `default_transaction_read_only`. PostgreSQL 14 and later report both. A
     /// server that does not qualifies only for `Any`.

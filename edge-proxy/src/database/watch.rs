@@ -230,10 +230,22 @@ impl CatalogReaderTask {
 
     /// Returns the current view, reloading it if the database has changed.
     async fn read(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
-        let mut upstream = match self.connection.take() {
-            Some(upstream) => upstream,
-            None => self.connect().await?,
-        };
+        if let Some(upstream) = self.connection.take() {
+            match self.read_on(upstream).await {
+                // A restart or a failover ended the connection since the last poll. A session may be
+                // waiting for this catalog, so connect again now.
+                Err(DatabaseReadError::Query(error)) if !error.connection_is_usable() => {}
+                outcome => return outcome,
+            }
+        }
+        let upstream = self.connect().await?;
+        self.read_on(upstream).await
+    }
+
+    async fn read_on(
+        &mut self,
+        mut upstream: UpstreamConnection,
+    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         let asked = (self.clock)();
         let view = self.read_from(&mut upstream).await?;
         self.observed.as_of.fetch_max(asked.0, Ordering::Relaxed);

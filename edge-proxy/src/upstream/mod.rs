@@ -52,6 +52,8 @@ const LOGIN_MESSAGES_MAX: usize = 1_000;
 /// Startup parameters that callers cannot set, because they come from the [`Database`] or would
 /// change the protocol.
 const OWN_PARAMETERS: [&str; 3] = ["user", "database", "replication"];
+/// The setting by which a primary declares itself read-only.
+const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
 
 /// The connect timeout per server if a database has several, so that the next one is tried soon.
 const CONNECT_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
@@ -152,7 +154,27 @@ async fn connect_to_any(
     Err(ConnectError::NoServer(reasons.join("; ")))
 }
 
+/// Connects to one server, if it matches `attrs`.
 async fn connect_to(
+    target: ConnectTarget<'_>,
+    server: &ServerAddress,
+    startup: &[(String, String)],
+    attrs: SessionAttrs,
+    wait: Duration,
+    used: &mut UsedCredentials,
+) -> Result<UpstreamConnection, ConnectError> {
+    let overrides = |(name, _): &(String, String)| name.eq_ignore_ascii_case(READ_ONLY_PARAMETER);
+    if !attrs.depends_on_read_only_default() || !startup.iter().any(overrides) {
+        return open_if_suitable(target, server, startup, attrs, wait, used).await;
+    }
+    // The server would report this session's value as its own. Ask in a session without it, so that
+    // read-only sessions and the catalog reader choose the same server as all other sessions.
+    let plain: Vec<_> = startup.iter().filter(|it| !overrides(it)).cloned().collect();
+    open_if_suitable(target, server, &plain, attrs, wait, used).await?.close().await;
+    open_if_suitable(target, server, startup, SessionAttrs::Any, wait, used).await
+}
+
+async fn open_if_suitable(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],

@@ -321,3 +321,23 @@ async fn of_several_servers_the_one_that_is_asked_for_is_taken() {
     let none_left = reached(&database, SessionAttrs::PreferStandby).await;
     assert_eq!(none_left.expect("any will do"), standby.port);
 }
+
+#[tokio::test]
+async fn a_read_only_session_does_not_make_its_server_count_as_read_only() {
+    let server = Postgres::start();
+    let session = async |session_attrs, read_only: &str| {
+        let database = Database { session_attrs, ..server.database() };
+        let startup = [(READ_ONLY_PARAMETER.to_owned(), read_only.to_owned())];
+        connect(&database, &startup, &ConnectLimits::default()).await
+    };
+    let mut reader = session(SessionAttrs::ReadWrite, "on").await.expect("a writable server");
+    assert_eq!(one(&mut reader, "SHOW transaction_read_only").await, "on");
+    let unsuitable = |result| matches!(result, Err(ConnectError::Unsuitable { .. }));
+    assert!(unsuitable(session(SessionAttrs::ReadOnly, "on").await));
+
+    let fence = "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on";
+    server.connect().await.query(fence).await.expect("set");
+    for read_only in ["on", "off"] {
+        assert!(unsuitable(session(SessionAttrs::ReadWrite, read_only).await), "{read_only}");
+    }
+}

@@ -355,6 +355,22 @@ fn is_closed(finding: &ColumnClassification) -> bool {
 }
 
 #[tokio::test]
+async fn a_refresh_succeeds_after_the_server_ended_the_connection_of_the_reader() {
+    let server = Postgres::start();
+    let watch = watch(server.database(), Arc::new(|_| Vec::new()));
+    let mut admin = server.connect().await;
+    watch.refresh().await.expect("connected");
+    let terminate = format!(
+        "SELECT count(pg_terminate_backend(pid, 30000)) > 0 FROM pg_stat_activity \
+         WHERE application_name = '{APPLICATION_NAME}'"
+    );
+    assert_eq!(one(&mut admin, &terminate).await, "t");
+    admin.query("CREATE TABLE later (a int)").await.expect("a table");
+    let view = watch.refresh().await.expect("connected again");
+    assert!(view.catalog.relation("public", "later").is_some());
+}
+
+#[tokio::test]
 async fn a_view_stays_while_the_database_is_away_and_follows_when_it_is_back() {
     let server = Postgres::start();
     let looks = Arc::new(AtomicUsize::new(0));
