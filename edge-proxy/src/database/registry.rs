@@ -32,7 +32,7 @@ use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
 use crate::telemetry::metrics::EdgeMetrics;
-use crate::upstream::pool::{ConnectionPool, QUEUE_WAIT_MAX};
+use crate::upstream::pool::{ConnectionPool, IDLE_MAX, QUEUE_WAIT_MAX};
 use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// Time that a client waits for a database whose catalog has not been loaded yet.
@@ -215,7 +215,7 @@ impl DatabaseRegistry {
             });
         let name = database.name.clone();
         let served = Arc::new(DatabaseHandle {
-            pool: pool.map(Arc::new),
+            pool: pool.map(Arc::new).inspect(|pool| pool.close_idle_connections(IDLE_MAX)),
             watch: DatabaseWatch::start(
                 database.clone(),
                 Arc::clone(&self.credentials),

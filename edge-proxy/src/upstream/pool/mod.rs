@@ -33,9 +33,8 @@ use permit_queue::{PermitCount, PermitQueue};
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum age at which a connection is reused. A server backend's memory grows over time.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
-/// Idle time after which a connection is closed. It is checked when another connection of the same
-/// key is returned.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Idle time after which a connection is closed.
+pub const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Number of cached keys at which those without idle connections are evicted.
 const KEYS_MAX: usize = 1_024;
@@ -453,10 +452,21 @@ impl ConnectionPool {
             None => shelf.idle.entry(key.clone()).or_default(),
         };
         of_key.push(idle);
-        let stale = of_key.first().is_some_and(|first| age(first.since) > IDLE_MAX);
-        let stale = stale.then(|| of_key.remove(0));
         self.give_back(shelf, key.held(), home);
-        self.part(stale);
+    }
+
+    /// Starts a task that closes the connections which have been idle for `idle_max`. The task ends
+    /// with the pool.
+    pub fn close_idle_connections(self: &Arc<Self>, idle_max: Duration) {
+        let pool = Arc::downgrade(self);
+        self.background.spawn(async move {
+            loop {
+                tokio::time::sleep(idle_max / 10).await;
+                let Some(pool) = pool.upgrade() else { return };
+                let stale = pool.shelf.lock().take_idle_for(idle_max);
+                stale.into_iter().for_each(|idle| pool.part(Some(idle)));
+            }
+        });
     }
 
     /// Closes an idle connection in the background.
@@ -496,6 +506,11 @@ impl ConnectionPoolState {
 
     fn take_any(&mut self, key: &PoolKey) -> Option<IdleConnection> {
         self.take_where(key, |_| true)
+    }
+
+    fn take_idle_for(&mut self, idle_max: Duration) -> Vec<IdleConnection> {
+        let is_stale = |idle: &mut IdleConnection| idle.since.elapsed() > idle_max;
+        self.idle.values_mut().flat_map(|of_key| of_key.extract_if(.., is_stale)).collect()
     }
 
     fn take_oldest(&mut self) -> Option<IdleConnection> {

@@ -194,3 +194,22 @@ async fn a_connection_that_a_cancel_request_may_still_reach_is_given_to_nobody()
         pool.put(&key, next);
     }
 }
+
+#[tokio::test]
+async fn an_idle_connection_is_closed_although_its_key_is_never_used_again() {
+    let server = Postgres::start();
+    let pool = pool(2);
+    let (dana, ada) = (key(&pool, "user:dana"), key(&pool, "user:ada"));
+    let (idle, in_use) = (leased(&pool, &server, &dana).await, leased(&pool, &server, &ada).await);
+    pool.put(&dana, idle);
+    assert!(pool.shelf.lock().take_idle_for(IDLE_MAX).is_empty(), "control: it is recent");
+    pool.close_idle_connections(Duration::from_millis(50));
+    let closed = async {
+        while pool.metrics.pool_connections.get() > 1 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), closed).await.expect("closed");
+    assert!(pool.take(&dana).is_none());
+    drop(in_use);
+}
