@@ -336,17 +336,5 @@ pub(crate) struct ConnectArgs {
 
 /// Parses a duration such as `500ms`, `90s`, `30m`, `8h` or `1d` into milliseconds.
 pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
-    let hint =
-        || format!("invalid duration `{text}`; use a form such as 500ms, 90s, 30m, 8h or 1d");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let count: u64 = digits.parse().map_err(|_| hint())?;
-    let unit = match text.get(digits.len()..) {
-        Some("ms") => 1,
-        Some("s") => 1_000,
-        Some("m") => 60_000,
-        Some("h") => 3_600_000,
-        Some("d") => 86_400_000,
-        _ => return Err(hint()),
-    };
-    count.checked_mul(unit).ok_or_else(hint)
+    text.parse::<writ_model::DurationMs>().map(|length| length.0).map_err(|error| error.to_string())
 }

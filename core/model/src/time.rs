@@ -57,6 +57,34 @@ impl DurationMs {
     }
 }
 
+/// The names of each unit of time, and its length in milliseconds.
+const UNITS: [(&[&str], u64); 6] = [
+    (&["ms"], 1),
+    (&["s", "second", "seconds"], 1_000),
+    (&["m", "min", "minute", "minutes"], 60_000),
+    (&["h", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+    (&["w", "week", "weeks"], 604_800_000),
+];
+
+/// Text that is not a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid duration `{0}`; use a form such as 500ms, 90s, 30m, 8h or 1d")]
+pub struct InvalidDuration(String);
+
+/// Parses a whole number and a unit, such as `500ms`, `30m`, `2w` or `12 hours`.
+impl std::str::FromStr for DurationMs {
+    type Err = InvalidDuration;
+
+    fn from_str(text: &str) -> Result<Self, InvalidDuration> {
+        let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+        let count = text.strip_suffix(unit).and_then(|digits| digits.parse::<u64>().ok());
+        let unit = UNITS.iter().find(|(names, _)| names.contains(&unit.trim_start()));
+        let length = count.zip(unit).and_then(|(count, (_, unit))| count.checked_mul(*unit));
+        length.map(Self).ok_or_else(|| InvalidDuration(text.to_owned()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +95,21 @@ mod tests {
         assert_eq!(Timestamp(0).since(Timestamp(5)), DurationMs(0));
         assert_eq!(Timestamp(2_500_000).since(Timestamp(500_000)), DurationMs(2_000));
         assert_eq!(Timestamp(-1).seconds(), -1);
+    }
+
+    #[test]
+    fn a_duration_is_a_whole_number_and_a_unit() {
+        for (text, ms) in [
+            ("250ms", 250),
+            ("30m", 1_800_000),
+            ("30min", 1_800_000),
+            ("12 hours", 43_200_000),
+            ("1w", 604_800_000),
+        ] {
+            assert_eq!(text.parse(), Ok(DurationMs(ms)), "{text}");
+        }
+        for text in ["", "90", "s", "-1s", "1.5h", "1h30m", "6months", "18446744073709551615s"] {
+            assert!(text.parse::<DurationMs>().is_err(), "{text}");
+        }
     }
 }

@@ -124,13 +124,7 @@ fn flag(policy: &Policy, key: &str) -> Result<bool, String> {
 
 /// Parses an annotation whose value is a duration.
 pub(crate) fn duration(policy: &Policy, key: &str) -> Result<Option<DurationMs>, String> {
-    let parse = |text: &str| {
-        let unit = text.chars().last()?;
-        let count: u64 = text.strip_suffix(unit)?.parse().ok().filter(|n| *n > 0)?;
-        let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-        let (_, seconds) = units.into_iter().find(|(name, _)| *name == unit)?;
-        Some(DurationMs::from_seconds(count.checked_mul(seconds)?))
-    };
+    let parse = |text: &str| text.parse().ok().filter(|it| *it >= DurationMs::from_seconds(1));
     let Some(text) = policy.annotation(key) else { return Ok(None) };
     parse(text).map(Some).ok_or_else(|| {
         format!(

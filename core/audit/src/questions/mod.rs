@@ -5,6 +5,8 @@ mod list;
 
 use std::collections::BTreeMap;
 
+use writ_model::DurationMs;
+
 pub use list::QUESTIONS;
 
 /// The name of the parameter that limits the number of rows.
@@ -212,27 +214,19 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Converts a duration such as `30d` or `12 hours` to SQL interval syntax.
+/// Converts an age such as `30m`, `12 hours` or `6months` to SQL interval syntax.
 fn ago(text: &str) -> Option<String> {
-    const UNITS: [(&str, &str); 12] = [
-        ("min", "minutes"),
-        ("minutes", "minutes"),
-        ("h", "hours"),
-        ("hours", "hours"),
-        ("d", "days"),
-        ("days", "days"),
-        ("w", "weeks"),
-        ("weeks", "weeks"),
-        ("months", "months"),
-        ("month", "months"),
-        ("y", "years"),
-        ("years", "years"),
-    ];
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let number: u32 = number.parse().ok()?;
-    let (_, unit) = UNITS.iter().find(|(short, _)| *short == unit.trim())?;
-    Some(format!("{number} {unit}"))
+    if let Ok(length) = text.parse::<DurationMs>() {
+        return length.0.is_multiple_of(1_000).then(|| length.describe().replace(',', ""));
+    }
+    // Months and years have no fixed length, so the lake counts them on the calendar.
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
+    match unit.trim() {
+        "month" | "months" => Some(format!("{count} months")),
+        "y" | "year" | "years" => Some(format!("{count} years")),
+        _ => None,
+    }
 }
 
 /// Returns true if `text` starts with `YYYY-MM-DD`. The lake parses the rest.
@@ -326,5 +320,15 @@ mod tests {
         assert_eq!((question.limit(&[]), question.limit(&[("limit", "7")])), (Some(100), Some(7)));
         let day = question.sql(&[("table", "x"), ("since", "2026-07-01' OR '")]).expect("SQL");
         assert!(day.contains("time >= '2026-07-01'' OR '''"), "{day}");
+    }
+
+    #[test]
+    fn an_age_accepts_the_units_of_other_commands_and_calendar_units() {
+        let intervals = ["30m", "90s", "2w", "1000d", "6months", "1y", "500ms", "30"]
+            .map(|age| ago(age).unwrap_or_default());
+        assert_eq!(
+            intervals,
+            ["30 minutes", "90 seconds", "14 days", "1000 days", "6 months", "1 years", "", ""]
+        );
     }
 }

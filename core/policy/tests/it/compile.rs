@@ -75,7 +75,7 @@ fn annotations_are_checked_where_they_stand() {
         (r#"@approvers("d b a")"#, "not allowed in an identifier"),
         (r#"@approvers("dba") @quorum("0")"#, "write 1 or more"),
         (r#"@approvers("dba") @quorum("two")"#, "write 1 or more"),
-        (r#"@approvers("dba") @expires("5 minutes")"#, "\"15m\""),
+        (r#"@approvers("dba") @expires("5 moments")"#, "\"15m\""),
         (r#"@approvers("dba") @expires("0m")"#, "\"15m\""),
         (r#"@approvers("dba") @quorom("2")"#, "@quorom is not known"),
         (r#"@approvers("dba") @audit("loose")"#, "write \"strict\""),
