@@ -1,9 +1,11 @@
 //! Registers the environment, the sample principals and the database with the control plane. Every
 //! step is idempotent.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -11,7 +13,7 @@ use super::postgres::{PrivatePostgres, RESTRICTED_ROLE};
 use super::state_files::{DevSettings, SECRETS};
 use crate::client::{AdminClient, submit};
 use crate::commands::environments::default_environment;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, file};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
@@ -19,6 +21,10 @@ use crate::settings::write_private;
 pub(super) const ENVIRONMENT: &str = "prod";
 /// Lifetime of a join token, in milliseconds.
 const JOIN_VALID_MS: u64 = 10 * 60 * 1_000;
+/// An SSLRequest: its length, and the request code.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+/// The time in which an external database must say whether it offers TLS.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A sample principal.
 pub(super) struct SamplePrincipal {
@@ -58,7 +64,7 @@ pub(super) async fn run(
     dir: &Path,
     choices: &DevSettings,
 ) -> Result<String> {
-    let database = database(dir, choices)?;
+    let database = database(dir, choices).await?;
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
@@ -127,7 +133,7 @@ pub(super) fn add(sample: &SamplePrincipal) -> Command {
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
+async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     let (target, password_file, tls) = match &choices.database_url {
         None => {
             let postgres = PrivatePostgres::new(dir, choices);
@@ -135,6 +141,11 @@ fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         }
         Some(url) => {
             let (target, tls) = theirs(url)?;
+            let tls = match tls {
+                Some(tls) => tls,
+                None if offers_tls(&target).await? => v1::UpstreamTls::Require,
+                None => v1::UpstreamTls::Disable,
+            };
             let password_file = dir.join(SECRETS).join("database.password");
             write_private(&password_file, &target.password)?;
             (target, password_file, tls)
@@ -152,7 +163,11 @@ fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         name: target.dbname.clone(),
         environment: ENVIRONMENT.to_owned(),
         owner: "dba".to_owned(),
-        tags: BTreeMap::new(),
+        tags: target
+            .ca
+            .iter()
+            .map(|ca| ("tls_ca_file".to_owned(), ca.display().to_string()))
+            .collect(),
         host: target.host,
         port: target.port.into(),
         dbname: target.dbname,
@@ -168,20 +183,54 @@ fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     })
 }
 
-/// Parses the libpq URL of an external database into a target and a TLS mode.
-fn theirs(url: &str) -> Result<(PgTarget, v1::UpstreamTls)> {
-    let parsed = url::Url::parse(url).map_err(|_| {
+/// Parses the libpq URL of an external database into a target and a TLS mode. The mode is `None` if
+/// the URL leaves it to the server. Fails for a mode that the edge could only weaken.
+fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
+    let mut url = url::Url::parse(url).map_err(|_| {
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
-    let mode = parsed.query_pairs().find(|(key, _)| key == "sslmode").map(|(_, v)| v.into_owned());
-    let tls = match mode.as_deref() {
-        Some("verify-full") => v1::UpstreamTls::VerifyFull,
-        Some("require" | "verify-ca") => v1::UpstreamTls::Require,
-        _ => v1::UpstreamTls::Disable,
+    let option =
+        |name| url.query_pairs().find(|(key, _)| key == name).map(|(_, it)| it.into_owned());
+    let (mode, root) = (option("sslmode"), option("sslrootcert"));
+    let tls = match (mode.as_deref(), root.as_deref()) {
+        (Some("disable"), _) => Some(v1::UpstreamTls::Disable),
+        (Some("verify-full"), _) | (None, Some("system")) => Some(v1::UpstreamTls::VerifyFull),
+        (Some("require"), None) => Some(v1::UpstreamTls::Require),
+        (None | Some("prefer" | "allow"), None) => None,
+        // With a root certificate, libpq treats the other modes as verify-ca.
+        (Some("verify-ca"), _) | (None | Some("require" | "prefer" | "allow"), Some(_)) => {
+            return Err(Failure::usage(
+                "the edge cannot verify a certificate without its host name, as --database-url asks; \
+                 use sslmode=verify-full, or sslmode=require without sslrootcert",
+            ));
+        }
+        (Some(mode), _) => {
+            return Err(Failure::usage(format!(
+                "unknown sslmode \"{mode}\" in --database-url; use verify-full, require, prefer or disable"
+            )));
+        }
     };
-    let mut plain = parsed;
-    plain.set_query(Some("sslmode=disable"));
-    Ok((PgTarget::parse(plain.as_str())?, tls))
+    url.set_query(Some("sslmode=disable"));
+    let root = root.filter(|root| root != "system" && tls == Some(v1::UpstreamTls::VerifyFull));
+    let ca =
+        root.map(|root| std::path::absolute(&root).map_err(|error| file(root.as_ref(), error)));
+    Ok((PgTarget { ca: ca.transpose()?, ..PgTarget::parse(url.as_str())? }, tls))
+}
+
+/// Asks the server whether it accepts TLS, as libpq does for `sslmode=prefer`.
+async fn offers_tls(PgTarget { host, port, .. }: &PgTarget) -> Result<bool> {
+    let ask = async {
+        let mut server = TcpStream::connect((host.trim_matches(['[', ']']), *port)).await?;
+        server.write_all(&SSL_REQUEST).await?;
+        server.read_u8().await
+    };
+    let answer =
+        tokio::time::timeout(PROBE_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
+    answer.map(|answer| answer == b'S').map_err(|error| {
+        Failure::no(format!(
+            "the database at {host}:{port} cannot be reached: {error}; check --database-url"
+        ))
+    })
 }
 
 /// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
@@ -222,9 +271,32 @@ mod tests {
     fn a_url_says_which_tls_it_wants() {
         let tls =
             |query: &str| theirs(&format!("postgresql://u:p@h:1/d{query}")).map(|(_, tls)| tls);
-        assert_eq!(tls("").expect("a URL"), v1::UpstreamTls::Disable);
-        assert_eq!(tls("?sslmode=require").expect("a URL"), v1::UpstreamTls::Require);
-        assert_eq!(tls("?sslmode=verify-full").expect("a URL"), v1::UpstreamTls::VerifyFull);
+        for query in ["", "?sslmode=prefer", "?sslmode=allow"] {
+            assert_eq!(tls(query).expect("a URL"), None, "the server decides");
+        }
+        assert_eq!(tls("?sslmode=disable").expect("a URL"), Some(v1::UpstreamTls::Disable));
+        assert_eq!(tls("?sslmode=require").expect("a URL"), Some(v1::UpstreamTls::Require));
+        assert_eq!(tls("?sslmode=verify-full").expect("a URL"), Some(v1::UpstreamTls::VerifyFull));
+        for query in ["?sslmode=verify-ca", "?sslmode=require&sslrootcert=ca.pem", "?sslmode=on"] {
+            assert!(tls(query).is_err(), "{query} must not be weakened");
+        }
+        let private_ca = theirs("postgresql://u:p@h:1/d?sslmode=verify-full&sslrootcert=/ca.pem");
+        assert_eq!(private_ca.expect("a URL").0.ca, Some("/ca.pem".into()));
         assert!(theirs("nonsense").is_err());
+    }
+
+    #[tokio::test]
+    async fn prefer_uses_tls_if_the_server_offers_it() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("postgresql://u:p@{}/d", listener.local_addr().expect("an address"));
+        let (target, _) = theirs(&url).expect("a URL");
+        for (answer, expected) in [(b'S', true), (b'N', false)] {
+            let serve = async {
+                let (mut client, _) = listener.accept().await.expect("a client");
+                assert_eq!(client.read_u64().await.expect("a request").to_be_bytes(), SSL_REQUEST);
+                client.write_u8(answer).await.expect("sent");
+            };
+            assert_eq!(tokio::join!(offers_tls(&target), serve).0.expect("an answer"), expected);
+        }
     }
 }
