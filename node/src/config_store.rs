@@ -11,7 +11,7 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use writ_model::config::{EdgeConfig, EnrolledNode};
-use writ_model::{EnvironmentName, Epoch, EventSeq};
+use writ_model::{EnvironmentName, Epoch, EventSeq, Timestamp};
 use writ_proto::convert::ConvertError;
 use writ_proto::v1;
 
@@ -142,6 +142,8 @@ pub struct VerifiedEpoch {
     /// The last log event that the configuration reflects, and its hash. `None` if an earlier
     /// control plane version signed it.
     pub event: Option<(EventSeq, [u8; 32])>,
+    /// The time at which the control plane signed it.
+    pub signed_at: Timestamp,
 }
 
 /// Verifies `signed` and returns the version that it proves. The control plane uses this to check
@@ -151,7 +153,8 @@ pub fn proven(
     key_id: &str,
     key: &[u8],
 ) -> Result<VerifiedEpoch, StoreError> {
-    let v1::EpochStatement { epoch, root, event, event_hash, .. } = statement(signed, key_id, key)?;
+    let v1::EpochStatement { epoch, root, event, event_hash, issued_at_micros, .. } =
+        statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
     };
@@ -159,7 +162,12 @@ pub fn proven(
         0 => None,
         event => Some((EventSeq(event), hash(event_hash)?)),
     };
-    Ok(VerifiedEpoch { epoch: Epoch(epoch), root: hash(root)?, event })
+    Ok(VerifiedEpoch {
+        epoch: Epoch(epoch),
+        root: hash(root)?,
+        event,
+        signed_at: Timestamp(issued_at_micros),
+    })
 }
 
 /// An encoded resource with its SHA-256, so that a delta only hashes and copies the resources that
@@ -475,7 +483,9 @@ mod tests {
         let proven =
             |signed: &v1::SignedEpoch| self::proven(signed, "k1", key.public_key().as_ref()).ok();
         let held = store.signed().expect("held");
-        let set = VerifiedEpoch { epoch: Epoch(26), root: root(&resources(&["a"])), event: None };
+        let statement = v1::EpochStatement::decode(held.statement.as_slice()).expect("a statement");
+        let (root, signed_at) = (root(&resources(&["a"])), Timestamp(statement.issued_at_micros));
+        let set = VerifiedEpoch { epoch: Epoch(26), root, event: None, signed_at };
         assert_eq!(proven(held), Some(set));
         let mut higher = held.clone();
         let statement = v1::EpochStatement { epoch: u64::MAX, ..v1::EpochStatement::default() };

@@ -51,7 +51,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ExternalAccountSet { id, account } => federation::account_set(state, id, account),
         Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
-        Event::PoliciesApplied { files } => state.policies = files.clone().into(),
+        Event::PoliciesApplied { files } => crate::policy::applied(state, envelope, files),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
         Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
         Event::DatabaseSet { database, key } => databases::was_set(state, database, key.as_ref()),

@@ -2,11 +2,11 @@
 
 use writ_model::config::{PolicyFile, policy_digest};
 
-use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, needs};
-use crate::event::Event;
+use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
+use crate::{EventEnvelope, GROUP_ADMINS};
 
 /// The largest policy set, in bytes of text.
 pub const POLICY_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -85,4 +85,12 @@ fn apply(
         return Ok(Vec::new());
     }
     Ok(vec![Event::PoliciesApplied { files: files.to_vec() }])
+}
+
+/// Applies a `PoliciesApplied` event.
+pub(crate) fn applied(state: &mut ControlState, envelope: &EventEnvelope, files: &[PolicyFile]) {
+    state.policies = files.to_vec().into();
+    if !matches!(envelope.actor, ActorName::Node(_)) {
+        state.log.policies_changed_at = Some(envelope.at);
+    }
 }

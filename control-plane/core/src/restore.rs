@@ -24,6 +24,8 @@ pub struct HeldConfigVersion {
     /// The last event that the configuration reflects, if this log lacks that event or has a
     /// different one in its position. `None` if unknown.
     pub event: Option<EventSeq>,
+    /// The time at which the control plane signed the configuration.
+    pub signed_at: Timestamp,
 }
 
 /// The events that this log is known to have lost in a restore.

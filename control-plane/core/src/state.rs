@@ -31,7 +31,7 @@ use crate::restore::LostEvents;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
-pub const STATE_FORMAT: u32 = 4;
+pub const STATE_FORMAT: u32 = 5;
 
 /// Metadata about the log itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +46,9 @@ pub struct LogStatus {
     /// The events lost when the log was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostEvents>,
+    /// The time of the last policy change, unless it was recovered from a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policies_changed_at: Option<Timestamp>,
     /// The control plane nodes that replicate the log.
     #[serde(default, skip_serializing_if = "ControlNodes::is_untouched")]
     pub nodes: ControlNodes,

@@ -196,7 +196,7 @@ impl Subscription {
     /// Returns the node's position if it holds a set that this control plane signed but the log
     /// lacks. That means that the log was restored from an older copy.
     fn ahead(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
-        let &VerifiedEpoch { epoch, event, .. } = proven;
+        let &VerifiedEpoch { epoch, event, signed_at, .. } = proven;
         let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
             Ok(known) => known != Some(EventHash(*hash)),
             Err(error) => {
@@ -206,7 +206,7 @@ impl Subscription {
         };
         let event = event.filter(is_lost).map(|(event, _)| event);
         let is_ahead = event.is_some() || epoch > self.leader.state().epoch;
-        is_ahead.then_some(HeldConfigVersion { epoch, event })
+        is_ahead.then_some(HeldConfigVersion { epoch, event, signed_at })
     }
 
     /// Handles the configuration uploaded by a node that is ahead of the log.

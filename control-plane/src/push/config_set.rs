@@ -40,7 +40,7 @@ pub(crate) struct ConfigSetVersion {
 }
 
 impl From<VerifiedEpoch> for ConfigSetVersion {
-    fn from(VerifiedEpoch { epoch, root, event: _ }: VerifiedEpoch) -> Self {
+    fn from(VerifiedEpoch { epoch, root, event: _, signed_at: _ }: VerifiedEpoch) -> Self {
         Self { epoch, root }
     }
 }

@@ -226,16 +226,20 @@ fn pass_epoch(
     held: HeldConfigVersion,
     known: Option<&EdgeConfig>,
 ) -> Vec<Event> {
-    if !restore::is_news(state, at, held) {
+    let adds_nothing = known.is_none() && state.log.lost.is_some() && held.epoch < state.epoch;
+    if adds_nothing || !restore::is_news(state, at, held) {
         return Vec::new();
     }
-    let event = Some(held.event.unwrap_or_default());
+    // Only a report with policies may supersede the reports of other edges.
+    let has_policies = known.is_some_and(|known| known.environment.is_some());
+    let event = Some(held.event.filter(|_| has_policies).unwrap_or_default());
     let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
     // The log was restored by hand, and this is the first sign of it.
     if restore::lately(state, at).is_none() {
         events.extend(restore::given_ends(state));
     }
     events.extend(known.into_iter().flat_map(|known| reconcile::taken_away(state, at, known)));
+    events.extend(known.and_then(|known| reconcile::newer_policies(state, held.signed_at, known)));
     events
 }
 

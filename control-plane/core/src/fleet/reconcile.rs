@@ -30,7 +30,7 @@ fn key_of(state: &ControlState, known: &EdgeConfig, name: &DatabaseName) -> Opti
 }
 
 /// Returns events that remove from `state` the access which the newer configuration `known` no
-/// longer grants, and adopt its policies and sensitive tags. Principals and databases added since
+/// longer grants, and adopt its sensitive tags. Principals and databases added since
 /// the backup are not restored.
 pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig) -> Vec<Event> {
     let both = || {
@@ -68,11 +68,20 @@ pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig
         let key = key_of(state, known, name);
         events.extend(key.iter().flat_map(|key| classifications::learn(state, key, columns)));
     }
-    // A lake's configuration has no policies.
-    if known.environment.is_some() && *state.policies != known.policies {
-        events.push(Event::PoliciesApplied { files: known.policies.clone() });
-    }
     events
+}
+
+/// Returns the event that adopts the policies of `known`, if they differ and were signed after the
+/// log's last policy change. A node must not undo a change that was made after the restore.
+pub(super) fn newer_policies(
+    state: &ControlState,
+    signed_at: Timestamp,
+    known: &EdgeConfig,
+) -> Option<Event> {
+    let is_newer = state.log.policies_changed_at.is_none_or(|changed_at| changed_at < signed_at);
+    // A lake's configuration has no policies.
+    (is_newer && known.environment.is_some() && *state.policies != known.policies)
+        .then(|| Event::PoliciesApplied { files: known.policies.clone() })
 }
 
 /// Returns the display names of the principals and databases that are in `known` but not in

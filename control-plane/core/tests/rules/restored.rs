@@ -1,10 +1,11 @@
 //! Tests that restoring the log from an older copy revives nothing that has since ended (C4, C6).
 
+use writ_control_core::policy::PolicySetCommand;
 use writ_control_core::{
     ApprovalStatus, Command, EventHash, HeldConfigVersion, NodeKind, Refusal, databases, fleet,
 };
-use writ_model::config::{ClassificationSource, ColumnClassification, EdgeConfig};
-use writ_model::{ColumnRef, Epoch, EventSeq};
+use writ_model::config::{ClassificationSource, ColumnClassification, EdgeConfig, PolicyFile};
+use writ_model::{ColumnRef, Epoch, EventSeq, Timestamp};
 
 use crate::world::*;
 
@@ -26,8 +27,25 @@ fn giving() -> World {
 }
 
 fn pass(epoch: Epoch, event: Option<u64>, known: Option<EdgeConfig>) -> Command {
-    let held = HeldConfigVersion { epoch, event: event.map(EventSeq) };
+    pass_signed_at(Timestamp(i64::MAX), epoch, event, known)
+}
+
+fn pass_signed_at(
+    signed_at: Timestamp,
+    epoch: Epoch,
+    event: Option<u64>,
+    known: Option<EdgeConfig>,
+) -> Command {
+    let held = HeldConfigVersion { epoch, event: event.map(EventSeq), signed_at };
     Command::Fleet(fleet::FleetCommand::PassEpoch { held, known: known.map(Box::new) })
+}
+
+fn policy_files(text: &str) -> Vec<PolicyFile> {
+    vec![PolicyFile { name: "a".into(), text: text.into() }]
+}
+
+fn policies(text: &str) -> Command {
+    Command::Policy(PolicySetCommand::ApplyPolicies { files: policy_files(text) })
 }
 
 fn edge_config(world: &World) -> EdgeConfig {
@@ -75,12 +93,6 @@ fn what_was_given_before_the_copy_opens_nothing() {
 fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
     let mut world = World::new();
     let known = EdgeConfig { policies: Vec::new(), ..edge_config(&world) };
-    let policies = |text: &str| {
-        let file = writ_model::config::PolicyFile { name: "a".into(), text: text.into() };
-        Command::Policy(writ_control_core::policy::PolicySetCommand::ApplyPolicies {
-            files: vec![file],
-        })
-    };
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));
     }
@@ -150,4 +162,36 @@ fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
     assert_eq!(tags(&copy), ["pii.email", "pii.custom", ""]);
     assert!(!copy.state.nodes.contains_key(&"edge-2".parse().expect("id")));
     assert!(copy.state.nodes.contains_key(&"edge-1".parse().expect("id")));
+}
+
+#[test]
+fn a_node_cannot_undo_a_policy_change_that_followed_the_restore() {
+    let mut world = World::new();
+    let known = EdgeConfig { policies: policy_files("loose"), ..edge_config(&world) };
+    let report = pass_signed_at(world.now, Epoch(known.epoch.0 + 9), Some(90), Some(known));
+    world.later(60_000);
+    let mut control = world.clone();
+    control.ok(node("edge-1"), report.clone());
+    assert_eq!(*control.state.policies, policy_files("loose"), "control: the newest are recovered");
+    world.ok(person("user:admin"), policies("strict"));
+    assert_eq!(kinds(&world.ok(node("edge-1"), report)), ["epoch_passed"]);
+    assert_eq!(*world.state.policies, policy_files("strict"));
+}
+
+#[test]
+fn the_newest_policies_are_recovered_whichever_node_reports_first() {
+    let copy = World::new();
+    let report =
+        |later: u64, known| pass(Epoch(copy.state.epoch.0 + later), Some(90 + later), known);
+    let edge = |text| Some(EdgeConfig { policies: policy_files(text), ..edge_config(&copy) });
+    // An outdated edge, a lake, and an edge that withholds its configuration.
+    for first in
+        [report(1, edge("loose")), report(3, Some(copy.state.edge_config(None))), report(3, None)]
+    {
+        let mut world = copy.clone();
+        world.ok(node("edge-1"), first);
+        world.ok(node("edge-1"), report(2, edge("strict")));
+        world.ok(node("edge-1"), report(1, edge("loose")));
+        assert_eq!(*world.state.policies, policy_files("strict"));
+    }
 }

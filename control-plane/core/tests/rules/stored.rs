@@ -51,11 +51,11 @@ fn the_same_logs_give_the_same_states() {
     // Where this changes, raise STATE_FORMAT: kept states of the old form must not be read as the new one.
     expect_test::expect![[r#"
         (
-            4,
+            5,
             [
-                "baf0834a85bdc028123b935bfb164e29256f0c93582e56f25677b357cd2d90d5",
+                "e36b2a8a87bd1f48c3d2b8a6c70a6a25d927028327e531418912855fe2a8b22b",
                 "10ac1f1a848ba87e3a7ea482023d23ac82b6261da2ed7e5e9cfc032be86fb232",
-                "9765bdd0145b010b69416418f68719aced2ee1223d10f4d3d6391321b034f3b6",
+                "3b95165ade3cc69ef3d9e444501964704f41ad64f080277b11854c4690cdb0b5",
             ],
         )
     "#]]
