@@ -10,10 +10,10 @@ use arrow::datatypes::DataType;
 use writ_audit::{Record, RecordBody};
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::sql::SqlEngine;
-use writ_lake_store::atomic_file;
 use writ_lake_store::delta::table::file_error;
 use writ_lake_store::error::StoreError;
 use writ_lake_store::retention::RetentionConfig;
+use writ_node::atomic_file::{self, FileAccess};
 
 /// The file, next to the keys, that stores the holds of the last start. They are also in the
 /// records, but startup does not scan those.
@@ -37,9 +37,7 @@ pub(crate) async fn in_force(
     };
     let holds = after(before.as_deref(), options)?;
     if kept.as_ref() != Some(&holds) {
-        let written = atomic_file::replace(&file, holds.as_bytes());
-        written
-            .and_then(|()| std::fs::File::open(private)?.sync_all())
+        atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
     }
     let legal_hold = Some(holds).filter(|holds| !holds.is_empty());

@@ -16,7 +16,6 @@ use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use writ_lake_store::atomic_file;
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::{DataFile, file_error};
 use writ_lake_store::error::StoreError;
@@ -25,6 +24,7 @@ use writ_lake_store::layout::HEADS;
 use writ_lake_store::records::columns::RECORD_COLUMN;
 use writ_lake_store::records::data_files::part_records;
 use writ_model::config::EdgeConfig;
+use writ_node::atomic_file::{self, FileAccess};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
@@ -74,7 +74,7 @@ impl ControlLogHandler {
 fn keep(path: &Path, head: &[u8]) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     fs::create_dir_all(directory).map_err(file_error(directory))?;
-    atomic_file::replace(path, head).map_err(file_error(path))
+    atomic_file::write(path, head, FileAccess::Shared).map_err(file_error(path))
 }
 
 #[tonic::async_trait]

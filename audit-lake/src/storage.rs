@@ -123,6 +123,7 @@ impl LockedStorage {
     pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
         let directory = prepare(&config.directory)?;
         let lock = lock(&directory)?;
+        writ_lake_store::layout::remove_temporary_files(&directory);
         let key =
             Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
         let join =

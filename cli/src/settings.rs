@@ -1,13 +1,13 @@
 //! Client settings: the control plane's address and the user's credentials. Flags take precedence
 //! over `WRIT_*` variables, which take precedence over the saved login.
 
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine;
 use serde::{Deserialize, Serialize};
+use writ_node::atomic_file::{self, FileAccess};
 use writ_node::token::Audience;
 
 use crate::args::GlobalOptions;
@@ -42,13 +42,39 @@ impl SavedLogin {
         stored_path().map_or_else(|| Ok(Self::default()), |path| load(&path))
     }
 
+    /// Returns the login without its credentials if the options name both another control plane and
+    /// another CA. A token goes only to the cluster that issued it.
+    fn for_cluster(self, control_plane: Option<&str>, ca: Option<&Path>) -> Self {
+        let read = |path: Option<&Path>| std::fs::read(path?).ok();
+        let is_other_address =
+            control_plane.is_some() && control_plane != self.control_plane.as_deref();
+        match is_other_address && ca.is_some() && read(ca) != read(self.ca.as_deref()) {
+            true => Self { control_plane: self.control_plane, ca: self.ca, ..Self::default() },
+            false => self,
+        }
+    }
+
+    /// Copies the saved login if `new` would replace its key, of which there is no other copy.
+    /// Returns the path of the copy.
+    pub(crate) fn back_up_key_replaced_by(new: &Self) -> Result<Option<PathBuf>> {
+        let old = Self::load()?;
+        let is_same_user =
+            (&old.control_plane, &old.principal) == (&new.control_plane, &new.principal);
+        if old.key.is_none() || old.key == new.key || is_same_user {
+            return Ok(None);
+        }
+        let path = private_path("login.previous.toml")?;
+        old.write(&path).map(|()| Some(path))
+    }
+
     /// Saves the login atomically, because another `writ` process may be reading it.
     pub(crate) fn keep(&self) -> Result<()> {
-        let path = private_path("login.toml")?;
+        self.write(&private_path("login.toml")?)
+    }
+
+    fn write(&self, path: &Path) -> Result<()> {
         let text = toml::to_string(self).map_err(|error| Failure::no(error.to_string()))?;
-        let fresh = path.with_extension(std::process::id().to_string());
-        write_private(&fresh, &text)?;
-        std::fs::rename(&fresh, &path).map_err(|error| file(&path, error))
+        write_private(path, &text)
     }
 }
 
@@ -87,20 +113,11 @@ pub(crate) fn private_path(name: &str) -> Result<PathBuf> {
     Ok(login.with_file_name(name))
 }
 
-/// Writes `text` to a file that only its owner can read.
+/// Atomically writes `text` to a file that only its owner can read.
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
-    let write = || {
-        if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent)?;
-        }
-        let mut open = std::fs::OpenOptions::new();
-        open.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = open.open(path)?;
-        // An existing file would otherwise keep its mode.
-        file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
-        file.write_all(text.as_bytes())
-    };
-    write().map_err(|error| file(path, error))
+    std::fs::create_dir_all(atomic_file::directory_of(path))
+        .and_then(|()| atomic_file::write(path, text.as_bytes(), FileAccess::Private))
+        .map_err(|error| file(path, error))
 }
 
 /// Reads the password in `path`, or creates the file with a random password.
@@ -116,7 +133,8 @@ pub(crate) fn secret_file(path: &Path) -> Result<String> {
 impl ClientSettings {
     /// Resolves the settings from flags, variables (which clap reads) and the saved login.
     pub(crate) fn resolve(connection: &GlobalOptions) -> Result<Self> {
-        let stored = SavedLogin::load()?;
+        let stored = SavedLogin::load()?
+            .for_cluster(connection.control_plane.as_deref(), connection.ca.as_deref());
         let given = given_token(connection);
         let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
@@ -364,5 +382,27 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("s");
         assert_eq!(secret_file(&path).expect("made"), secret_file(&path).expect("read"));
+    }
+
+    #[test]
+    fn a_saved_token_is_not_sent_to_another_cluster() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [ca, copy, other] =
+            [("ca", "ours"), ("copy", "ours"), ("other", "theirs")].map(|(name, pem)| {
+                write_private(&dir.path().join(name), pem).expect("written");
+                dir.path().join(name)
+            });
+        let saved = SavedLogin {
+            control_plane: Some("https://ours".into()),
+            ca: Some(ca),
+            refresh_token: Some("secret".into()),
+            ..SavedLogin::default()
+        };
+        let is_sent = |url, ca| saved.clone().for_cluster(Some(url), ca).refresh_token.is_some();
+        assert!(!is_sent("https://theirs", Some(&other)));
+        assert!(
+            is_sent("https://second-node", None) && is_sent("https://second-node", Some(&copy))
+        );
+        assert!(is_sent("https://ours", Some(&other)), "its CA was rotated");
     }
 }

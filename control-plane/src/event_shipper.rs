@@ -21,6 +21,7 @@ use writ_audit::{
 use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
 use writ_model::EventSeq;
 use writ_model::ids::IdError;
+use writ_node::Backoff;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
@@ -33,10 +34,8 @@ use crate::raft::RaftStore;
 /// Maximum number of records in one message. [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds
 /// their size.
 const BATCH_RECORDS_MAX: usize = 256;
-/// Initial retry delay. It doubles up to [`RETRY_MAX`].
-const RETRY_MIN: Duration = Duration::from_millis(100);
-/// Maximum retry delay.
-const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The delays between attempts to reach the lake.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Timeout for the lake to commit a batch.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -145,7 +144,7 @@ pub(crate) fn own_name(node_id: u64) -> String {
 impl EventShipper {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
-        let mut wait = RETRY_MIN;
+        let mut backoff = RETRY;
         loop {
             // L1: only the leader ships, so each event is recorded once.
             self.leader.leads().await;
@@ -162,9 +161,10 @@ impl EventShipper {
                 self.recording.send_modify(|recording| recording.trouble = trouble);
             }
             // Progress shows that the lake was reachable, so reset the backoff.
-            let progressed = self.stream.chain.seq > before;
-            wait = if progressed { RETRY_MIN } else { (wait * 2).min(RETRY_MAX) };
-            tokio::time::sleep(wait).await;
+            if self.stream.chain.seq > before {
+                backoff.reset();
+            }
+            backoff.wait().await;
         }
     }
 

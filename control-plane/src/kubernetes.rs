@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use writ_node::error_chain;
+use writ_node::http_client::{self, ProxyUse};
 
 use crate::pki::keys::ControlPlaneKeys;
 
@@ -36,10 +37,11 @@ impl KubernetesApi {
     /// Creates or updates a ConfigMap in this pod's namespace, with server-side apply.
     async fn store_ca(&self, name: &str, ca_pem: &str) -> Result<(), String> {
         let failed = |error: reqwest::Error| error_chain(&error);
-        let roots = reqwest::Certificate::from_pem_bundle(self.read("ca.crt")?.as_bytes())
-            .map_err(failed)?;
-        let builder = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false);
-        let builder = roots.into_iter().fold(builder, |it, root| it.add_root_certificate(root));
+        let builder = http_client::builder(
+            &self.url,
+            Some(self.read("ca.crt")?.as_bytes()),
+            ProxyUse::Never,
+        )?;
         let client = builder.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
         let (api, namespace) = (&self.url, self.read("namespace")?);
         let url = format!(

@@ -17,7 +17,6 @@ mod membership;
 mod monitoring;
 mod notifications;
 pub mod pki;
-pub mod policy_diff;
 mod push;
 pub mod raft;
 mod start_error;

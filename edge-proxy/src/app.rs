@@ -359,7 +359,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         Some(lake) => {
             let route = shipper::lake_route(identity_seen, config_seen, format!("https://{lake}"));
             tasks.spawn(directories::ship_left_behind(spools, route.clone(), shipping.clone()));
-            let ports = ShipPorts { route, status, metrics: Arc::default() };
+            let ports = ShipPorts { route, status, metrics: metrics.shipper.clone() };
             tasks.spawn(shipper::run(spool.clone(), ports, shipping.clone()));
             if recovered.fresh {
                 let agreed = status_seen.wait_for(|status| *status != ShipStatus::Connecting);

@@ -2,13 +2,13 @@
 //! receives it in startup parameters that client statements cannot read.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use writ_model::Secret;
+use writ_node::atomic_file::{self, FileAccess, PendingFile};
 use writ_sql::MASK_KEY_SETTINGS;
 
 /// Minimum length of the secret, in bytes.
@@ -110,10 +110,12 @@ fn create(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> io::Result
     let mut bytes = [0; SECRET_BYTES_MIN];
     random(&mut bytes);
     let text = hex(&bytes);
-    let mut open = fs::OpenOptions::new();
-    let mut file = open.write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
+    PendingFile::with_contents(
+        atomic_file::directory_of(path),
+        text.as_bytes(),
+        FileAccess::Private,
+    )?
+    .create_new(path)?;
     Ok(text.into_bytes())
 }
 

@@ -1,69 +1,76 @@
-//! Exponential backoff with jitter for reconnecting to the control plane.
+//! Exponential backoff with jitter, for every loop that retries.
 //!
-//! When the control plane stops, all nodes disconnect at once. They must not all reconnect at once.
+//! When a server stops, all of its clients fail at once. They must not all retry at once.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use sha2::{Digest, Sha256};
-
-/// The initial upper bound of the delay. It doubles up to [`WAIT_MAX`], and each node waits a
-/// different fraction of it.
-const WAIT_MIN: Duration = Duration::from_millis(200);
-/// The maximum delay.
-const WAIT_MAX: Duration = Duration::from_secs(4);
-
-/// The backoff state of one node.
-#[derive(Debug)]
+/// The delays between the attempts of one retry loop. Each delay is a random time between half of
+/// the current limit and the limit. The limit doubles after each attempt.
+#[derive(Debug, Clone)]
 pub struct Backoff {
-    name: String,
-    wait: Duration,
-    attempt: u64,
+    first: Duration,
+    longest: Duration,
+    limit: Duration,
 }
 
 impl Backoff {
-    /// Creates the backoff for a node. Its `name` seeds the jitter.
+    /// The backoff of a node that reconnects to the control plane.
+    pub const CONTROL_PLANE: Self = Self::new(Duration::from_millis(200), Duration::from_secs(4));
+
+    /// Creates a backoff whose limit starts at `first` and grows up to `longest`.
     #[must_use]
-    pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), wait: WAIT_MIN, attempt: 0 }
+    pub const fn new(first: Duration, longest: Duration) -> Self {
+        Self { first, longest, limit: first }
     }
 
-    /// Resets the delay after a successful connection.
+    /// Returns to the first limit. Call this after an attempt that made progress.
     pub fn reset(&mut self) {
-        self.wait = WAIT_MIN;
+        self.limit = self.first;
     }
 
     /// Returns the delay before the next attempt.
-    pub fn pause(&mut self) -> Duration {
-        let pause = share(self.wait, &self.name, self.attempt);
-        self.attempt += 1;
-        self.wait = (self.wait * 2).min(WAIT_MAX);
-        pause
+    pub fn next_delay(&mut self) -> Duration {
+        let fraction = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
+        let delay = self.limit.mul_f64((1.0 + fraction) / 2.0);
+        self.limit = self.limit.saturating_mul(2).min(self.longest);
+        delay
     }
-}
 
-/// Returns a pseudorandom fraction of `wait`, derived from the node's name and the attempt.
-fn share(wait: Duration, name: &str, attempt: u64) -> Duration {
-    let hash = Sha256::new().chain_update(name).chain_update(attempt.to_be_bytes()).finalize();
-    let part = hash.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    wait.mul_f64(f64::from(part) / f64::from(u32::MAX))
+    /// Sleeps until the next attempt.
+    pub async fn wait(&mut self) {
+        tokio::time::sleep(self.next_delay()).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+
     #[test]
     fn nodes_come_back_one_after_the_other() {
-        let wait = Duration::from_millis(1_000);
-        for attempt in 0..3 {
-            let mut tenths = [0; 10];
-            for node in 0..10_000 {
-                let share = share(wait, &format!("edge-{node}"), attempt);
-                let tenth = usize::try_from(share.as_millis() / 100).expect("small").min(9);
-                tenths[tenth] += 1;
-            }
-            assert!(tenths.iter().all(|nodes| (800..1_200).contains(nodes)), "{tenths:?}");
+        let mut tenths = [0; 10];
+        for _ in 0..10_000 {
+            let jitter = Backoff::new(2 * SECOND, 2 * SECOND).next_delay() - SECOND;
+            tenths[usize::try_from(jitter.as_millis() / 100).expect("small").min(9)] += 1;
         }
-        assert_ne!(share(wait, "edge-1", 0), share(wait, "edge-1", 1), "nobody is always last");
+        assert!(tenths.iter().all(|nodes| (800..1_200).contains(nodes)), "{tenths:?}");
+    }
+
+    #[test]
+    fn the_delay_doubles_up_to_its_limit_until_a_reset() {
+        let mut backoff = Backoff::new(SECOND, 5 * SECOND);
+        for _ in 0..2 {
+            for limit in [1, 2, 4, 5, 5].map(|seconds| seconds * SECOND) {
+                let delay = backoff.next_delay();
+                assert!(
+                    (limit / 2..=limit).contains(&delay),
+                    "{delay:?} with a limit of {limit:?}"
+                );
+            }
+            backoff.reset();
+        }
     }
 }

@@ -161,7 +161,7 @@ pub fn follow(
     let store = ConfigStore::new(environment, &identity.config_key_id, &identity.config_key);
     let last_known_good = node.data_dir.join("last-known-good.pb");
     let heard = LastContactFile::new(node.data_dir.join("heard.pb"));
-    let renew_at = identity.renew_at((ports.clock)());
+    let renew_at = identity.renew_at();
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
     let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
@@ -276,7 +276,7 @@ impl ConfigFollower {
     }
 
     async fn run(&mut self) {
-        let mut backoff = Backoff::new(&self.node.name);
+        let mut backoff = Backoff::CONTROL_PLANE;
         while !self.is_out() {
             match self.connected().await {
                 Ok(()) => backoff.reset(),
@@ -286,7 +286,7 @@ impl ConfigFollower {
                     tracing::warn!(%reason, "not connected to the control plane; continuing with the current configuration");
                 }
             }
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
         }
         // Only a restart with a new join token readmits the node. Do not return, because the task's
         // supervisor would treat that as a failure.
@@ -528,7 +528,8 @@ impl ConfigFollower {
         let identity = Arc::clone(&self.identity.borrow());
         match renew(&self.node, &identity, now).await {
             Ok(fresh) => {
-                self.renew_at = fresh.renew_at(now);
+                // A clock that is weeks ahead must not cause a renewal on every heartbeat.
+                self.renew_at = fresh.renew_at().max(now.plus(RENEW_AGAIN_AFTER));
                 self.identity.send_replace(Arc::new(fresh));
                 return true;
             }

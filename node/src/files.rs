@@ -1,14 +1,10 @@
-//! Atomic writes of small files: write a temporary file, sync it, then rename it.
+//! Reads, writes and removes the small files of a node.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::Path;
 
 use super::NodeError;
-
-/// Only the owner may read: these files hold keys.
-const PRIVATE_MODE: u32 = 0o600;
+use crate::atomic_file::{self, FileAccess};
 
 /// Reads a file. Returns `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, NodeError> {
@@ -21,7 +17,9 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, NodeError> {
 
 /// Replaces a file atomically. Only its owner can read it.
 pub fn write(path: &Path, bytes: &[u8]) -> Result<(), NodeError> {
-    try_write(path, bytes).map_err(|source| NodeError::File { path: path.to_owned(), source })
+    fs::create_dir_all(atomic_file::directory_of(path))
+        .and_then(|()| atomic_file::write(path, bytes, FileAccess::Private))
+        .map_err(|source| NodeError::File { path: path.to_owned(), source })
 }
 
 /// Removes a file if it exists.
@@ -32,22 +30,4 @@ pub fn remove(path: &Path) -> Result<(), NodeError> {
         }
         _ => Ok(()),
     }
-}
-
-fn try_write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let parent = path.parent().unwrap_or_else(|| Path::new("."));
-    fs::create_dir_all(parent)?;
-    // Two processes of one node may write the same file. Each uses its own temporary file, and the
-    // last rename wins.
-    let beside = path.with_extension(format!("new-{}", std::process::id()));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(PRIVATE_MODE)
-        .open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    File::open(parent)?.sync_all()
 }

@@ -179,9 +179,14 @@ impl NodeIdentity {
         Identity::from_pem(&self.certificate_pem, &self.key_pem)
     }
 
-    /// Returns the time at which to renew: when a third of the lifetime since `issued_at` remains.
-    pub(super) fn renew_at(&self, issued_at: Timestamp) -> Timestamp {
-        let lifetime = self.expires_at.0.saturating_sub(issued_at.0);
+    /// Returns the time at which a third of the certificate's lifetime is left. An unreadable
+    /// certificate is due at once.
+    pub(super) fn renew_at(&self) -> Timestamp {
+        let pem = x509_parser::pem::parse_x509_pem(self.certificate_pem.as_bytes()).ok();
+        let issued = pem.and_then(|(_, pem)| Some(pem.parse_x509().ok()?.validity().not_before));
+        let Some(issued) = issued else { return Timestamp::default() };
+        let lifetime =
+            self.expires_at.0.saturating_sub(issued.timestamp().saturating_mul(1_000_000));
         Timestamp(self.expires_at.0.saturating_sub(lifetime / 3))
     }
 }

@@ -4,6 +4,7 @@
 //! starts from the last known good configuration if the control plane is unreachable, and stops
 //! serving when it is removed.
 
+pub mod atomic_file;
 mod backoff;
 pub mod config_follower;
 pub mod config_store;
@@ -11,6 +12,7 @@ pub mod directory;
 pub mod endpoints;
 pub mod files;
 pub mod handshake_limit;
+pub mod http_client;
 pub mod http_listener;
 pub mod idempotent_retry;
 pub mod identity;
@@ -20,6 +22,7 @@ pub mod metrics_port;
 pub mod peer;
 pub mod preface_timeout;
 mod removal;
+pub mod text_diff;
 pub mod token;
 pub mod unauthenticated;
 pub mod usage;

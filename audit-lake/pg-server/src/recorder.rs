@@ -17,13 +17,13 @@ use writ_audit::chain::{ChainState, ChainedRecord};
 use writ_audit::record::{
     ConnectionRefused, LakeQuery, Record, RecordBody, RecordGap, RetentionRule, SourceStarted,
 };
-use writ_lake_store::atomic_file;
 use writ_lake_store::error::IngestError;
 use writ_lake_store::ingest::peer::LAKE_PREFIX;
 use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, blocking};
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 use writ_node::Clock;
+use writ_node::atomic_file::{self, FileAccess};
 
 use super::refused_logins::RefusalLimiter;
 
@@ -97,7 +97,7 @@ impl OwnChainEndFile {
             return;
         }
         let kept = serde_json::to_vec(&end).unwrap_or_default();
-        if let Err(error) = atomic_file::replace(&self.file, &kept) {
+        if let Err(error) = atomic_file::write(&self.file, &kept, FileAccess::Shared) {
             tracing::warn!(%error, path = %self.file.display(), "could not save the end of the lake's own record chain");
         }
         *last = end;

@@ -1,7 +1,6 @@
 //! The audit lake's storage: ingest, the Delta table, signed checkpoints, retention and offline
 //! verification. This crate does not depend on a query engine.
 
-pub mod atomic_file;
 pub mod bucket;
 pub mod checkpoints;
 pub mod delta;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
+use writ_node::Backoff;
 use writ_node::peer::PeerRole;
 
 use super::questions::{self, PreparedQuestion};
@@ -19,8 +20,7 @@ use crate::{pg_client, token_exchange};
 const LAKE_DATABASE: &str = "lake";
 /// Interval at which a cursor polls for new rows.
 const TAIL_EVERY: Duration = Duration::from_millis(500);
-/// Initial retry delay. It doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest delay between attempts to reach the lake.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of rows that a cursor fetches per query.
 const TAIL_ROWS_MAX: usize = 500;
@@ -315,24 +315,39 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
     }
 }
 
-/// Exponential backoff for reconnecting to the lake, which is needed when the lake restarts or the
-/// session's token expires. Holds the last delay and the time at which it ended.
-#[derive(Default)]
-pub(super) struct ReconnectBackoff(Option<(Duration, Instant)>);
+/// The delays before reconnecting to the lake, which is needed when the lake restarts or the
+/// session's token expires.
+pub(super) struct ReconnectBackoff {
+    backoff: Backoff,
+    /// The start of the current attempt.
+    attempt_started: Instant,
+}
+
+impl Default for ReconnectBackoff {
+    fn default() -> Self {
+        let backoff = Backoff::new(Duration::from_secs(1), PAUSE_MAX);
+        Self { backoff, attempt_started: Instant::now() }
+    }
+}
 
 impl ReconnectBackoff {
     /// Prints the failure and sleeps. The delay grows with each attempt that made no progress.
     pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
         let pause = self.next(got_further, Instant::now());
-        note(&format!("{failure}; no records are lost, retrying in {} s", pause.as_secs()));
+        note(&format!(
+            "{failure}; no records are lost, retrying in {:.0} s",
+            pause.as_secs_f64().ceil()
+        ));
         tokio::time::sleep(pause).await;
     }
 
     /// Returns the next delay. An attempt that lasted `PAUSE_MAX` resets it, even without new rows.
     fn next(&mut self, got_further: bool, now: Instant) -> Duration {
-        let last = self.0.filter(|(_, over)| !got_further && now < *over + PAUSE_MAX);
-        let pause = last.map_or(PAUSE_MIN, |(pause, _)| (pause * 2).min(PAUSE_MAX));
-        self.0 = Some((pause, now + pause));
+        if got_further || now >= self.attempt_started + PAUSE_MAX {
+            self.backoff.reset();
+        }
+        let pause = self.backoff.next_delay();
+        self.attempt_started = now + pause;
         pause
     }
 }
@@ -384,7 +399,9 @@ mod tests {
         let attempts =
             [(0, false), (1, false), (3, false), (3_600, false), (3_601, false), (3_603, true)];
         let next = |(second, got_further)| {
-            pauses.next(got_further, begin + Duration::from_secs(second)).as_secs()
+            let pause = pauses.next(got_further, begin + Duration::from_secs(second));
+            // Jitter shortens a delay by up to half. Round it up to its limit.
+            (pause.as_secs() + 1).next_power_of_two()
         };
         assert_eq!(attempts.map(next), [1, 2, 4, 1, 2, 1]);
     }

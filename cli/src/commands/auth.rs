@@ -56,6 +56,9 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         by_token(settings, place, paste("token")?).await?
     };
     let _lock = federated_login::lock_saved_login().await?;
+    if let Some(path) = SavedLogin::back_up_key_replaced_by(&stored)? {
+        note(&format!("Your previous login and its key are now in {}.", path.display()));
+    }
     stored.keep()?;
     // This connection saves the addresses of all nodes.
     let _ = client::anonymous(&ClientSettings::of_login(stored.clone())).await;

@@ -37,10 +37,7 @@ impl EnvFile {
 }
 
 fn replace(dir: &Path, text: &str) -> Result<()> {
-    let path = dir.join("dev.env");
-    let fresh = dir.join("dev.env.new");
-    write_private(&fresh, text)?;
-    std::fs::rename(&fresh, &path).map_err(|error| file(&path, error))
+    write_private(&dir.join("dev.env"), text)
 }
 
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use writ_node::http_client::{self, ProxyUse};
 use writ_proto::v1;
 
 use super::Report;
@@ -18,18 +18,23 @@ use crate::setup::layout::{self, FREE_BYTES_MIN};
 /// The timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of a health check's response, in bytes.
-const RESPONSE_BYTES_MAX: u64 = 4_096;
+const RESPONSE_BYTES_MAX: usize = 4_096;
 
 /// Returns the reason why the service at `address` is not ready.
 async fn not_ready(address: SocketAddr, path: &str) -> Option<String> {
+    let url = format!("http://{address}{path}");
     let get = async {
-        let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
-        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
-        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
+        let client = http_client::builder(&url, None, ProxyUse::Never)?.timeout(PROBE_TIMEOUT);
+        let request = client.build().map_err(http_client::describe)?.get(&url);
+        let response = request.send().await.map_err(http_client::describe)?;
+        let status = response.status();
+        http_client::read_body(response, RESPONSE_BYTES_MAX).await.map(|body| (status, body))
     };
-    match tokio::time::timeout(PROBE_TIMEOUT, get).await.unwrap_or_else(|late| Err(late.into())) {
-        Ok(response) if response.split(' ').nth(1) == Some("200") => None,
-        Ok(response) => Some(response.lines().last().unwrap_or_default().to_owned()),
+    match get.await {
+        Ok((status, _)) if status == 200 => None,
+        Ok((_, body)) => {
+            Some(String::from_utf8_lossy(&body).lines().last().unwrap_or_default().to_owned())
+        }
         Err(error) => Some(format!("{address} does not answer: {error}")),
     }
 }

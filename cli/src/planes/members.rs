@@ -8,7 +8,7 @@ use writ_proto::v1;
 use super::ControlPlaneFile;
 use crate::args::Plane;
 use crate::client;
-use crate::failure::{CommandOutcome, Result, file};
+use crate::failure::{CommandOutcome, Result};
 use crate::output::sentence;
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
@@ -102,7 +102,7 @@ pub(crate) async fn join_as_voter(
 ) -> Result<u64> {
     let (id, path) =
         (join_as_learner(cluster, config, token).await?, config.data_dir.join(PROMOTE_FILE));
-    std::fs::write(&path, id.to_string()).map_err(|error| file(&path, error))?;
+    crate::settings::write_private(&path, &id.to_string())?;
     Ok(id)
 }
 

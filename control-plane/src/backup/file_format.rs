@@ -181,8 +181,8 @@ impl<W: Write> PartSealer<W> {
     }
 
     /// Returns the underlying writer.
-    pub(crate) fn file(&mut self) -> &mut W {
-        &mut self.out
+    pub(crate) fn into_file(self) -> W {
+        self.out
     }
 }
 

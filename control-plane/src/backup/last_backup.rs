@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use writ_model::Timestamp;
 
@@ -12,9 +12,14 @@ const FILE: &str = "last-backup";
 
 /// Records that a backup was just completed.
 pub fn note_backup(data_dir: &Path) -> io::Result<()> {
+    note_backup_at(data_dir, SystemTime::now())
+}
+
+/// Records that the newest backup was made at `at`.
+pub(super) fn note_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
     let path = data_dir.join(FILE);
     let _ = std::fs::remove_file(&path);
-    std::fs::File::create_new(path).map(drop)
+    std::fs::File::create_new(path)?.set_modified(at)
 }
 
 /// Returns the time of the newest backup, or 0 if there is none.

@@ -3,15 +3,14 @@
 //! The log is streamed from the running control plane. The keys are read from its local disk, so no
 //! key is sent over the network.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use prost::Message;
 use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
+use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 use crate::pki::key_files::{KeysError, write_private};
 use crate::raft::StoreError;
@@ -33,7 +32,6 @@ pub use restore::{RestoreSummary, restore};
 const KEYS: &str = "keys";
 /// The file in the key directory that holds the public key that backups are encrypted to.
 const RECIPIENT: &str = "recovery.pub";
-const PRIVATE_FILE: u32 = 0o600;
 
 /// An error from creating or restoring a backup. No partial result is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -158,8 +156,7 @@ fn key_files(data_dir: &Path, recipient: &RecoveryPublicKey) -> Result<Vec<KeyFi
     for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
         let path = entry.map_err(failed(&dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // A `.new` file is an incomplete write from when the control plane stopped.
-        if name != RECIPIENT && !name.ends_with(".new") {
+        if name != RECIPIENT && !atomic_file::is_temporary(name) {
             let bytes = fs::read(&path).map_err(failed(&path))?;
             files.push(KeyFile { name: name.to_owned(), bytes });
         }
@@ -181,9 +178,7 @@ pub fn keep_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysE
 /// A backup that is being written. Dropping it before it is finished removes the partial file.
 pub struct BackupWriter {
     path: PathBuf,
-    /// The temporary file that is written until the backup is complete.
-    beside: PathBuf,
-    sealer: PartSealer<BufWriter<File>>,
+    sealer: PartSealer<BufWriter<PendingFile>>,
     recovery_key: Option<RecoveryKey>,
     last: ChainLinks,
 }
@@ -211,20 +206,11 @@ impl BackupWriter {
             }
         };
         let keys = key_files(data_dir, &recipient)?;
-        let mut name = path.as_os_str().to_owned();
-        // A killed backup leaves its file behind, and in a container the next one may have the same
-        // process id.
-        let begun = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        name.push(format!(".{}-{begun}.partial", std::process::id()));
-        let beside = PathBuf::from(name);
-        let mut options = OpenOptions::new();
-        // The directory may be writable by others, so never write to an existing file or symlink.
-        options.write(true).create_new(true).mode(PRIVATE_FILE);
-        let file = options.open(&beside).map_err(|error| failed(error.into()))?;
-        let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed);
-        let sealer = sealer.inspect_err(|_| drop(fs::remove_file(&beside)))?;
+        let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
+        let file = file.map_err(|error| failed(error.into()))?;
+        let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
         let (path, last) = (path.to_owned(), ChainLinks::default());
-        let mut backup = Self { path, beside, sealer, recovery_key, last };
+        let mut backup = Self { path, sealer, recovery_key, last };
         backup.put(&BackupPart { keys, ..BackupPart::default() })?;
         Ok(backup)
     }
@@ -251,24 +237,12 @@ impl BackupWriter {
             return Err(BackupError::Incomplete { got, all });
         }
         self.put(&BackupPart { end: all, ..BackupPart::default() })?;
-        self.keep().map_err(|error| self.failed(error))?;
-        Ok(self.recovery_key.take())
-    }
-
-    fn keep(&mut self) -> io::Result<()> {
-        let file = self.sealer.file();
-        file.flush()?;
-        file.get_ref().sync_all()?;
-        fs::rename(&self.beside, &self.path)?;
-        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for BackupWriter {
-    fn drop(&mut self) {
-        // A finished backup has been renamed, so this removes nothing.
-        let _ = fs::remove_file(&self.beside);
+        let Self { path, sealer, recovery_key, .. } = self;
+        let file = sealer.into_file().into_inner().map_err(io::Error::from);
+        match file.and_then(|file| file.replace(&path)) {
+            Ok(()) => Ok(recovery_key),
+            Err(error) => Err(BackupError::Backup { path, source: error.into() }),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use writ_control_core::{
     ActorName, ChainLinks, Command, ControlState, Submission, decide, fleet, seal,
@@ -211,6 +212,8 @@ pub async fn restore(
     }
     store.sync().map_err(failed(&log))?;
     let mut state = fold(&store, &log)?;
+    // The backup has no time of its own, and is at least as new as its last event.
+    let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
     let (mut unproven, now) = (None, (ports.clock)());
     let keys = Arc::new(ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?);
     if !keys.belong_to(&state) {
@@ -234,6 +237,8 @@ pub async fn restore(
     }
     drop(store);
     target.finish()?;
+    // The restore is complete. Without this file, `writ doctor` only asks for a backup.
+    let _ = super::last_backup::note_backup_at(data_dir, made_at);
     let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
     Ok(RestoreSummary { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
 }

@@ -18,6 +18,7 @@ use writ_control_core::federation::claims::Claims;
 use writ_control_core::federation::trust::{TokenIssuer, is_loopback_url};
 use writ_model::Timestamp;
 use writ_node::error_chain;
+use writ_node::http_client::{self, ProxyUse};
 
 use super::LoginError;
 use super::jwt::{self, ExpectedToken, JwtError};
@@ -99,21 +100,15 @@ impl IssuerClient {
         issuer: &TokenIssuer,
         kubernetes: Option<KubernetesApi>,
     ) -> Result<Self, LoginError> {
-        let failed = |error: reqwest::Error| unavailable(&issuer.url, &error_chain(&error));
-        let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-        if is_loopback_url(&issuer.url) || kubernetes.is_some() {
-            builder = builder.no_proxy().tls_built_in_root_certs(false);
-        }
-        if let Some(pem) = &issuer.ca_pem {
-            let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes()).map_err(failed)?;
-            let without_system_roots = builder.tls_built_in_root_certs(false);
-            builder =
-                roots.into_iter().fold(without_system_roots, |b, c| b.add_root_certificate(c));
-        }
+        let proxy = if kubernetes.is_some() { ProxyUse::Never } else { ProxyUse::ForHttps };
+        let http =
+            http_client::builder(&issuer.url, issuer.ca_pem.as_deref().map(str::as_bytes), proxy)
+                .and_then(|builder| builder.build().map_err(http_client::describe))
+                .map_err(|reason| unavailable(&issuer.url, &reason))?;
         Ok(Self {
             url: issuer.url.clone(),
             kubernetes,
-            http: builder.user_agent("writ").build().map_err(failed)?,
+            http,
             turns: Semaphore::new(REQUESTS_MAX),
             cached: Mutex::default(),
             last_download: tokio::sync::Mutex::default(),
@@ -144,16 +139,12 @@ impl IssuerClient {
         let failed = |error: reqwest::Error| self.unavailable(&error_chain(&error));
         let exchange = async {
             let _turn = self.turns.acquire().await;
-            let mut response = self.http.execute(request).await.map_err(failed)?;
+            let response = self.http.execute(request).await.map_err(failed)?;
             let mut reply = HttpResponse::new(Vec::new());
             (*reply.status_mut(), *reply.headers_mut()) =
                 (response.status(), response.headers().clone());
-            while let Some(chunk) = response.chunk().await.map_err(failed)? {
-                if reply.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
-                    return Err(self.unavailable("its response is larger than 1 MiB"));
-                }
-                reply.body_mut().extend_from_slice(&chunk);
-            }
+            let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await;
+            *reply.body_mut() = body.map_err(|reason| self.unavailable(&reason))?;
             Ok(reply)
         };
         let late = |_| self.unavailable(&format!("no response within {REQUEST_TIMEOUT:?}"));

@@ -3,13 +3,14 @@
 use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::{Command, Refusal};
+use writ_node::text_diff;
+use writ_policy::changed_files;
 use writ_proto::approvals::APPROVAL_KEY;
 
 use crate::grpc::admin_service::AdminHandler;
 use crate::grpc::convert::{id, status};
 use crate::grpc::tokens::Caller;
 use crate::leader::{CommandOutcome, SubmitError};
-use crate::policy_diff;
 
 fn waiting(message: String, request: &str) -> Status {
     let mut status = Status::failed_precondition(message);
@@ -55,8 +56,9 @@ impl AdminHandler {
                         "somebody has just changed the policy; run the command again",
                     ));
                 }
-                let diff =
-                    move || policy_diff::unified(("in force", &in_force), ("proposed", &proposed));
+                let diff = move || {
+                    text_diff::unified("in force", "proposed", changed_files(&in_force, &proposed))
+                };
                 let diff = tokio::task::spawn_blocking(diff).await;
                 (needed.change.diff, needed.change.plan) =
                     (diff.map_err(|error| Status::internal(error.to_string()))?, plan);

@@ -21,6 +21,7 @@ use writ_control_core::ActorName;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, NotificationCommand};
 use writ_model::{ChannelName, DurationMs, EventSeq, Timestamp};
+use writ_node::Backoff;
 
 pub(crate) use self::mail::MailTarget;
 pub(crate) use self::target::ChannelTarget;
@@ -31,9 +32,10 @@ use crate::raft::RaftStore;
 
 /// The timeout of one delivery attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
-/// The first and the longest delay between attempts.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The wait before a channel reads the log again after an error.
+const RESUME_AFTER: Duration = Duration::from_secs(1);
+/// The delays between attempts to deliver a message.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The age at which a message is given up if its delivery fails. A message that the target always
 /// rejects would otherwise block its channel for ever.
 const MESSAGE_AGE_MAX: DurationMs = DurationMs::from_seconds(3 * 24 * 60 * 60);
@@ -135,7 +137,7 @@ impl Notifier {
         loop {
             let Err(error) = self.deliver_after(&channel, &mut delivered).await;
             tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
-            tokio::time::sleep(RETRY_MIN).await;
+            tokio::time::sleep(RESUME_AFTER).await;
         }
     }
 
@@ -178,7 +180,7 @@ impl Notifier {
 
     /// Retries until the target accepts `message`, or the message is too old.
     async fn deliver(&self, channel: &Channel, message: &Notification) {
-        let (name, mut pause) = (&channel.name, RETRY_MIN);
+        let (name, mut backoff) = (&channel.name, RETRY);
         while let Err(problem) = self.send(channel, message).await {
             if self.leader.now().since(message.at) > MESSAGE_AGE_MAX {
                 tracing::error!(channel = %name, id = message.id, problem, "gave up a notification");
@@ -189,8 +191,7 @@ impl Notifier {
             if before.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            backoff.wait().await;
         }
         self.failures.lock().remove(name);
     }

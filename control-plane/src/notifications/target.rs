@@ -9,7 +9,7 @@ use url::Url;
 use writ_control_core::notifications::ChannelKind;
 use writ_control_core::notifications::message::Notification;
 use writ_model::Timestamp;
-use writ_node::error_chain;
+use writ_node::http_client::{self, ProxyUse};
 
 use super::address::{self, AddressError};
 use super::mail::{MailTarget, SmtpLocks};
@@ -108,20 +108,17 @@ async fn post(
 ) -> Result<(), String> {
     let port = url.port_or_known_default().unwrap_or_default();
     let addresses = address::resolve(&url, port, allow_private).await.map_err(|e| e.to_string())?;
-    // The URL may be a secret.
-    let failed = |error: reqwest::Error| error_chain(&error.without_url());
-    // A proxy or a redirect would reach an address that was not checked.
-    let client = reqwest::Client::builder()
-        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_built_in_root_certs(url.scheme() == "https")
-        .user_agent("writ");
-    let request =
-        client.build().map_err(failed)?.post(url).header(CONTENT_TYPE, "application/json");
+    // A proxy would reach an address that was not checked.
+    let client = http_client::builder(url.as_str(), None, ProxyUse::Never)?
+        .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
+    let request = client
+        .build()
+        .map_err(http_client::describe)?
+        .post(url)
+        .header(CONTENT_TYPE, "application/json");
     let request =
         headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    match request.body(body).send().await.map_err(failed)?.status() {
+    match request.body(body).send().await.map_err(http_client::describe)?.status() {
         status if status.is_success() => Ok(()),
         status if status.is_redirection() => Err(format!(
             "the target answered {status}, and redirects are not followed; use the final URL"

@@ -7,9 +7,9 @@
 //! | `in-use.json` | The roles of the generations. It is absent until the first rotation |
 //! | `config.seed` | The key that signs configurations. It is never rotated |
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
@@ -19,11 +19,11 @@ use sha2::{Digest, Sha256};
 use writ_control_core::EventHash;
 use writ_model::config::TokenKey;
 use writ_model::{Secret, Timestamp};
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::app::RandomSource;
 use crate::pki::ca::{CaError, CertificateAuthority};
 
-const PRIVATE_FILE: u32 = 0o600;
 const PRIVATE_DIRECTORY: u32 = 0o700;
 const IN_USE: &str = "in-use.json";
 /// The name in every CA certificate.
@@ -231,17 +231,8 @@ pub(super) fn generation_file(dir: &Path, id: &str) -> PathBuf {
 
 /// Atomically writes a file that only its owner may read.
 pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeysError> {
-    let attempt = || {
-        let beside = path.with_extension("new");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(PRIVATE_FILE);
-        let mut file = options.open(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
-    };
-    attempt().map_err(|source| KeysError::File { path: path.to_owned(), source })
+    atomic_file::write(path, bytes, FileAccess::Private)
+        .map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {

@@ -13,6 +13,7 @@ use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::key_rotation::{KeyCommand, StagedKeys};
 use writ_control_core::{ActorName, ControlState, Event};
 use writ_model::{DurationMs, EdgeId};
+use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
@@ -211,9 +212,8 @@ pub(crate) fn publish_ca(keys: &ControlPlaneKeys, path: &Path) -> Result<(), Key
         return Ok(());
     }
     // Clients read the file at any time, so it is replaced atomically.
-    let temporary = path.with_extension("new");
-    let written = std::fs::write(&temporary, pem).and_then(|()| std::fs::rename(&temporary, path));
-    written.map_err(|source| KeysError::File { path: path.to_owned(), source })
+    atomic_file::write(path, pem.as_bytes(), FileAccess::Shared)
+        .map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
 
 /// Applies each step of a rotation to this node's keys and to `ca_file`. Returns an error if the

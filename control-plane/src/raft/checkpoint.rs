@@ -2,7 +2,7 @@
 //! stored in a file beside the log. If it is unusable for any reason, the log is replayed from the
 //! beginning.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use writ_control_core::{ChainLinks, ControlState, EventHash, STATE_FORMAT};
 use writ_model::EventSeq;
+use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 use super::RaftStore;
 
@@ -42,7 +43,9 @@ fn damaged(reason: &str) -> io::Error {
 }
 
 impl StateCheckpoint {
+    /// Opens the checkpoint in `store`, which this process must have locked.
     pub(super) fn new(store: &Path) -> Self {
+        atomic_file::remove_temporary_files(store);
         Self { path: store.join("checkpoint"), last: Arc::default() }
     }
 
@@ -70,16 +73,15 @@ impl StateCheckpoint {
         self.last.store(last.0, Ordering::Relaxed);
     }
 
-    /// Writes the file atomically. It is not synced, because the digest detects an incomplete file.
     fn write(&self, state: &ControlState) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
         let header = StateCheckpointHeader { format: STATE_FORMAT, digest: EventHash::of(&text) };
-        let beside = self.path.with_extension("new");
-        let mut file = File::create(&beside)?;
+        let mut file =
+            PendingFile::create(atomic_file::directory_of(&self.path), FileAccess::Private)?;
         serde_json::to_writer(&mut file, &header)?;
         file.write_all(b"\n")?;
         file.write_all(&text)?;
-        fs::rename(&beside, &self.path)
+        file.replace(&self.path)
     }
 
     /// Returns true if a checkpoint is due after event `last`. The caller must then write it.

@@ -172,6 +172,7 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
     assert!(refused.to_string().contains("did not finish"), "{refused}");
     restore(&file, &key, &dir, None, &ports()).await.expect("control: it is good");
     assert!(!dir.join("keys/half").exists() && !dir.join("restoring").exists());
+    assert!(dir.join("last-backup").exists(), "`writ doctor` must know that there is a backup");
     let twice = restore(&file, &key, &dir, None, &ports()).await.expect_err("it is there now");
     assert!(matches!(twice, BackupError::NotEmpty(_)), "{twice}");
 }

@@ -82,6 +82,26 @@ async fn a_node_comes_back_after_its_certificate_expired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restart_does_not_postpone_the_renewal_of_a_certificate() {
+    let world = World::new().await;
+    world.shop().await;
+    let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
+    drop(followed);
+    // The follower renews before it connects, so a confirmed contact follows its decision.
+    let is_renewed = async |identity: &NodeIdentity| {
+        let started = (ports().clock)();
+        let mut edge = Edge::start(config.clone(), identity.clone());
+        let contact = edge.followed.last_heard.wait_for(|heard| heard.at > started);
+        tokio::time::timeout(PATIENCE, contact).await.expect("in time").expect("connected");
+        edge.followed.identity.borrow().expires_at > identity.expires_at
+    };
+    age(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
+    assert!(!is_renewed(&identity).await, "control: more than a third of its lifetime is left");
+    age(&world, "edge-1", &mut identity, DurationMs(21 * DAY.0));
+    assert!(is_renewed(&identity).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_certificate_only_the_enrolled_key_renews() {
     let world = World::new().await;
     world.shop().await;

@@ -119,7 +119,7 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
         ),
         OpaqueReason::Replacement(_) => (
             format!(
-                "statements that were already allowed could use {detail}, which reads masked columns or may have side effects"
+                "{detail} reads masked columns or may have side effects, and would change what existing statements do"
             ),
             "leave that out, or ask a person to run it: a DBA can approve it",
         ),

@@ -6,6 +6,7 @@
 
 mod access;
 mod calls;
+mod changed_files;
 mod columns;
 mod compile;
 mod decide;
@@ -20,6 +21,7 @@ mod masks;
 mod references;
 mod tokens;
 
+pub use changed_files::changed_files;
 pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pack};
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};

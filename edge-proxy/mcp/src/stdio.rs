@@ -9,6 +9,7 @@ use rmcp::model::{Extensions, JsonObject, Tool};
 use serde_json::{Value, json};
 use writ_model::Secret;
 use writ_node::error_chain;
+use writ_node::http_client::{self, ProxyUse};
 
 use crate::handler::{ToolRunner, ToolServer};
 use crate::output::ToolOutput;
@@ -85,13 +86,8 @@ impl ToolRunner for EdgeClient {
 /// Serves one client on standard input and output until it disconnects. Calls go to the MCP server
 /// at `url`, with `token`.
 pub async fn serve(url: String, token: Secret<String>) -> Result<(), String> {
-    let mut http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    if !url.starts_with("https:") {
-        // A proxy must not see a token that is sent without TLS.
-        http = http.no_proxy();
-    }
-    let http =
-        http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(|error| error_chain(&error))?;
+    let http = http_client::builder(&url, None, ProxyUse::ForHttps)?;
+    let http = http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(http_client::describe)?;
     let server = ToolServer(Arc::new(EdgeClient { http, url, token }));
     let running = server.serve((tokio::io::stdin(), tokio::io::stdout())).await;
     running

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
+use writ_node::Backoff;
 use writ_proto::otlp::trace_service_client::TraceServiceClient;
 use writ_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span,
@@ -25,8 +26,8 @@ use crate::telemetry::metrics::Counter;
 const BATCH_SPANS_MAX: usize = 512;
 /// The maximum number of attempts to send a batch after retryable errors.
 const ATTEMPTS_MAX: u32 = 4;
-/// The delay before the first retry. It doubles with each further retry.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// The delays between attempts to export one batch.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(700), Duration::from_secs(10));
 /// The minimum interval between logged export failures.
 const LOG_AGAIN: Duration = Duration::from_secs(60);
 /// The maximum time to wait for the remaining spans to be exported at shutdown.
@@ -140,7 +141,7 @@ impl SpanExportTask {
         let resource = Some(self.resource.clone());
         let resource_spans = vec![ResourceSpans { resource, scope_spans }];
         let message = ExportTraceServiceRequest { resource_spans };
-        let mut again_after = AGAIN_AFTER;
+        let mut backoff = RETRY;
         for attempt in 1.. {
             match self.attempt(message.clone()).await {
                 Ok(rejected) => {
@@ -157,7 +158,7 @@ impl SpanExportTask {
                 Err(_) => {
                     let ending = self.ending.clone();
                     tokio::select! {
-                        () = sleep(again_after) => again_after *= 2,
+                        () = backoff.wait() => {}
                         () = ending.cancelled() => {}
                     }
                 }

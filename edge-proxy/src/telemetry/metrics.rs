@@ -199,6 +199,25 @@ pub struct StatementMetrics {
     pub decide: Histogram,
 }
 
+/// The counters of the task that ships audit records to the lake.
+#[derive(Debug, Clone, Default)]
+pub struct ShipMetrics {
+    /// Connections on which the chains matched.
+    pub connections: Counter,
+    /// Connections that failed or ended.
+    pub failures: Counter,
+    /// Connections on which the chains had diverged.
+    pub divergences: Counter,
+    /// Batches sent.
+    pub batches: Counter,
+    /// Records sent.
+    pub records: Counter,
+    /// Bytes of records sent.
+    pub bytes: Counter,
+    /// Batches acknowledged.
+    pub acknowledged: Counter,
+}
+
 /// The metrics of an edge.
 #[derive(Debug, Default)]
 pub struct EdgeMetrics {
@@ -243,6 +262,8 @@ pub struct EdgeMetrics {
     pub approval_wait: Histogram,
     /// Statements delayed by the rate limit.
     pub statements_delayed: Counter,
+    /// The shipping of this process's audit records.
+    pub shipper: ShipMetrics,
     limited: Family<LimitLabels, Counter>,
     decisions: Family<DecisionLabels, Counter>,
     statement: Family<ClassLabels, Histogram>,
@@ -309,6 +330,22 @@ impl EdgeMetrics {
             "Spans dropped by a full queue or a failed export",
             &self.spans_dropped,
         );
+        let ShipMetrics {
+            connections,
+            failures,
+            divergences,
+            batches,
+            records,
+            bytes,
+            acknowledged,
+        } = &self.shipper;
+        add("lake_connections", "Connections to the lake", connections);
+        add("lake_connection_failures", "Connections to the lake that failed or ended", failures);
+        add("lake_divergences", "Connections that found other records in the lake", divergences);
+        add("batches_shipped", "Batches of audit records sent to the lake", batches);
+        add("batches_acknowledged", "Batches that the lake acknowledged", acknowledged);
+        add("records_shipped", "Audit records sent to the lake", records);
+        add("shipped_bytes", "Bytes of audit records sent to the lake", bytes);
         add("decisions", "Statements by decision", &self.decisions);
         add("login", "Time from the first byte to an open session", &self.login);
         add("pool_wait", "Time spent waiting for a pooled connection", &self.pool_wait);

@@ -66,7 +66,7 @@ async fn config(
         .map_err(|error| error.to_string())?;
     let builder = if database.tls == UpstreamTls::VerifyFull {
         let file = database.tags.get(CA_FILE_TAG).map_or(SYSTEM_CA_FILE, String::as_str);
-        builder.with_root_certificates(roots(file, CA_FILE_NEXT).await?)
+        builder.with_root_certificates(roots(file).await?)
     } else {
         let verifier = Arc::new(AnyCertificate(provider));
         builder.dangerous().with_custom_certificate_verifier(verifier)
@@ -107,24 +107,14 @@ async fn client_certificate(
     Ok((chain, key))
 }
 
-/// Builds a TLS configuration without a client certificate that trusts the CAs in `file`, or the
-/// system's.
-pub(super) async fn trusting(file: Option<&str>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    let next = "name a PEM file of trusted certificates in vault_ca_file";
-    let roots = roots(file.unwrap_or(SYSTEM_CA_FILE), next).await?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-async fn roots(file: &str, next: &str) -> Result<RootCertStore, String> {
-    let pem = tokio::fs::read(file).await.map_err(|error| format!("{file}: {error}; {next}"))?;
+async fn roots(file: &str) -> Result<RootCertStore, String> {
+    let pem =
+        tokio::fs::read(file).await.map_err(|error| format!("{file}: {error}; {CA_FILE_NEXT}"))?;
     let mut store = RootCertStore::empty();
     // A system's bundle may hold certificates that rustls does not take; the others still count.
     store.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
     if store.is_empty() {
-        return Err(format!("{file} holds no certificate; {next}"));
+        return Err(format!("{file} holds no certificate; {CA_FILE_NEXT}"));
     }
     Ok(store)
 }

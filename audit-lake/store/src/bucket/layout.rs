@@ -2,15 +2,16 @@
 //! relative path as in the lake's directory.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
-use crate::atomic_file;
+use writ_node::atomic_file::{self, FileAccess, PendingFile};
+
 pub(super) use crate::checkpoints::DIRECTORY as CHECKPOINTS;
 use crate::checkpoints::checkpoint_bundles;
 pub(super) use crate::delta::snapshots::DIRECTORY as SNAPSHOTS;
 pub(super) use crate::delta::table::DIRECTORY as RECORDS;
-use crate::delta::table::{file_error, sync};
+use crate::delta::table::file_error;
 use crate::delta::{delta_checkpoints, log};
 use crate::error::StoreError;
 pub(super) use crate::layout::HEADS;
@@ -19,11 +20,9 @@ use crate::records::data_files;
 /// The Delta log directory.
 pub(super) const LOG: &str = "records/_delta_log";
 /// The directories of everything except data files.
-pub(super) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
+pub(crate) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
 /// The object that holds the public key of the bucket's lake.
 pub(super) const KEY: &str = "checkpoint.pub";
-/// The temporary name of a file that is being downloaded.
-const ARRIVING: &str = "arriving.tmp";
 
 /// Returns the file name if `name` is directly inside `directory`.
 pub(super) fn inside<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
@@ -60,7 +59,7 @@ pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
             names => names.map_err(file_error(&path))?,
         };
         names.retain(|name| match directory {
-            HEADS => !name.ends_with(atomic_file::UNFINISHED),
+            HEADS => !atomic_file::is_temporary(name),
             LOG => log::version_of(name).is_some() || delta_checkpoints::is_one(name),
             _ => !log::is_leftover(name),
         });
@@ -101,17 +100,11 @@ impl SupersedingFiles {
 
 /// Atomically writes a downloaded object into the lake in `lake`.
 pub(super) fn keep(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-    let (beside, path) = (lake.join(ARRIVING), lake.join(name));
-    let directory = path.parent().unwrap_or(lake);
-    let write = || -> io::Result<()> {
-        std::fs::create_dir_all(directory)?;
-        let mut file = std::fs::File::create(&beside)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&beside, &path)
-    };
-    write().map_err(file_error(&path))?;
-    sync(directory)
+    let path = lake.join(name);
+    std::fs::create_dir_all(atomic_file::directory_of(&path))
+        .and_then(|()| PendingFile::with_contents(lake, bytes, FileAccess::Shared))
+        .and_then(|file| file.replace(&path))
+        .map_err(file_error(&path))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use std::{fmt, io};
 pub use claim::claim;
 use diagnostics::{NO_BUCKET, check_endpoint, explain};
 pub use fetch::fetch;
+pub(crate) use layout::DIRECTORIES;
 pub use mirror::BucketMirror;
 use object::SignedObject;
 use object_store::aws::{AmazonS3Builder, S3ConditionalPut};

@@ -14,10 +14,11 @@ use writ_audit::checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, Sourc
 use writ_audit::keys::KeyId;
 use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
+use writ_node::atomic_file::{FileAccess, PendingFile};
 
 use crate::checkpoints::{self, DIRECTORY, SourceHeadJson};
 use crate::delta::log;
-use crate::delta::table::{file_error, sync};
+use crate::delta::table::file_error;
 use crate::error::StoreError;
 
 /// The number of recent checkpoints that stay in separate files, so that people can copy one
@@ -338,7 +339,7 @@ struct BundleWriter {
 
 /// A bundle that is being written.
 struct OpenBundle {
-    file: BufWriter<File>,
+    file: BufWriter<PendingFile>,
     bytes: u64,
     first: u64,
     last: Option<Checkpoint>,
@@ -349,27 +350,22 @@ impl BundleWriter {
         Self { directory, open: None, written: Vec::new() }
     }
 
-    /// Returns the temporary path of the open bundle.
-    fn beside(&self) -> PathBuf {
-        self.directory.join("bundle.tmp")
-    }
-
     fn put(&mut self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
         let open = self.open.as_ref().filter(|open| open.bytes < BUNDLE_BYTES_MAX);
         let line = match open.and_then(|open| BundleLine::of(open.last.as_ref(), signed)) {
             Some(line) => Some(line),
             None => {
                 self.close()?;
-                let file = File::create(self.beside()).map_err(file_error(&self.beside()))?;
+                let file = PendingFile::create(&self.directory, FileAccess::Shared)
+                    .map_err(file_error(&self.directory))?;
                 let (file, first) = (BufWriter::new(file), signed.content.number);
                 self.open = Some(OpenBundle { file, bytes: 0, first, last: None });
                 BundleLine::of(None, signed)
             }
         };
         let text = serde_json::to_string(&line).unwrap_or_default() + "\n";
-        let path = self.beside();
         if let Some(open) = &mut self.open {
-            open.file.write_all(text.as_bytes()).map_err(file_error(&path))?;
+            open.file.write_all(text.as_bytes()).map_err(file_error(&self.directory))?;
             open.bytes += text.len() as u64;
             open.last = Some(signed.content.clone());
         }
@@ -380,14 +376,11 @@ impl BundleWriter {
     fn close(&mut self) -> Result<(), StoreError> {
         let Some(OpenBundle { file, first, last, .. }) = self.open.take() else { return Ok(()) };
         let last = last.map_or(first, |last| last.number);
-        let (beside, path) = (self.beside(), self.directory.join(file_name(first, last)));
-        let close = || -> io::Result<()> {
-            file.into_inner()?.sync_all()?;
-            std::fs::rename(&beside, &path)
-        };
-        close().map_err(file_error(&path))?;
+        let path = self.directory.join(file_name(first, last));
+        let file = file.into_inner().map_err(io::Error::from);
+        file.and_then(|file| file.replace(&path)).map_err(file_error(&path))?;
         self.written.push(path);
-        sync(&self.directory)
+        Ok(())
     }
 }
 

@@ -1,17 +1,15 @@
 //! The checkpoint key file. It is created once with mode 0600, and rejected if other users can read
 //! it.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rand::RngCore;
 use writ_audit::keys::{KEY_BYTES, PublicKey, SigningKey};
+use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 use crate::error::StoreError;
 
-const KEY_FILE_MODE: u32 = 0o600;
 const OTHERS: u32 = 0o077;
 
 /// Loads the key at `path`, or generates a random one there. Writes the public key next to it, in a
@@ -63,14 +61,14 @@ fn create(path: &Path) -> Result<SigningKey, StoreError> {
     }
     let mut seed = [0_u8; KEY_BYTES];
     rand::rng().fill_bytes(&mut seed);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(KEY_FILE_MODE)
-        .open(path)
-        .map_err(file_error(path))?;
-    writeln!(file, "{}", hex::encode(seed)).map_err(file_error(path))?;
-    file.sync_all().map_err(file_error(path))?;
+    let text = hex::encode(seed) + "\n";
+    PendingFile::with_contents(
+        atomic_file::directory_of(path),
+        text.as_bytes(),
+        FileAccess::Private,
+    )
+    .and_then(|file| file.create_new(path))
+    .map_err(file_error(path))?;
     SigningKey::from_seed(&seed).map_err(|error| key_error(path, error.to_string()))
 }
 
@@ -86,7 +84,7 @@ mod tests {
         assert_eq!(load_or_create(&path).expect("loaded").public(), made);
         assert_eq!(load_public(&public_path(&path)).expect("public"), made);
         let mode = std::fs::metadata(&path).expect("file").permissions().mode();
-        assert_eq!(mode & 0o777, KEY_FILE_MODE);
+        assert_eq!(mode & 0o777, 0o600);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("chmod");
         let refused = load_or_create(&path).expect_err("refused").to_string();
         assert!(refused.contains("chmod 600"), "{refused}");

@@ -5,12 +5,12 @@ pub mod checkpoint_bundles;
 pub mod keys;
 pub mod sealing;
 
-use std::io::Write;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use writ_audit::chain::ChainHash;
 use writ_audit::checkpoint::{SignedCheckpoint, SourceHead};
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::error::StoreError;
 
@@ -92,17 +92,9 @@ pub fn parse(text: &str) -> Result<SignedCheckpoint, String> {
 
 /// Writes a checkpoint. The file and its directory entry are durable when this returns.
 pub fn write(lake: &Path, signed: &SignedCheckpoint) -> Result<(), StoreError> {
-    let directory = lake.join(DIRECTORY);
-    let path = directory.join(file_name(signed.content.number));
-    let temporary = path.with_extension("tmp");
-    let put = || -> std::io::Result<()> {
-        let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(render(signed).as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, &path)?;
-        std::fs::File::open(&directory)?.sync_all()
-    };
-    put().map_err(|source| StoreError::File { path: path.clone(), source })
+    let path = lake.join(DIRECTORY).join(file_name(signed.content.number));
+    atomic_file::write(&path, render(signed).as_bytes(), FileAccess::Shared)
+        .map_err(|source| StoreError::File { path, source })
 }
 
 /// Reads one checkpoint file.

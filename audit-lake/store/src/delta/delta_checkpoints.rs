@@ -9,9 +9,10 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::delta::log::DeltaLog;
-use crate::delta::table::{file_error, sync};
+use crate::delta::table::file_error;
 use crate::delta::{actions, log};
 use crate::error::StoreError;
 use crate::records::data_files;
@@ -91,13 +92,10 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
     // An interruption may have left one.
     let _none = std::fs::remove_file(&beside);
     data_files::write_parts(&beside, schema, all.len() as u64, rows)?;
-    std::fs::rename(&beside, &whole).map_err(file_error(&whole))?;
-    sync(&directory)?;
+    atomic_file::rename(&beside, &whole).map_err(file_error(&whole))?;
     let newest = json!({ "version": log.version, "size": all.len() }).to_string();
-    std::fs::write(&beside, newest).map_err(file_error(&beside))?;
-    sync(&beside)?;
-    std::fs::rename(&beside, directory.join(NEWEST)).map_err(file_error(&beside))?;
-    sync(&directory)
+    atomic_file::write(&directory.join(NEWEST), newest.as_bytes(), FileAccess::Shared)
+        .map_err(file_error(&directory))
 }
 
 /// Returns true if a checkpoint exists for this commit.
@@ -121,14 +119,14 @@ pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
 /// error is the checkpoint's file name.
 pub(crate) fn check(table: &Path, log: &DeltaLog) -> Result<(), String> {
     let path = path(table, log.version);
-    if !path.exists() || says(&path, log).is_some_and(|says| says) {
+    if !path.exists() || read(&path).is_some_and(|rows| agrees(&rows, log)) {
         return Ok(());
     }
     Err(format!("{:020}{ENDING}", log.version))
 }
 
-/// Returns true if the checkpoint at `path` agrees with `log`, or `None` if it is unreadable.
-fn says(path: &Path, log: &DeltaLog) -> Option<bool> {
+/// Returns the rows of the checkpoint at `path`, or `None` if it is unreadable.
+fn read(path: &Path) -> Option<Vec<Value>> {
     let file = std::fs::File::open(path).ok()?;
     let rows = ParquetRecordBatchReaderBuilder::try_new(file).ok()?.build().ok()?;
     let mut json = arrow::json::LineDelimitedWriter::new(Vec::new());
@@ -136,25 +134,58 @@ fn says(path: &Path, log: &DeltaLog) -> Option<bool> {
         json.write(&batch.ok()?).ok()?;
     }
     json.finish().ok()?;
-    let (mut files, mut is_table) = (BTreeSet::new(), false);
-    for line in json.into_inner().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-        let action: Value = serde_json::from_slice(line).ok()?;
-        if let Some(add) = action.get("add") {
-            let listed = actions::data_file(add, log.schema).ok()?;
-            let known = log.files.get(&listed.file.first)?;
-            let written = actions::add(known, actions::moment(add, "modificationTime"), false);
-            let differs = |field: &str| {
-                let none = |value: &Value| value.is_null() || *value == serde_json::json!({});
-                let (found, written) = (&add[field], &written["add"][field]);
-                found != written && !(none(found) && none(written)) && field != "dataChange"
-            };
-            let mut fields = add.as_object()?.keys().chain(written["add"].as_object()?.keys());
-            if !files.insert(listed.file.first) || fields.any(|field| differs(field)) {
-                return Some(false);
+    let json = json.into_inner();
+    serde_json::Deserializer::from_slice(&json).into_iter().collect::<Result<_, _>>().ok()
+}
+
+/// Returns true if every action in `rows` follows from `log`, and none is repeated or missing.
+fn agrees(rows: &[Value], log: &DeltaLog) -> bool {
+    let visible: BTreeSet<&str> = log.files.values().map(|it| it.file.path.as_str()).collect();
+    let mut seen = BTreeSet::new();
+    for (kind, action) in rows.iter().filter_map(Value::as_object).flatten() {
+        let text = |field: &str| action[field].as_str().unwrap_or_default();
+        let (is_valid, name) = match kind.as_str() {
+            "add" => (is_visible_file(action, log), text("path")),
+            "txn" => {
+                let head = log.position.heads.get(text("appId"));
+                (head.is_some_and(|head| action["version"] == head.seq), text("appId"))
             }
-        } else if let Some(metadata) = action.get("metaData") {
-            is_table = actions::version_of(metadata).ok()? == log.schema;
+            "protocol" => (*action == actions::protocol(), ""),
+            "metaData" => (has_same_fields(action, &log.metadata), ""),
+            // Earlier versions wrote tombstones of replaced files.
+            "remove"
+                if data_files::parse_name(text("path")).is_some()
+                    && !visible.contains(text("path")) =>
+            {
+                continue;
+            }
+            _ => return false,
+        };
+        if !is_valid || !seen.insert((kind, name)) {
+            return false;
         }
     }
-    Some(is_table && files.len() == log.files.len())
+    // There is one `protocol` action and one `metaData` action.
+    seen.len() == log.files.len() + log.position.heads.len() + 2
+}
+
+/// Returns true if `add` is the action that the lake writes for one of the visible files.
+fn is_visible_file(add: &Value, log: &DeltaLog) -> bool {
+    let listed = actions::data_file(add, log.schema).ok();
+    listed.and_then(|listed| log.files.get(&listed.file.first)).is_some_and(|known| {
+        let millis = actions::moment(add, "modificationTime");
+        has_same_fields(add, &actions::add(known, millis, add["dataChange"] == true)["add"])
+    })
+}
+
+/// Compares two JSON values. A missing field equals null and an empty object, as it does in Parquet.
+fn has_same_fields(one: &Value, other: &Value) -> bool {
+    let is_empty = |value: &Value| value.is_null() || *value == json!({});
+    match (one.as_object(), other.as_object()) {
+        (Some(first), Some(second)) => first
+            .keys()
+            .chain(second.keys())
+            .all(|field| has_same_fields(&one[field], &other[field])),
+        _ => one == other || is_empty(one) && is_empty(other),
+    }
 }

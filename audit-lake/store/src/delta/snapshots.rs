@@ -2,14 +2,15 @@
 //! lake reads only the newest snapshot and the commits after it.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::delta::log;
 use crate::delta::log::{CommittedFile, DeltaLog};
-use crate::delta::table::{DataFile, LakePosition, file_error, sync};
+use crate::delta::table::{DataFile, LakePosition, file_error};
 use crate::error::StoreError;
 use crate::records::data_files::parse_name;
 
@@ -161,15 +162,7 @@ pub(crate) fn write(table: &Path, log: &DeltaLog) -> Result<(), StoreError> {
     let directory = directory(table);
     std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
     let path = path(table, log.version);
-    let beside = path.with_extension("tmp");
-    let put = || -> io::Result<()> {
-        let mut file = std::fs::File::create(&beside)?;
-        file.write_all(render(log).as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&beside, &path)
-    };
-    put().map_err(file_error(&path))?;
-    sync(&directory)
+    atomic_file::write(&path, render(log).as_bytes(), FileAccess::Shared).map_err(file_error(&path))
 }
 
 /// Removes the snapshots before `version`.

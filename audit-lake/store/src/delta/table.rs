@@ -2,7 +2,6 @@
 //! commit records the source heads and the Merkle frontier, so a restart needs no other state (L1).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -14,6 +13,7 @@ use writ_audit::checkpoint::SourceHead;
 use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::{Retirement, SignedRetirement};
 use writ_model::time::{DurationMs, Timestamp};
+use writ_node::atomic_file::{FileAccess, PendingFile};
 
 use crate::bucket::BucketMirror;
 use crate::delta::log::{CommittedFile, DeltaLog, SourceEnvironments};
@@ -531,18 +531,10 @@ fn create(directory: &Path) -> Result<(), StoreError> {
 /// Writes a commit atomically and durably. Fails if that version already exists.
 fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), StoreError> {
     let directory = table.join(log::DIRECTORY);
-    let name = log::commit_name(version);
-    let (from, to) = (directory.join(format!("{name}.tmp")), directory.join(name));
-    let write = || -> std::io::Result<()> {
-        let mut file = std::fs::File::create(&from)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write().map_err(file_error(&from))?;
-    // Unlike a rename, a link fails if the commit already exists.
-    std::fs::hard_link(&from, &to).map_err(file_error(&to))?;
-    std::fs::remove_file(&from).map_err(file_error(&from))?;
-    sync(&directory)
+    let path = directory.join(log::commit_name(version));
+    PendingFile::with_contents(&directory, text.as_bytes(), FileAccess::Shared)
+        .and_then(|file| file.create_new(&path))
+        .map_err(file_error(&path))
 }
 
 /// Syncs a file, or a directory's entries, to disk. This is essential, because a source discards

@@ -26,6 +26,7 @@ pub use tables::{DerivedRows, Deriver, OpenRecords, plain};
 use tokio_util::sync::CancellationToken;
 use writ_audit::keys::{PublicKey, SigningKey};
 use writ_node::Clock;
+use writ_node::atomic_file::{self, FileAccess};
 
 use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::error::StoreError;
@@ -428,16 +429,13 @@ pub fn write_list(
     derived: &DerivedManifest,
     key: &SigningKey,
 ) -> Result<(), StoreError> {
-    let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
+    let path = directory.join(LIST);
     let signed = SignedDerivedManifest::new(derived.clone(), key)
         .and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
     // Make the files that it refers to durable first.
     sync(directory)?;
-    std::fs::write(&from, text).map_err(file_error(&from))?;
-    sync(&from)?;
-    std::fs::rename(&from, &to).map_err(file_error(&to))?;
-    sync(directory)
+    atomic_file::write(&path, &text, FileAccess::Shared).map_err(file_error(&path))
 }
 
 /// Deletes replaced files and leftovers of interrupted writes, once no query can still be reading

@@ -10,8 +10,7 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use writ_model::time::Timestamp;
-
-use crate::atomic_file;
+use writ_node::atomic_file::{self, FileAccess};
 
 /// The state file. It is next to the checkpoint key, so that write access to the tables gives no
 /// control over the date.
@@ -135,7 +134,7 @@ impl RetentionClock {
 
     fn keep(&self) -> io::Result<()> {
         let kept = serde_json::to_vec(&RetentionClockFile { reached_us: self.reached.0 })?;
-        atomic_file::replace(&self.path, &kept)
+        atomic_file::write(&self.path, &kept, FileAccess::Shared)
     }
 }
 

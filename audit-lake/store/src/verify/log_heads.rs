@@ -7,10 +7,11 @@ use std::path::Path;
 
 use prost::Message;
 use writ_audit::record::ControlEvent;
+use writ_node::atomic_file;
 use writ_proto::v1;
 
 use super::{Finding, VerifyError, names};
-use crate::{atomic_file, layout};
+use crate::layout;
 
 /// The log heads whose events have not been reached yet.
 #[derive(Default)]
@@ -38,7 +39,7 @@ pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
         Err(error) => return Err(error),
     };
     let mut heads = LogHeadVerifier::default();
-    for name in names.into_iter().filter(|name| !name.ends_with(atomic_file::UNFINISHED)) {
+    for name in names.into_iter().filter(|name| !atomic_file::is_temporary(name)) {
         let path = directory.join(&name);
         let bytes = std::fs::read(&path).map_err(|source| VerifyError::File { path, source })?;
         match v1::LogHead::decode(bytes.as_slice()) {

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use writ_audit_lake::verify::{Finding, VerifyReport, verify};
@@ -55,6 +57,50 @@ fn forged_snapshots_are_found(files: &Files, snapshot: &Path) {
     std::fs::remove_file(ahead).expect("removed");
 }
 
+/// Returns the Delta checkpoint at `path` after `change` has edited its rows.
+fn rewritten(path: &Path, change: impl FnOnce(&mut Vec<Value>)) -> Vec<u8> {
+    let reader =
+        ParquetRecordBatchReaderBuilder::try_new(std::fs::File::open(path).expect("a file"));
+    let reader = reader.expect("Parquet");
+    let (schema, mut json) = (reader.schema().clone(), arrow::json::ArrayWriter::new(Vec::new()));
+    for batch in reader.build().expect("a reader") {
+        json.write(&batch.expect("a batch")).expect("JSON");
+    }
+    json.finish().expect("JSON");
+    let mut rows: Vec<Value> = serde_json::from_slice(&json.into_inner()).expect("JSON");
+    change(&mut rows);
+    let mut decoder =
+        arrow::json::ReaderBuilder::new(schema.clone()).build_decoder().expect("made");
+    decoder.serialize(&rows).expect("rows of this schema");
+    let mut writer = ArrowWriter::try_new(Vec::new(), schema, None).expect("a writer");
+    writer.write(&decoder.flush().expect("a batch").expect("rows")).expect("written");
+    writer.into_inner().expect("written")
+}
+
+/// Checks that every kind of row in a Delta checkpoint is compared with the commits.
+fn altered_delta_checkpoints_are_found(files: &Files, checkpoint: &Path) {
+    fn first<'r>(rows: &'r mut [Value], kind: &str) -> &'r mut Value {
+        rows.iter_mut().find_map(|row| row.get_mut(kind)).expect("such a row")
+    }
+    let findings = |change| with(files, checkpoint, &rewritten(checkpoint, change));
+    let changes: [fn(&mut Vec<Value>); 6] = [
+        |rows| rows.push(json!({ "remove": { "path": "records-7-1-replaced.parquet" } })),
+        |rows| first(rows, "txn")["version"] = json!(99_999),
+        |rows| first(rows, "protocol")["minReaderVersion"] = json!(99),
+        |rows| first(rows, "metaData")["partitionColumns"] = json!(["source"]),
+        |rows| rows.retain(|row| row.get("txn").is_none()),
+        |rows| {
+            let path = first(rows, "add")["path"].clone();
+            rows.push(json!({ "remove": { "path": path } }));
+        },
+    ];
+    let [old_tombstone, forgeries @ ..] = changes;
+    assert_eq!(findings(old_tombstone), [], "control: earlier versions wrote such rows");
+    for (number, change) in forgeries.into_iter().enumerate() {
+        assert!(matches!(&findings(change)[..], [Finding::LogForeign { .. }]), "change {number}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_lake_is_small_opens_and_is_proven() {
     let files = Files::new();
@@ -102,6 +148,7 @@ async fn an_old_lake_is_small_opens_and_is_proven() {
     let older = std::fs::read(&copies[0]).expect("a checkpoint");
     let findings = with(&files, &copies[1], &older);
     assert!(matches!(&findings[..], [Finding::LogForeign { .. }]), "{findings:?}");
+    altered_delta_checkpoints_are_found(&files, &copies[1]);
     let commit = &files_of(&log(&files), "json")[30];
     let bytes = std::fs::read(commit).expect("a commit");
     std::fs::remove_file(commit).expect("removed");

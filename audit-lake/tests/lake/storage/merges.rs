@@ -117,15 +117,24 @@ async fn a_commit_that_fails_reads_no_history() {
     for _ in 0..3 {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     }
-    let (framed, in_the_way) = (edge.statements(1), next_commit(&files).with_extension("json.tmp"));
-    std::fs::create_dir(&in_the_way).expect("made");
+    let framed = edge.statements(1);
     while_it_hangs(&early, async {
-        append(&lake, "edge-1", framed.clone()).await.expect_err("not committed");
-        std::fs::remove_dir(&in_the_way).expect("removed");
+        without_the_log(&files, append(&lake, "edge-1", framed.clone()))
+            .await
+            .expect_err("not committed");
         assert_eq!(append(&lake, "edge-1", framed).await, Ok(8));
     })
     .await;
     lake.close().await.expect("closed");
+}
+
+/// Runs `work` while no commit can be written, because the log's directory has another name.
+async fn without_the_log<T>(files: &Files, work: impl Future<Output = T>) -> T {
+    let (log, moved) = (files.lake().join("records/_delta_log"), files.lake().join("moved"));
+    std::fs::rename(&log, &moved).expect("moved");
+    let outcome = work.await;
+    std::fs::rename(&moved, &log).expect("moved back");
+    outcome
 }
 
 /// Returns the path of the next commit.
@@ -143,12 +152,11 @@ async fn a_commit_that_fails_is_refused_and_the_next_one_is_not() {
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let framed = edge.statements(1);
     // Its file cannot be written, as on a full disk.
-    let in_the_way = next_commit(&files).with_extension("json.tmp");
-    std::fs::create_dir(&in_the_way).expect("made");
-    append(&lake, "edge-1", framed.clone()).await.expect_err("not committed");
+    without_the_log(&files, append(&lake, "edge-1", framed.clone()))
+        .await
+        .expect_err("not committed");
     assert_eq!((count(&lake).await, lake.status().failed_commits), ("2".to_owned(), 1));
     assert_eq!(parquet_files(&files.lake()).len(), 1, "nothing is left of it");
-    std::fs::remove_dir(&in_the_way).expect("removed");
     assert_eq!(append(&lake, "edge-1", framed).await, Ok(4));
 
     // Somebody else writes the table.

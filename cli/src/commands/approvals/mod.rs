@@ -132,6 +132,7 @@ async fn show(
         let hidden: &[&str] = match request.access {
             _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
             Some(_) => &["database", "environment", "waiting"],
+            None if !request.statements.is_empty() => &["waiting"],
             None if is_measured => &["rows_estimate"],
             None => &[],
         };

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use writ_control_plane::policy_diff;
 use writ_model::approval::access::TemporaryMembership;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{ApprovalId, GroupName, Principal, PrincipalId, Timestamp};
+use writ_node::text_diff;
+use writ_policy::changed_files;
 use writ_proto::v1;
 
 use super::files;
@@ -186,14 +187,11 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let row = |(number, pair): (usize, &[PolicyVersion])| {
         let (before, PolicyVersion { at, by, approved_by, files, epoch }) =
             (&pair[0].files, &pair[1]);
-        let changes =
-            policy_diff::changed_files(before, files).into_iter().map(
-                |(name, texts)| match texts {
-                    (None, _) => format!("added {name}"),
-                    (_, None) => format!("removed {name}"),
-                    _ => format!("changed {name}"),
-                },
-            );
+        let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
+            (None, _) => format!("added {name}"),
+            (_, None) => format!("removed {name}"),
+            _ => format!("changed {name}"),
+        });
         let changes: Vec<String> = changes.collect();
         json!({ "version": number, "at": moment(*at), "by": by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
     };
@@ -236,7 +234,7 @@ pub(super) async fn diff(
         Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
     };
     let ((from, before), (to, after)) = (load(&from)?, load(&to)?);
-    let patch = policy_diff::unified((&from, &before), (&to, &after));
+    let patch = text_diff::unified(&from, &to, changed_files(&before, &after));
     let text = if patch.is_empty() {
         format!("{from} and {to} are the same")
     } else {

@@ -5,12 +5,13 @@
 
 mod receiver;
 
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use receiver::SiemReceiver;
 use serde_json::Value;
 use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
+use writ_node::atomic_file::{self, FileAccess};
 
 use super::audit::{self, BEFORE_ALL, LakeCursor, LakePosition, ReconnectBackoff};
 use crate::args::StreamArgs;
@@ -46,17 +47,9 @@ fn read_place(path: &Path) -> Result<Option<LakePosition>> {
 
 /// Writes the cursor file atomically.
 fn keep_place(path: &Path, place: LakePosition) -> Result<()> {
-    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let write = || -> std::io::Result<()> {
-        let mut beside = tempfile::NamedTempFile::new_in(directory)?;
-        [place.index]
-            .iter()
-            .chain(&place.by_us)
-            .try_for_each(|number| writeln!(beside, "{number}"))?;
-        beside.as_file().sync_all()?;
-        beside.persist(path).map(drop).map_err(|error| error.error)
-    };
-    write()
+    let numbers = std::iter::once(place.index).chain(place.by_us);
+    let text: String = numbers.map(|number| format!("{number}\n")).collect();
+    atomic_file::write(path, text.as_bytes(), FileAccess::Private)
         .map_err(|error| file(path, format!("could not write the cursor file: {}", error.kind())))
 }
 

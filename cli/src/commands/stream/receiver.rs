@@ -6,11 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::Full;
-use hyper::Request;
-use hyper::body::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
-use hyper_util::rt::TokioIo;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -19,8 +15,8 @@ use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use url::{Position, Url};
+use writ_node::http_client::{self, ProxyUse};
 
 use crate::args::StreamArgs;
 use crate::failure::{Failure, Result, chain, file};
@@ -40,6 +36,7 @@ pub(super) struct SiemReceiver {
     url: Url,
     name: ServerName<'static>,
     tls: TlsConnector,
+    http: reqwest::Client,
     authorization: Option<HeaderValue>,
 }
 
@@ -102,10 +99,16 @@ impl SiemReceiver {
                 "syslog does not support --authorization-file; use --client-certificate",
             ));
         }
+        let tls = tls(stream)?;
+        let http =
+            http_client::builder(url.as_str(), None, ProxyUse::Never).map_err(Failure::no)?;
+        // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
+        let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
         Ok(Self {
             name: ServerName::try_from(host).map_err(|_| wrong())?,
             url,
-            tls: Arc::new(tls(stream)?).into(),
+            tls: Arc::new(tls).into(),
+            http: http.map_err(|error| Failure::no(http_client::describe(error)))?,
             authorization: stream.authorization_file.as_deref().map(authorization).transpose()?,
         })
     }
@@ -113,58 +116,49 @@ impl SiemReceiver {
     /// Delivers a batch of events. After an error, the batch may or may not have arrived.
     pub(super) async fn send(&self, events: &[Value]) -> std::result::Result<(), String> {
         let send = async {
-            let port = self.url.port_or_known_default().unwrap_or(SYSLOG_PORT);
-            let socket = TcpStream::connect((&*self.name.to_str(), port)).await?;
-            let connection = self.tls.connect(self.name.clone(), socket).await;
-            let hint =
-                |error| format!("TLS: {error} (use --receiver-ca FILE to trust the receiver's CA)");
-            let connection = connection.map_err(hint)?;
             match self.url.scheme() {
-                SYSLOG => syslog(connection, events).await,
-                _ => self.post(connection, events).await,
+                SYSLOG => self.syslog(events).await,
+                _ => self.post(events).await,
             }
         };
         let sent = tokio::time::timeout(TAKES_WITHIN, send).await;
         let late = |_| format!("no answer within {} s", TAKES_WITHIN.as_secs());
-        sent.map_err(late)?.map_err(|error| chain(&*error))
+        sent.map_err(late)?.map_err(|error| match chain(&*error) {
+            reason if reason.contains("certificate") => {
+                format!("{reason} (use --receiver-ca FILE to trust the receiver's CA)")
+            }
+            reason => reason,
+        })
     }
 
-    async fn post(
-        &self,
-        connection: TlsStream<TcpStream>,
-        events: &[Value],
-    ) -> std::result::Result<(), DeliveryError> {
+    async fn post(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
-        let mut request = Request::post(&self.url[Position::BeforePath..Position::AfterQuery])
-            .header(HOST, self.url.authority())
-            .header(CONTENT_TYPE, "application/x-ndjson")
-            .body(Full::new(Bytes::from(lines)))?;
-        request.headers_mut().extend(self.authorization.clone().map(|it| (AUTHORIZATION, it)));
-        let (mut sender, driven) =
-            hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-        let _ends_with_this = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(driven));
-        match sender.send_request(request).await?.status() {
+        let request = self.http.post(self.url.clone()).header(CONTENT_TYPE, "application/x-ndjson");
+        let request =
+            self.authorization.iter().fold(request, |it, value| it.header(AUTHORIZATION, value));
+        match request.body(lines).send().await.map_err(http_client::describe)?.status() {
             status if status.is_success() => Ok(()),
             status => Err(format!("the receiver responded with {status}").into()),
         }
     }
-}
 
-/// Sends events over syslog, which has no acknowledgements. A receiver that closes the connection
-/// after we do has read everything; one with unread data resets it.
-async fn syslog(
-    mut connection: TlsStream<TcpStream>,
-    events: &[Value],
-) -> std::result::Result<(), DeliveryError> {
-    connection.write_all(events.iter().map(framed).collect::<String>().as_bytes()).await?;
-    connection.shutdown().await?;
-    match connection.read(&mut [0]).await {
-        Ok(0) => Ok(()),
-        Ok(_) => {
-            Err("the receiver sent a response, which syslog servers do not; check the port".into())
+    /// Sends events over syslog, which has no acknowledgements. A receiver that closes the connection
+    /// after we do has read everything; one with unread data resets it.
+    async fn syslog(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
+        let port = self.url.port().unwrap_or(SYSLOG_PORT);
+        let socket = TcpStream::connect((&*self.name.to_str(), port)).await?;
+        let mut connection = self.tls.connect(self.name.clone(), socket).await?;
+        connection.write_all(events.iter().map(framed).collect::<String>().as_bytes()).await?;
+        connection.shutdown().await?;
+        match connection.read(&mut [0]).await {
+            Ok(0) => Ok(()),
+            Ok(_) => {
+                Err("the receiver sent a response, which syslog servers do not; check the port"
+                    .into())
+            }
+            // Many receivers close without a TLS close_notify.
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(()),
+            Err(error) => Err(error.into()),
         }
-        // Many receivers close without a TLS close_notify.
-        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(()),
-        Err(error) => Err(error.into()),
     }
 }

@@ -12,7 +12,7 @@ use writ_edge_core::{ApprovalSubmission, ApprovalUpdate};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::PeerRole;
-use writ_node::{Clock, NodeIdentity};
+use writ_node::{Backoff, Clock, NodeIdentity};
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -31,10 +31,8 @@ const DEADLINE_GRACE: Duration = Duration::from_secs(2);
 const KEEPS_OTHERS_WAITING_MAX: Duration = Duration::from_secs(2);
 /// Timeout of one RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Initial retry delay. It doubles up to [`AGAIN_MAX`].
-const AGAIN_MIN: Duration = Duration::from_millis(500);
-/// Maximum retry delay. After a control plane outage, a revocation can arrive this late.
-const AGAIN_MAX: Duration = Duration::from_secs(10);
+/// The delays between attempts. After a control plane outage, a revocation can be late by the longest.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Details of the requesting session, shown to the approver.
 #[derive(Debug, Clone)]
@@ -294,7 +292,7 @@ impl ApprovalClient {
     /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
     /// the control plane does not know the request.
     async fn next(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
-        let mut wait = AGAIN_MIN;
+        let mut backoff = RETRY;
         loop {
             if followed.states.is_none() {
                 match self.watch(&followed.id, &followed.key).await {
@@ -309,8 +307,7 @@ impl ApprovalClient {
                 return Some(approval);
             }
             followed.states = None;
-            tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(AGAIN_MAX);
+            backoff.wait().await;
         }
     }
 
@@ -339,7 +336,7 @@ impl ApprovalClient {
     /// Reports that the session's grant is no longer in use. Retries until the report is
     /// acknowledged, because the control plane tracks the grant as running until then.
     async fn finish(&self, followed: &WatchedApproval) {
-        let mut wait = AGAIN_MIN;
+        let mut backoff = RETRY;
         loop {
             let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
             let request = v1::FinishApprovalRequest { id, idempotency_key };
@@ -353,9 +350,8 @@ impl ApprovalClient {
                 Ok(()) | Err(Code::NotFound | Code::PermissionDenied | Code::Unimplemented) => {
                     return;
                 }
-                Err(_) => tokio::time::sleep(wait).await,
+                Err(_) => backoff.wait().await,
             }
-            wait = (wait * 2).min(AGAIN_MAX);
         }
     }
 

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::{
     LONE_ID_BYTES, STREAMS_MAX, is_lone_stream, is_stream_of, lone_stream_name, stream_name,
 };
+use writ_node::atomic_file::{self, FileAccess};
 use writ_node::private_directory;
 
 use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};
@@ -103,7 +104,7 @@ impl SpoolDirectories {
         // Persist the name before the first record, so that the next process knows which stream the
         // records belong to.
         let path = spool.directory().join(STREAM_FILE);
-        let written = std::fs::write(&path, &name).and_then(|()| File::open(&path)?.sync_all());
+        let written = atomic_file::write(&path, name.as_bytes(), FileAccess::Shared);
         written.map_err(|source| SpoolError::File { path, source })
     }
 
@@ -154,7 +155,7 @@ pub async fn ship_left_behind(
 /// Ships one spool until the lake has acknowledged all of its records, then closes it.
 async fn ship_all(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
     let (status, seen) = watch::channel(ShipStatus::default());
-    let ports = ShipPorts { route, status, metrics: std::sync::Arc::default() };
+    let ports = ShipPorts { route, status, metrics: Default::default() };
     let all = async {
         // Even an empty spool must first learn the lake's position, so that no sequence number is
         // used twice.

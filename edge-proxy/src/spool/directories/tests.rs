@@ -206,7 +206,7 @@ async fn an_empty_spool_goes_on_after_the_lake_or_is_a_stream_of_its_own() {
 /// Ships until the lake has acknowledged sequence number `last`.
 async fn ship_until(spool: &Spool, route: &LakeRoute, last: u64) {
     let (status, _seen) = watch::channel(ShipStatus::default());
-    let ports = ShipPorts { route: route.clone(), status, metrics: Arc::default() };
+    let ports = ShipPorts { route: route.clone(), status, metrics: Default::default() };
     let shipped = async {
         while spool.acknowledged().seq < last {
             tokio::time::sleep(SHIPPED_EVERY).await;

@@ -12,7 +12,6 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,12 +23,13 @@ use tonic::transport::Channel;
 use writ_audit::{ChainHash, ChainState, ChainedRecord};
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
-use writ_node::NodeIdentity;
 use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
+use writ_node::{Backoff, NodeIdentity};
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::spool::{ReadLimits, Spool, SpoolError};
+use crate::telemetry::metrics::ShipMetrics;
 
 /// Maximum size of a batch, in bytes. A larger record is sent in a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -40,10 +40,8 @@ pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Time that a batch waits for more records. Each batch costs an fsync, but the lake must get a
 /// record within a second.
 const LINGER: Duration = Duration::from_millis(50);
-/// Initial reconnect delay. It doubles up to [`RECONNECT_MAX`].
-const RECONNECT_MIN: Duration = Duration::from_millis(100);
-/// Maximum reconnect delay.
-const RECONNECT_MAX: Duration = Duration::from_secs(2);
+/// The delays between attempts to reach the lake.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Timeout for the lake's reply to `Resume`.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -68,7 +66,7 @@ pub struct ShipPorts {
     /// Publishes the shipper's status.
     pub status: watch::Sender<ShipStatus>,
     /// The shipper's counters.
-    pub metrics: Arc<ShipMetrics>,
+    pub metrics: ShipMetrics,
 }
 
 /// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
@@ -165,29 +163,6 @@ pub enum ChainDivergence {
     },
 }
 
-/// The shipper's counters since it started.
-#[derive(Debug, Default)]
-pub struct ShipMetrics {
-    /// Connections on which the chains matched.
-    pub connections: AtomicU64,
-    /// Connections that failed or ended.
-    pub failures: AtomicU64,
-    /// Connections on which the chains had diverged.
-    pub divergences: AtomicU64,
-    /// Batches sent.
-    pub batches: AtomicU64,
-    /// Records sent.
-    pub records: AtomicU64,
-    /// Bytes of records sent.
-    pub bytes: AtomicU64,
-    /// Batches acknowledged.
-    pub acknowledged: AtomicU64,
-}
-
-fn count(counter: &AtomicU64, more: usize) {
-    counter.fetch_add(more as u64, Ordering::Relaxed);
-}
-
 #[derive(Debug, thiserror::Error)]
 enum ShipError {
     #[error("{0}")]
@@ -211,9 +186,9 @@ impl From<tonic::Status> for ShipError {
 
 /// Ships records until `shutdown` is cancelled.
 pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
-    let mut wait = RECONNECT_MIN;
+    let mut backoff = RECONNECT;
     loop {
-        let agreed = ports.metrics.connections.load(Ordering::Relaxed);
+        let agreed = ports.metrics.connections.get();
         let ended = tokio::select! {
             () = shutdown.cancelled() => return,
             ended = connected(&spool, &ports) => ended,
@@ -223,24 +198,23 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
                 Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
             }
         };
-        if ports.metrics.connections.load(Ordering::Relaxed) > agreed {
-            wait = RECONNECT_MIN;
+        if ports.metrics.connections.get() > agreed {
+            backoff.reset();
         }
         report(ended, &ports);
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(wait) => {}
+            () = backoff.wait() => {}
         }
-        wait = (wait * 2).min(RECONNECT_MAX);
     }
 }
 
 fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
-    count(&ports.metrics.failures, 1);
+    ports.metrics.failures.add(1);
     let status = match ended {
         Err(ShipError::Diverged(divergence)) => {
             // L1, L2: never ship across a divergence.
-            count(&ports.metrics.divergences, 1);
+            ports.metrics.divergences.add(1);
             tracing::error!(%divergence, "audit record shipping has stopped");
             ShipStatus::Diverged(divergence)
         }
@@ -278,7 +252,7 @@ async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
         settled => settled?,
     };
     spool.note_lake_takes(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
-    count(&ports.metrics.connections, 1);
+    ports.metrics.connections.add(1);
     ports.status.send_replace(ShipStatus::Shipping);
 
     let (send, batches) = mpsc::channel(1);
@@ -374,9 +348,9 @@ async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u6
 }
 
 fn batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1::ShipBatch {
-    count(&metrics.batches, 1);
-    count(&metrics.records, records.len());
-    count(&metrics.bytes, records.iter().map(|record| record.bytes.len()).sum());
+    metrics.batches.add(1);
+    metrics.records.add(records.len() as u64);
+    metrics.bytes.add(records.iter().map(|record| record.bytes.len() as u64).sum());
     let framed = |ChainedRecord { seq, bytes, chain }| v1::FramedRecord {
         seq,
         record: bytes,
@@ -400,7 +374,7 @@ fn acknowledged(
     sent.drain(..done);
     drop(sent);
     flight.room.add_permits(done);
-    count(&ports.metrics.acknowledged, done);
+    ports.metrics.acknowledged.add(done as u64);
     spool.acknowledge(acked);
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! inject faults.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -113,7 +113,7 @@ struct Rig {
     spool: Spool,
     lake: Arc<FakeLake>,
     status: watch::Receiver<ShipStatus>,
-    metrics: Arc<ShipMetrics>,
+    metrics: ShipMetrics,
     config: watch::Sender<Arc<EdgeConfig>>,
     shutdown: CancellationToken,
     shipper: tokio::task::JoinHandle<()>,
@@ -182,10 +182,10 @@ impl Rig {
             endpoint.map(|endpoint| endpoint.connect_lazy()).map_err(|error| error.to_string())
         });
         let (send, status) = watch::channel(ShipStatus::Connecting);
-        let metrics = Arc::new(ShipMetrics::default());
+        let metrics = ShipMetrics::default();
         let (config, seen) = watch::channel(Arc::default());
         let route = LakeRoute { connect, config: seen };
-        let ports = ShipPorts { route, status: send, metrics: Arc::clone(&metrics) };
+        let ports = ShipPorts { route, status: send, metrics: metrics.clone() };
         let shutdown = CancellationToken::new();
         let shipper = tokio::spawn(run(spool.clone(), ports, shutdown.clone()));
         Self { spool, lake, status, metrics, config, shutdown, shipper, server, _dir: dir }
@@ -239,7 +239,7 @@ async fn records_are_shipped_in_order_and_freed() {
     until("freeing", || rig.spool.stats().bytes_used <= 2 * 1024 * 1024).await;
     let batches = rig.lake.batches.lock().clone();
     assert!(batches.iter().all(|(n, bytes)| *n <= BATCH_RECORDS_MAX && *bytes <= BATCH_BYTES_MAX));
-    assert_eq!(rig.metrics.records.load(Ordering::Relaxed), 10_005);
+    assert_eq!(rig.metrics.records.get(), 10_005);
     rig.shutdown.cancel();
     until("the end", || rig.shipper.is_finished()).await;
 }
@@ -279,7 +279,7 @@ async fn a_lost_acknowledgement_does_not_make_a_duplicate() {
     rig.shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 200);
     assert_eq!(FakeLake::count(&rig.lake.duplicates), 0, "L1");
-    assert!(rig.metrics.failures.load(Ordering::Relaxed) >= 1, "the stream did end");
+    assert!(rig.metrics.failures.get() >= 1, "the stream did end");
 }
 
 #[tokio::test]
@@ -321,8 +321,8 @@ async fn diverges(spool: Spool, lake: Arc<FakeLake>, dir: TempDir) -> ChainDiver
     let mut rig = Rig::start(spool, Arc::clone(&lake), Some(dir)).await;
     append(&rig.spool, 1, 300);
     let divergence = rig.diverged().await;
-    assert!(rig.metrics.divergences.load(Ordering::Relaxed) >= 1);
-    assert_eq!(rig.metrics.batches.load(Ordering::Relaxed), 0);
+    assert!(rig.metrics.divergences.get() >= 1);
+    assert_eq!(rig.metrics.batches.get(), 0);
     assert_eq!(lake.batches.lock().len(), batches, "nothing is shipped over a disagreement");
     divergence
 }
@@ -383,7 +383,7 @@ async fn only_durable_records_are_shipped() {
     let entered = port.entered.load(Ordering::SeqCst);
     append(&rig.spool, 10, 300);
     until("a sync", || port.entered.load(Ordering::SeqCst) > entered).await;
-    assert_eq!(rig.metrics.batches.load(Ordering::Relaxed), 0, "not on this disk yet");
+    assert_eq!(rig.metrics.batches.get(), 0, "not on this disk yet");
     *port.holds.lock() = false;
     port.released.notify_all();
     rig.shipped().await;
@@ -396,7 +396,7 @@ async fn shipping_waits_for_a_lake_that_cannot_be_reached_yet() {
     append(&spool, 10, 300);
     let rig = Rig::start_unreachable(spool, Arc::default(), Some(dir), 3).await;
     rig.shipped().await;
-    assert_eq!(rig.metrics.failures.load(Ordering::Relaxed), 3);
+    assert_eq!(rig.metrics.failures.get(), 3);
 }
 
 #[tokio::test]
@@ -420,7 +420,7 @@ async fn a_connection_to_a_lake_that_may_be_out_ends() {
     let (dir, spool) = new_spool();
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
     rig.shipping().await;
-    let connections = |rig: &Rig| rig.metrics.connections.load(Ordering::Relaxed);
+    let connections = |rig: &Rig| rig.metrics.connections.get();
     let other = EdgeConfig { epoch: writ_model::Epoch(2), ..EdgeConfig::default() };
     rig.config.send_replace(Arc::new(other.clone()));
     append(&rig.spool, 5, 300);

@@ -5,23 +5,15 @@ use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
+use reqwest::StatusCode;
+use reqwest::header::HeaderValue;
 use serde::Deserialize;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use writ_model::Secret;
 use writ_model::credential::VaultRef;
-
-use super::tls;
+use writ_node::http_client::{self, ProxyUse};
 
 /// The timeout of one request, including connecting.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -156,68 +148,49 @@ impl VaultClient {
     }
 
     async fn ask(&self, reference: &VaultRef) -> Result<CachedSecret, VaultReadError> {
-        let silent = |why: String| VaultReadError::Silent(why);
-        let VaultAddress { tls, host, port } = &self.address;
-        let tcp = TcpStream::connect((host.as_str(), *port)).await;
-        let tcp = tcp.map_err(|e| silent(format!("cannot be reached ({e})")))?;
-        let (status, body) = if *tls {
-            let ca = self.config.ca_file.as_ref().map(|file| file.display().to_string());
-            let config = tls::trusting(ca.as_deref()).await.map_err(silent)?;
-            let name = ServerName::try_from(host.clone()).map_err(|e| silent(e.to_string()))?;
-            let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
-            let stream = stream.map_err(|e| silent(format!("failed the TLS handshake ({e})")))?;
-            self.get(stream, reference).await?
-        } else {
-            self.get(tcp, reference).await?
-        };
-        kept(reference, status, &body)
-    }
-
-    async fn get(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        reference: &VaultRef,
-    ) -> Result<(StatusCode, Bytes), VaultReadError> {
-        let silent = |e: &dyn fmt::Display| {
-            VaultReadError::Silent(format!("did not complete the request ({e})"))
-        };
-        let file = &self.config.token_file;
-        let token = tokio::fs::read_to_string(file).await;
-        let token = token.map_err(|e| {
-            VaultReadError::Silent(format!(
-                "cannot be queried: {} cannot be read ({e})",
-                file.display()
-            ))
-        })?;
-        let mut request = Request::get(format!("/v1/{}", reference.path()))
-            .header("Host", format!("{}:{}", self.address.host, self.address.port))
+        let url = self.address.url(reference);
+        let client = self.client(&url).await.map_err(VaultReadError::Silent)?;
+        let mut request = client
+            .get(url)
             .header("X-Vault-Request", "true")
-            .header("X-Vault-Token", token.trim());
+            .header("X-Vault-Token", self.token().await?);
         if let Some(namespace) = &self.config.namespace {
             request = request.header("X-Vault-Namespace", namespace);
         }
-        // Discard the original error, which could contain the token.
-        let request = request
-            .body(Empty::<Bytes>::new())
-            .map_err(|_| VaultReadError::Refused(format!("{} holds no token", file.display())))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|e| silent(&e))?;
-        let answer = async {
-            let response = sender.send_request(request).await.map_err(|e| silent(&e))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|e| silent(&e))?.to_bytes()))
+        let response = request.send().await.map_err(|error| {
+            VaultReadError::Silent(format!("cannot be reached ({})", http_client::describe(error)))
+        })?;
+        let status = response.status();
+        let body = http_client::read_body(response, ANSWER_BYTES_MAX).await;
+        let body = body.map_err(|why| {
+            VaultReadError::Silent(format!("did not complete the request ({why})"))
+        })?;
+        kept(reference, status, &body)
+    }
+
+    /// Builds a client for one request, so that replacing the CA file needs no restart.
+    async fn client(&self, url: &str) -> Result<reqwest::Client, String> {
+        let unusable =
+            |why: &dyn fmt::Display| format!("cannot be verified ({why}); check vault_ca_file");
+        let ca_pem = match &self.config.ca_file {
+            Some(file) => Some(tokio::fs::read(file).await.map_err(|error| unusable(&error))?),
+            None => None,
         };
-        tokio::pin!(answer);
-        tokio::select! {
-            answer = &mut answer => answer,
-            ended = connection => match ended {
-                // The connection closed after delivering the whole response.
-                Ok(()) => answer.await,
-                Err(error) => Err(silent(&error)),
-            },
-        }
+        http_client::builder(url, ca_pem.as_deref(), ProxyUse::Never)
+            .and_then(|builder| builder.build().map_err(http_client::describe))
+            .map_err(|why| unusable(&why))
+    }
+
+    async fn token(&self) -> Result<HeaderValue, VaultReadError> {
+        let file = &self.config.token_file;
+        let token = tokio::fs::read_to_string(file).await.map_err(|error| {
+            let file = file.display();
+            VaultReadError::Silent(format!("cannot be queried: {file} cannot be read ({error})"))
+        })?;
+        let mut token = HeaderValue::from_str(token.trim())
+            .map_err(|_| VaultReadError::Refused(format!("{} holds no token", file.display())))?;
+        token.set_sensitive(true);
+        Ok(token)
     }
 }
 
@@ -258,6 +231,14 @@ fn kept(
 }
 
 impl VaultAddress {
+    /// Returns the URL of the secret that `reference` names.
+    fn url(&self, reference: &VaultRef) -> String {
+        let Self { tls, host, port } = self;
+        let scheme = if *tls { "https" } else { "http" };
+        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        format!("{scheme}://{host}:{port}/v1/{}", reference.path())
+    }
+
     fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("vault_address {text:?} {why}");
         let (tls, rest) = match text.split_once("://") {
@@ -266,7 +247,7 @@ impl VaultAddress {
             _ => return Err(wrong("is not https://HOST:PORT")),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
-        let authority: hyper::http::uri::Authority =
+        let authority: axum::http::uri::Authority =
             rest.parse().map_err(|_| wrong("is not https://HOST:PORT"))?;
         if rest.contains('@') {
             return Err(wrong("must not contain a user name; the token identifies the edge"));

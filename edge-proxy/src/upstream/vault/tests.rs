@@ -1,6 +1,7 @@
 //! Tests against a fake HTTP server that follows the documented behaviour of Vault's KV version 2.
 //! No real Vault is used.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -89,12 +89,12 @@ impl SimulatedEdge {
     /// Follows the configuration forever. `first` limits how many edges fetch their initial
     /// configuration at once, because all share one machine's memory.
     pub(crate) async fn follow(mut self, first: Arc<Semaphore>) {
-        let mut backoff = Backoff::new(&name(self.number));
+        let mut backoff = Backoff::CONTROL_PLANE;
         loop {
             if self.connected(&first).await.is_ok() {
                 backoff.reset();
             }
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
         }
     }
 

@@ -1,0 +1,85 @@
+//! The HTTP client for every request that Writ sends. It never follows a redirect, because that
+//! could carry a secret to an address that nobody checked.
+
+use reqwest::{Certificate, ClientBuilder, Response, redirect};
+
+use crate::error_chain;
+
+/// Whether requests may pass through the proxy that `HTTPS_PROXY` names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProxyUse {
+    /// Connect directly.
+    Never,
+    /// Use the proxy for an `https` URL. A proxy never sees a request without TLS.
+    ForHttps,
+}
+
+/// Returns a builder of a client for the server at `url`. The client trusts the certificates in
+/// `ca_pem` if there are any, and otherwise the system's. Fails if `ca_pem` has no certificate.
+pub fn builder(url: &str, ca_pem: Option<&[u8]>, proxy: ProxyUse) -> Result<ClientBuilder, String> {
+    // reqwest uses the process's provider. An error means that one is already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let is_https = url.get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https:"));
+    let builder = ClientBuilder::new()
+        .user_agent("writ")
+        .redirect(redirect::Policy::none())
+        .tls_built_in_root_certs(is_https && ca_pem.is_none());
+    let builder = match proxy {
+        ProxyUse::ForHttps if is_https => builder,
+        ProxyUse::ForHttps | ProxyUse::Never => builder.no_proxy(),
+    };
+    let Some(pem) = ca_pem else { return Ok(builder) };
+    let roots = Certificate::from_pem_bundle(pem).map_err(describe)?;
+    if roots.is_empty() {
+        return Err("the CA file has no PEM certificate".to_owned());
+    }
+    Ok(roots.into_iter().fold(builder, ClientBuilder::add_root_certificate))
+}
+
+/// Reads the body of `response`. Fails if it has more than `bytes_max` bytes.
+pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+        if body.len() + chunk.len() > bytes_max {
+            return Err(format!("the response is larger than {} KiB", bytes_max / 1024));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// Formats an error with its causes. It omits the URL, which may contain a secret.
+#[must_use]
+pub fn describe(error: reqwest::Error) -> String {
+    error_chain(&error.without_url())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::response::Redirect;
+    use axum::routing::get;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn redirects_are_not_followed_and_bodies_are_limited() {
+        let router = axum::Router::new()
+            .route("/moved", get(|| async { Redirect::temporary("/long") }))
+            .route("/long", get(|| async { "x".repeat(2_048) }));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        tokio::spawn(async { axum::serve(listener, router).await });
+        let client = builder(&url, None, ProxyUse::ForHttps).expect("a builder");
+        let client = client.build().expect("a client");
+        let get = async |path| client.get(format!("{url}{path}")).send().await.expect("a response");
+        assert_eq!(get("/moved").await.status(), 307);
+        assert_eq!(read_body(get("/long").await, 2_048).await.map(|body| body.len()), Ok(2_048));
+        let error = read_body(get("/long").await, 1_024).await.expect_err("too long");
+        assert_eq!(error, "the response is larger than 1 KiB");
+    }
+
+    #[test]
+    fn an_empty_ca_file_does_not_fall_back_to_the_system_roots() {
+        assert!(builder("https://example.com", Some(b"text"), ProxyUse::Never).is_err());
+    }
+}
