@@ -22,7 +22,6 @@ SHARED_ORDER = """
     pooling shared_approvals edge_operations protocol_startup hostile_clients authentication credentials
     bad_input outages audit lake_robustness concurrent_ddl edge_takeover tracing disaster_recovery control_plane_failover
 """.split()
-BACKGROUND_NICENESS = 10
 WORKERS_MAX = 6
 UNBLOCK_AFTER_TIMEOUT_SECONDS = 5
 
@@ -104,8 +103,10 @@ def pytest_xdist_auto_num_workers(config):
 
 
 def position(item):
+    """Sorts the longest groups first, so that no worker is left with one of them at the end."""
     if "shared_dev" not in item.fixturenames:
-        return (2 if item.get_closest_marker("background") else 1), 0
+        timeout = item.getparent(pytest.Module).get_closest_marker("timeout")
+        return 1, -timeout.args[0] if timeout else 0
     name = item.path.stem.removeprefix("test_")
     if name not in SHARED_ORDER:
         raise pytest.UsageError(f"{item.path} uses the shared instance; add {name!r} to SHARED_ORDER in tests/conftest.py")
@@ -122,16 +123,9 @@ def pytest_collection_modifyitems(items):
     items.sort(key=position)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item):
-    # A process cannot raise its priority again, which is why background tests are sorted last.
-    if item.get_closest_marker("background"):
-        os.nice(max(0, BACKGROUND_NICENESS - os.nice(0)))
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item, nextitem):
-    """Stops the shared instance after its last test. Its lake would otherwise take CPU time from the background tests."""
+    """Stops the shared instance after its last test. Its lake would otherwise take CPU time from the remaining tests."""
     try:
         return (yield)
     finally:

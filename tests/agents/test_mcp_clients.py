@@ -18,7 +18,7 @@ from testkit.dev import until
 
 from .delegation import counted_table, from_lake, post
 
-pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.slow]
+pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 PROGRAMS = pathlib.Path(__file__).parent / "programs"
 # The other scenarios need the suite's own sample tools, MCP sessions, or resources, prompts, logging, completion,

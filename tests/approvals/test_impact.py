@@ -63,7 +63,9 @@ def next_request(dev, previous):
     return until("a new request", lambda: next((it["id"] for it in dev.pending() if it["id"] != previous), None))
 
 
+@pytest.mark.alone
 def test_a_request_shows_the_exact_counts_and_holds_no_lock(dev, chromium):
+    """`writ approvals show` gives the lake three seconds to name the table's recent users."""
     dev.psql("DBA2", "SELECT count(*) FROM carts")
     reader = from_lake(dev, "SELECT actor_user FROM statements WHERE statement_text = 'SELECT count(*) FROM carts'")[0]["actor_user"]
     held = dev.hold(DELETE)

@@ -15,7 +15,7 @@ from testkit.dev import until
 
 from .browsing import hold_rule
 
-pytestmark = [pytest.mark.control, pytest.mark.slow]
+pytestmark = [pytest.mark.control]
 
 SENTENCE = "dana wants to UPDATE 120 rows in products, in prod"
 UPDATE = "/* private-comment */ UPDATE products SET title = 'private-literal'"

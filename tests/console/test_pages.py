@@ -160,7 +160,6 @@ def hostile(dev):
     dev.writ("approvals", "deny", held.id, "--reason", "test", token="DBA1")
 
 
-@pytest.mark.slow
 def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
     # Without the content security policy, so that the escaping alone is tested.
     page = sign_in("ADMIN", bypass_csp=True, viewport={"width": 360, "height": 740})

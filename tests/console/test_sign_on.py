@@ -11,7 +11,7 @@ from testkit.dev import until
 
 from .browsing import hold_rule, new_page, post, shows
 
-pytestmark = [pytest.mark.control, pytest.mark.slow]
+pytestmark = [pytest.mark.control]
 TOKEN_SECONDS = 8
 
 

@@ -11,7 +11,7 @@ from testkit.dev import until
 
 from . import cases, dry_runs, servers
 
-pytestmark = [pytest.mark.edge, pytest.mark.background, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.edge, pytest.mark.timeout(1800)]
 
 # Lower bounds that detect a corpus that was not loaded completely.
 LEAK_CASES_MIN = 400
@@ -57,7 +57,6 @@ def test_cases(corpus, selected, directory):
         pytest.fail("\n".join(map(cases.describe, bad)), pytrace=False)
 
 
-@pytest.mark.slow
 def test_most_attacks_leak_without_the_edge(corpus, selected):
     """The control: cases that do not leak from an unprotected database would prove nothing."""
     leaks, attacks = cases.control(corpus, selected)

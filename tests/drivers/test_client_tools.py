@@ -15,7 +15,7 @@ import pytest
 
 from .helpers import PROGRAMS, PYTHON, definitions, execute, plain_dump, run, same
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background, pytest.mark.timeout(900), pytest.mark.usefixtures("client_tools")]
+pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900), pytest.mark.usefixtures("client_tools")]
 
 PSQL = r"""
 \d

@@ -85,16 +85,10 @@ def test_a_grant_covers_nothing_else(dev):
     connection.close()
 
 
-# Last, because it leaves a policy under which requests expire after two seconds. test_policy_changes.py replaces it.
 def test_a_request_times_out(dev):
-    policy = os.path.join(dev.dir, "short.cedar")
-    with open(policy, "w", encoding="utf-8") as file:
-        file.write(
-            '@id("smoke.short")\n@approvers("dba")\n@quorum("1")\n@expires("2s")\n@reason("short")\n'
-            'forbid (principal, action == Action::"WithoutApproval", resource)\n'
-            'when { !context.bounded };\n'
-        )
-    dev.writ("policy", "apply", "--allow-unknown", policy, token="ADMIN")
-    held = dev.hold("DELETE FROM order_items")
-    out, err = held.end()
-    assert "57014" in err and "expired" in err, (out, err)
+    dev.apply_policy('@id("smoke.short")\n@approvers("dba")\n@quorum("1")\n@expires("2s")\n@reason("short")\n'
+                     'forbid (principal, action == Action::"WithoutApproval", resource)\n'
+                     'when { !context.bounded };\n')
+    err = dev.psql("DEVELOPER", "DELETE FROM order_items", check=False).stderr
+    assert "57014" in err and "expired" in err, err
+    dev.apply_policy("")

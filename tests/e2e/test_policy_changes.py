@@ -12,6 +12,7 @@ from testkit.dev import until
 pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 
+@pytest.mark.alone
 def test_a_policy_change_is_effective_within_a_second(dev):
     policy = os.path.join(dev.dir, "closed.cedar")
     with open(policy, "w", encoding="utf-8") as file:
@@ -46,6 +47,7 @@ def test_a_policy_change_is_effective_within_a_second(dev):
     connection.close()
 
 
+@pytest.mark.alone
 def test_revoking_ends_what_runs(dev):
     read = "SELECT stock FROM products WHERE id = 1"
     before = dev.psql("ADMIN", read)

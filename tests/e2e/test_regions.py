@@ -13,7 +13,7 @@ from testkit.dev import read_env_file, until
 from testkit.paths import REGIONS_SCRIPT
 from testkit.ports import reserve_ports
 
-pytestmark = [pytest.mark.control, pytest.mark.edge, pytest.mark.slow]
+pytestmark = [pytest.mark.control, pytest.mark.edge]
 
 REGIONS = ("east", "west", "north")
 EDGES = [f"{region}{environment}" for region in ("EAST", "WEST", "NORTH") for environment in ("", "_STAGING")]

@@ -98,9 +98,13 @@ def storm(dev, count, statement):
 def test_one_approval_lets_a_whole_pool_run_once_each(dev):
     add_shared(dev)
     storm(dev, CLIENTS, "UPDATE products SET stock = stock + 1")
+    dev.writ("databases", "remove", "shared", token="ADMIN")
 
 
+@pytest.mark.alone
 def test_a_storm_makes_one_request(dev):
+    """The last of the sessions must get a pooled connection within the pool's 30 seconds."""
+    add_shared(dev)
     storm(dev, STORM, "UPDATE products SET stock = stock + 1 /* a storm */")
     dev.writ("databases", "remove", "shared", token="ADMIN")
 

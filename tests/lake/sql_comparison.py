@@ -277,7 +277,8 @@ def run_file(name, lines, urls, only):
     """Runs the cases that match `only`. Returns the number of cases per verdict, and a description of each failure."""
     counts, failures = collections.Counter(), []
     cut = lambda said: " ".join(said.split("\n"))[:WIDTH]
-    sides = [Side(url, "SET statement_timeout = 20000") for url in urls]
+    # The timeout only ends a query that hangs. A debug build needs 20 s for some plans on a busy machine.
+    sides = [Side(url, f"SET statement_timeout = '{PATIENCE_SECONDS}s'") for url in urls]
     for place, marks, case in cases(name, lines, only):
         verdict, ours, theirs, sql = run_session(urls, case, "!" in marks) if ";;" in case else run_query(sides, case, "!" in marks)
         is_allowed = "?" in marks and verdict in ("refused", "STATE") and not ours.startswith(BREAKDOWNS)

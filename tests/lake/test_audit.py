@@ -18,8 +18,8 @@ pytestmark = [pytest.mark.edge, pytest.mark.lake]
 
 
 @pytest.mark.quick
-def test_the_auditor_asks_who_read_the_ssn(dev):
-    dev.psql("ADMIN", "SELECT ssn FROM customers LIMIT 1")
+@pytest.mark.alone
+def test_a_statement_can_be_queried_within_two_seconds(dev):
     waits = []
     for _ in range(3):
         asked = time.monotonic()
@@ -36,6 +36,14 @@ def test_the_auditor_asks_who_read_the_ssn(dev):
     # The best of three: what else the machine does is not the lake's.
     assert min(waits) < 2000, waits
     print(f"queryable after {waits} ms")
+
+
+@pytest.mark.quick
+def test_the_auditor_asks_who_read_the_ssn(dev):
+    marker = f"reader {time.time()}"
+    for who in ("ADMIN", "DEVELOPER"):
+        dev.psql(who, f"SELECT ssn AS \"{marker}\" FROM customers LIMIT 1")
+    until("the records", lambda: len(dev.lake(f"SELECT 1 FROM statements WHERE statement_text LIKE '%{marker}%' AND actor_user <> 'user:audrey'")) == 2)
     out = dev.run(["psql", dev.env["WRIT_LAKE_URL"], "-X", "-A", "-t", "-c",
                    "SELECT DISTINCT a.actor_user, a.masked FROM access a JOIN statements s ON s.statement_id = a.statement_id "
                    # A cursor was opened while its owner was let see more, for a moment.
@@ -96,6 +104,8 @@ def test_the_log_of_the_control_plane_is_readable(dev):
 def test_metrics_and_health_answer(dev):
     assert dev.edge_page("/livez") == "ok\n" and dev.edge_page("/readyz") == "ok\n"
     assert "writ_edge_statements_total" in dev.edge_page("/metrics")
+    dev.psql("DEVELOPER", "SELECT 1")
+    until("a shipped record", lambda: re.search(r"^writ_edge_records_shipped_total [1-9]", dev.edge_page("/metrics"), re.M))
 
 
 @pytest.mark.quick

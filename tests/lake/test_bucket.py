@@ -26,7 +26,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-pytestmark = [pytest.mark.lake, pytest.mark.slow]
+pytestmark = [pytest.mark.lake]
 
 KILLS = int(os.environ.get("BUCKET_KILLS", "9"))
 BUCKET, MINIO = "s3://audit/lake", os.environ.get("MINIO")

@@ -7,7 +7,7 @@ import pytest
 
 from . import sql_comparison, sql_grammar
 
-pytestmark = [pytest.mark.lake, pytest.mark.background, pytest.mark.timeout(1200), pytest.mark.slow]
+pytestmark = [pytest.mark.lake, pytest.mark.timeout(1200)]
 
 FILES = sorted(pathlib.Path(__file__).with_name("answers").glob("*.sql"))
 assert FILES, "no cases"

@@ -11,7 +11,7 @@ import pytest
 from testkit import tools
 from testkit.paths import DEBUG_BINARY, ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background]
+pytestmark = [pytest.mark.edge, pytest.mark.long]
 
 SSN_LINE = r"^[0-9]{3}-[0-9]{2}-[0-9]{4}$"
 

@@ -244,7 +244,6 @@ def test_observe_mode_leads_to_rules_that_cover_only_what_was_observed(dev, poli
     assert decisions(["DELETE FROM others"]) == {"hold"}
 
 
-@pytest.mark.slow
 @pytest.mark.evidence
 def test_observe_mode_shows_in_the_console_and_in_evidence(dev, chromium):
     create(dev, "counters", "CREATE TABLE counters (n int)")

@@ -15,7 +15,7 @@ import pytest
 from testkit import tools
 from testkit.paths import ROOT
 
-pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.background, pytest.mark.timeout(7200)]
+pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(7200)]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from testkit import tools
 from testkit.dev import until
 
-pytestmark = [pytest.mark.control, pytest.mark.lake, pytest.mark.slow]
+pytestmark = [pytest.mark.control, pytest.mark.lake]
 
 
 @pytest.fixture(scope="module")

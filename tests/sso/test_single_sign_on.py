@@ -80,7 +80,6 @@ def test_policy_can_demand_a_recent_second_factor(dev):
     dev.apply_policy("")
 
 
-@pytest.mark.slow
 def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
     user = Employee(dev)
     user.log_in()

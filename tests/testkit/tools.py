@@ -41,8 +41,7 @@ def run(*command, **options):
 
 def debian(*packages):
     """Installs the Debian packages that are missing."""
-    with _lock("apt"):
-        run(ROOT / "deploy/install-deps", *packages)
+    run(ROOT / "deploy/install-deps", *packages)
 
 
 def jdbc():

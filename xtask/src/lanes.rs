@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::shell::{Outcome, output, target_directory};
+use crate::shell::{Outcome, file_error, output, target_directory};
 
 /// A group of end-to-end tests. Its name is also a pytest marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,11 +86,6 @@ fn affected_by<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<Lane> {
     paths.into_iter().flat_map(lanes_of).copied().collect()
 }
 
-/// Returns true if `lanes` belong to one plane. Only then does CI have time for their slow tests.
-pub(crate) fn are_of_one_plane(lanes: &BTreeSet<Lane>) -> bool {
-    lanes.len() == 1 || *lanes == [Lane::Lake, Lane::Evidence].into()
-}
-
 /// Returns the file that names the last commit that passed CI with this target directory.
 fn last_green_file() -> PathBuf {
     target_directory().join("last-green-commit")
@@ -106,26 +101,15 @@ pub(crate) fn affected_since_last_green() -> BTreeSet<Lane> {
     changed.map_or_else(|| Lane::ALL.into(), |paths| affected_by(paths.lines()))
 }
 
-/// Returns true if no run has passed with this target directory. The build then takes half of CI's time.
-pub(crate) fn is_first_run() -> bool {
-    !last_green_file().exists()
+/// Returns the commit that is checked out, or `None` if there are uncommitted changes.
+pub(crate) fn clean_head() -> Option<String> {
+    output("test -z \"$(git status --porcelain)\" && git rev-parse HEAD")
 }
 
-/// Records that a first run has passed. It names no commit, so the next run selects every lane.
-pub(crate) fn record_first_run() -> Outcome {
-    write_last_green("none")
-}
-
-fn write_last_green(commit: &str) -> Outcome {
+/// Records that `commit` has passed CI.
+pub(crate) fn record_green(commit: &str) -> Outcome {
     let file = last_green_file();
-    std::fs::write(&file, commit)
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))
-}
-
-/// Records `HEAD` as green, unless the run tested uncommitted changes.
-pub(crate) fn record_green() -> Outcome {
-    let head = output("test -z \"$(git status --porcelain)\" && git rev-parse HEAD");
-    head.map_or(Ok(()), |head| write_last_green(&head))
+    std::fs::write(&file, commit).map_err(file_error(&file))
 }
 
 #[cfg(test)]
@@ -138,17 +122,6 @@ mod tests {
         assert_eq!(affected_by(["docs/guides/evidence.md"]), [Lane::Evidence].into());
         let paths = ["core/sql-tree/build.rs", "control-plane/src/app.rs"];
         assert_eq!(affected_by(paths), [Lane::Edge, Lane::Control].into());
-    }
-
-    #[test]
-    fn slow_tests_run_for_a_change_to_one_plane() {
-        assert!(are_of_one_plane(&affected_by(["audit-lake/src/app.rs"])));
-        assert!(are_of_one_plane(&affected_by(["edge-proxy/src/app.rs", "docs/glossary.md"])));
-        assert!(!are_of_one_plane(&affected_by([
-            "edge-proxy/src/app.rs",
-            "control-plane/src/app.rs"
-        ])));
-        assert!(!are_of_one_plane(&affected_by(["Cargo.lock"])));
     }
 
     #[test]

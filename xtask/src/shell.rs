@@ -2,25 +2,27 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
 /// Success, or a message that says which step failed.
 pub(crate) type Outcome = Result<(), String>;
 
-fn root() -> PathBuf {
+/// Returns the root directory of the developer's checkout.
+pub(crate) fn root() -> PathBuf {
     // Read at run time: checkouts that share a target directory also share this binary.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "xtask".into());
-    Path::new(&manifest).join("..")
+    let manifest = std::path::absolute(&manifest).unwrap_or_else(|_| manifest.into());
+    manifest.parent().unwrap_or(&manifest).to_owned()
 }
 
-/// Returns Cargo's target directory.
+/// Returns the absolute path of Cargo's target directory.
 pub(crate) fn target_directory() -> PathBuf {
     root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-fn command(script: &str) -> Command {
-    let mut command = Command::new("bash");
-    command.args(["-euc", script]).current_dir(root());
+/// Returns a command that starts `program` in `directory`.
+pub(crate) fn command(program: impl AsRef<std::ffi::OsStr>, directory: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(directory).env("CARGO_TARGET_DIR", target_directory());
     // `cargo run` sets these variables. Some build scripts track them, so passing them on would
     // rebuild dependencies whenever a developer switches between `cargo` and `cargo xtask`.
     let set_by_cargo = ["CARGO_PKG_", "CARGO_MANIFEST_", "LD_LIBRARY_PATH"];
@@ -32,21 +34,28 @@ fn command(script: &str) -> Command {
     command
 }
 
-/// Runs a shell command and prints how long it took.
+/// Waits for `command`. `name` identifies it in the error.
+pub(crate) fn succeed(command: &mut Command, name: &str) -> Outcome {
+    match command.status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("`{name}` failed ({status})")),
+        Err(error) => Err(format!("cannot run `{name}`: {error}")),
+    }
+}
+
+/// Runs a shell command.
 pub(crate) fn run(script: &str) -> Outcome {
     println!("xtask: {script}");
-    let started = Instant::now();
-    let status = command(script).status().map_err(|error| format!("cannot run bash: {error}"))?;
-    if !status.success() {
-        return Err(format!("`{script}` failed ({status})"));
-    }
-    let seconds = started.elapsed().as_secs();
-    println!("xtask: {script}: passed in {} min {:02} s", seconds / 60, seconds % 60);
-    Ok(())
+    succeed(command("bash", &root()).args(["-euc", script]), script)
 }
 
 /// Returns the standard output of a shell command, or `None` if the command fails.
 pub(crate) fn output(script: &str) -> Option<String> {
-    let output = command(script).output().ok().filter(|output| output.status.success())?;
-    String::from_utf8(output.stdout).ok()
+    let output = command("bash", &root()).args(["-euc", script]).output().ok()?;
+    String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
+}
+
+/// Returns a function that describes an error of the file at `path`.
+pub(crate) fn file_error(path: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }

@@ -158,6 +158,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-loadtest", &["writ-model", "writ-proto", "writ-node"]),
 ];
 
+/// Dependencies that no source file names. The first enables a feature of an indirect dependency,
+/// and generated code uses the second.
+const USED_INDIRECTLY: &[&str] = &["prost_of_pg_query", "tonic-prost"];
+
 /// Crates without I/O. They may not depend on anything in `IMPURE`, even indirectly.
 const PURE: &[&str] = &[
     "writ-model",
@@ -227,6 +231,55 @@ fn crates_import_only_what_they_may() {
             assert!(!ours || for_tests || may.contains(name), "{importer} must not import {name}");
         }
     }
+}
+
+/// Returns true if `text` uses the crate `name` in a path or an import.
+fn uses_crate(text: &str, name: &str) -> bool {
+    text.match_indices(name).any(|(at, _)| {
+        let (before, after) = (&text[..at], &text[at + name.len()..]);
+        let is_first = !before.ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':');
+        is_first
+            && (after.starts_with("::")
+                || before.ends_with("use ") && after.starts_with([' ', ';']))
+    })
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let (metadata, sources) = (metadata(), sources());
+    let (mut unused, mut declared) = (Vec::new(), BTreeSet::new());
+    for package in ours(&metadata) {
+        let manifest =
+            text(package, "manifest_path").strip_prefix(text(&metadata, "workspace_root"));
+        let directory =
+            manifest.expect("a member").trim_start_matches('/').replace("Cargo.toml", "");
+        for dependency in list(package, "dependencies") {
+            let name = dependency["rename"].as_str().unwrap_or(text(dependency, "name"));
+            let places: &[&str] = match dependency["kind"].as_str() {
+                None => &["src/"],
+                Some("build") => &["build"],
+                Some(_) => &["src/", "tests/", "examples/"],
+            };
+            let is_used = sources.iter().any(|(file, source)| {
+                let file = file.strip_prefix(&directory).unwrap_or_default();
+                places.iter().any(|it| file.starts_with(it))
+                    && uses_crate(source, &name.replace('-', "_"))
+            });
+            if !is_used && !USED_INDIRECTLY.contains(&name) {
+                unused.push(format!("{directory}Cargo.toml: {name}"));
+            }
+            declared.insert(name.to_owned());
+        }
+    }
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the manifest");
+    let shared = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
+    let shared = shared.take_while(|line| !line.starts_with('[')).filter(|it| !it.starts_with('#'));
+    let names = shared.filter_map(|line| Some(line.split_once(" = ")?.0));
+    unused.extend(
+        names.filter(|name| !declared.contains(*name)).map(|it| format!("Cargo.toml: {it}")),
+    );
+    assert!(unused.is_empty(), "remove these, or move them to dev-dependencies: {unused:#?}");
+    assert!(uses_crate("use a::b;", "a") && !uses_crate("use ba::a::b; // a", "a"), "control");
 }
 
 /// Returns the names of the direct and indirect run-time dependencies of `package`.
