@@ -20,16 +20,22 @@ from .ports import reserve_ports
 from .tracing import Collector
 
 SSN = re.compile(r"\b\d{3}-\d{2}-\d{4}\b")
+# The wait for a condition that has no deadline of its own. It must suffice on a busy machine.
+PATIENCE_SECONDS = 60.0
 START_SECONDS_MAX = 300
 RECOVERY_SECONDS_MAX = 60
 LOG_LINES_SHOWN = 30
 
 
-def until(what, condition, seconds=20.0, interval=0.02, ignore=()):
-    """Polls `condition` and returns its first true value. An exception of a type in `ignore` counts as false."""
+def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):
+    """Polls `condition` and returns its first true value. An exception of a type in `ignore` counts as false.
+
+    The last attempt starts after the deadline, because a slow attempt shows only the state at its start.
+    """
     deadline = time.monotonic() + seconds
-    last = None
-    while time.monotonic() < deadline:
+    last, is_late = None, False
+    while not is_late:
+        is_late = time.monotonic() >= deadline
         try:
             if last := condition():
                 return last
