@@ -46,10 +46,6 @@ impl<G: Gate> Session<G> {
         if ruling.rewritten.is_none() && ruling.written_back.is_empty() {
             return;
         }
-        // The server skips everything after a refusal, so this statement will not run.
-        if self.replies.pending.iter().any(|pending| pending.refusal().is_some()) {
-            return;
-        }
         if ruling.reads_masks() {
             self.tell_masks_stored(ruling, cx);
             self.tell_computed_on_masks(ruling, cx);

@@ -80,7 +80,7 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
         let FrameHeader { tag, total } = header;
-        if self.replies.skipping && !matches!(tag, b'S' | b'X') {
+        if self.replies.would_be_ignored(tag) {
             // The server would ignore everything until Sync, so do not forward it.
             self.frames.client_drop = total;
             self.throttle.next();

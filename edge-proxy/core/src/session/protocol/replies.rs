@@ -58,6 +58,17 @@ impl ReplyTracker {
         self.pending.is_empty() && self.transaction == TransactionStatus::Idle && !self.series_open
     }
 
+    /// Returns true if the server would ignore a message of this type, because its series has failed
+    /// or ends in a refusal. Such a message is neither decided nor recorded.
+    #[inline]
+    pub(crate) fn would_be_ignored(&self, tag: u8) -> bool {
+        if self.skipping {
+            return !matches!(tag, b'S' | b'X');
+        }
+        matches!(self.pending.back(), Some(PendingReply::Parse(_, Some(_))))
+            && matches!(tag, b'P' | b'B' | b'D' | b'E' | b'C')
+    }
+
     /// Sends Flush if the server may be buffering replies.
     #[inline]
     pub(crate) fn flush(&mut self, cx: &mut StepContext<'_>) {

@@ -324,7 +324,7 @@ fn a_parse_that_fails_drops_the_unnamed_statement() {
         rig.to_client();
         rig.client(&[bind("", ""), execute(""), sync()].concat());
         assert_eq!(asks_for_approval(&mut rig), is_there, "nobody decides on what cannot run");
-        assert_eq!(tags(&rig.to_server()), if is_there { "B" } else { "PPS" });
+        assert_eq!(tags(&rig.to_server()), if is_there { "B" } else { "PS" });
     }
 }
 
@@ -335,4 +335,18 @@ fn what_came_before_a_wrong_answer_is_passed_on_before_the_error() {
     // BindComplete answers no query; ParameterDescription before it goes on as it is.
     rig.server_part(&[frame(b't', b"\0\0"), frame(b'2', b""), complete("SELECT 1")].concat());
     assert_eq!(tags(&rig.to_client()), "tE");
+}
+
+#[test]
+fn messages_after_a_refused_parse_are_not_recorded() {
+    let mut rig = Rig::new();
+    rig.client(&series("select 1"));
+    rig.server(&series_reply("SELECT 1"));
+    let _ = (rig.to_server(), rig.to_client());
+    rig.client(&[series("deny"), series("select 2")].concat());
+    assert_eq!(tags(&rig.to_server()), "PSPBES", "only the next series is forwarded");
+    rig.server(&[error("42601"), ready(b'I'), series_reply("SELECT 1")].concat());
+    assert_eq!(tags(&rig.to_client()), "EZ12CZ");
+    let intents: Vec<_> = rig.journal.lines.iter().filter(|it| it.starts_with("intent")).collect();
+    assert_eq!(intents, ["intent s-1 forwarded", "intent s-2 withheld", "intent s-3 forwarded"]);
 }

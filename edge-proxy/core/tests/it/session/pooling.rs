@@ -243,8 +243,8 @@ fn what_an_earlier_series_may_not_have_prepared_is_waited_for() {
     assert_eq!(tags(&rig.to_server()), "", "not before it is known what s is");
     rig.server(&[error("42601"), ready(b'I')].concat());
     // The server has the other session's statement still, and this session has none.
-    // Bind and Execute are refused, each in its place.
-    assert_eq!(tags(&rig.to_server()), "PPS");
+    // The Bind is refused, and the Execute is dropped with it.
+    assert_eq!(tags(&rig.to_server()), "PS");
 }
 
 #[test]

@@ -117,9 +117,9 @@ fn a_refused_execute_fails_its_pipeline_up_to_sync() {
     assert_eq!(tags(&rig.to_server()), "B");
     assert_eq!(wakes(&mut rig), [(DELAY_MAX_US, true)]);
     later(&mut rig, DELAY_MAX_US);
-    assert_eq!(tags(&rig.to_server()), "P", "E4: the server refuses");
+    assert_eq!(tags(&rig.to_server()), "PS", "E4: the server refuses the first Execute");
     rig.server(&[frame(b'2', b""), error("42601")].concat());
-    assert_eq!(tags(&rig.to_server()), "S", "and the second one is skipped");
+    assert_eq!(tags(&rig.to_server()), "", "and the second one is skipped");
     rig.server(&ready(b'I'));
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("53400"));
     // The place of the one that was skipped stays empty.

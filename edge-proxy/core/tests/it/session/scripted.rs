@@ -84,13 +84,13 @@ fn a_strict_statement_waits_for_its_record() {
     assert_eq!(rig.to_server(), query("strict delete"));
 }
 
-/// Returns a session that prepared `text` as the unnamed statement. Its Execute followed a refused
-/// Parse and was skipped.
-fn skipped_behind_a_refusal(text: &str) -> Rig {
+/// Returns a session that prepared `text` as the unnamed statement. Its Execute followed a Parse
+/// that the server rejected, and was skipped.
+fn skipped_behind_an_error(text: &str) -> Rig {
     let mut rig = Rig::new();
     rig.client(&[parse("", text), sync()].concat());
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
-    rig.client(&[parse("x", "deny do"), bind("", ""), execute("")].concat());
+    rig.client(&[parse("x", "select bad"), bind("", ""), execute("")].concat());
     rig.server(&error("42601"));
     rig.client(&sync()).server(&ready(b'I'));
     assert_eq!(tags(&rig.to_client()), "1ZEZ");
@@ -101,8 +101,8 @@ fn skipped_behind_a_refusal(text: &str) -> Rig {
 #[test]
 fn what_admits_a_skipped_statement_admits_no_other() {
     for next in [query("deny drop"), parse("", "deny drop"), query("strict delete")] {
-        let mut rig = skipped_behind_a_refusal("strict insert");
-        assert_eq!(rig.journal.lines.last().map(String::as_str), Some("outcome s-2 ok 0"));
+        let mut rig = skipped_behind_an_error("strict insert");
+        assert_eq!(rig.journal.lines.last().map(String::as_str), Some("outcome s-1 ok 0"));
         rig.client(&next);
         let sent = rig.to_server();
         assert!(sent.is_empty() || String::from_utf8_lossy(&sent).contains("writ_refused"));
@@ -111,7 +111,7 @@ fn what_admits_a_skipped_statement_admits_no_other() {
 
 #[test]
 fn nobody_is_asked_about_a_skipped_statement() {
-    let mut rig = skipped_behind_a_refusal("hold delete");
+    let mut rig = skipped_behind_an_error("hold delete");
     assert!(matches!(
         rig.effects().as_slice(),
         [Effect::RequestApproval(_), Effect::CancelApproval { .. }, ..]
