@@ -10,8 +10,8 @@ use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    BasisDigest, Budget, BudgetWindow, Decision, DurationMs, Limits, PrincipalId, RuleId,
-    StatementFacts, Timestamp, Verdict,
+    BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, RuleId, StatementFacts,
+    Timestamp, Verdict,
 };
 use writ_sql::{MaskWriteBack, QualifiedSql, StatementHints};
 
@@ -314,8 +314,8 @@ pub struct RemainingBudgets {
 pub struct BudgetBalance {
     /// The remaining amount.
     pub left: u64,
-    /// The period that the budget covers.
-    pub span: BudgetWindow,
+    /// The budget's position in the list that was given to [`Gate::left`].
+    pub position: usize,
 }
 
 /// The remaining hourly budget for bits of masked values that rolled-back changes may leak.

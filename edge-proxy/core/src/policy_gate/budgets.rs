@@ -20,12 +20,11 @@ pub(super) fn left(
     now: Timestamp,
 ) -> RemainingBudgets {
     let mut left = RemainingBudgets::default();
-    for budget in budgets {
+    for (position, budget) in budgets.iter().enumerate() {
         let known = account(accounts, &budget.principal);
         let used = known.map(|account| account.of_budget(budget, now)).unwrap_or_default();
         let rest = |max: Option<u64>, used: u64, before: Option<BudgetBalance>| {
-            let own =
-                max.map(|max| BudgetBalance { left: max.saturating_sub(used), span: budget.span });
+            let own = max.map(|max| BudgetBalance { left: max.saturating_sub(used), position });
             own.into_iter().chain(before).min_by_key(|rest| rest.left)
         };
         left.rows = rest(budget.rows_max, used.rows, left.rows);

@@ -1,7 +1,7 @@
 //! The reasons for ending a metered statement, and the errors that report them.
 
 use writ_model::approval::RUN_AGAIN_HINT;
-use writ_model::{BudgetWindow, sqlstate};
+use writ_model::{Budget, BudgetWindow, sqlstate};
 
 use super::approved_rows::RowLimit;
 use super::metering::ends_transactions;
@@ -15,10 +15,8 @@ use crate::wire::write::DiagnosticMessage;
 pub(in crate::session) enum CutoffReason {
     Rows(u64),
     Bytes(u64),
-    /// A budget of rows is used up.
-    RowsOf(BudgetWindow),
-    /// A budget of bytes is used up.
-    BytesOf(BudgetWindow),
+    /// A budget of this unit, `rows` or `bytes`, is used up.
+    Budget(&'static str, Option<Budget>),
     Affected {
         /// The maximum number of rows that the statement may change.
         max: u64,
@@ -52,8 +50,7 @@ impl CutoffReason {
                 format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
-            Self::RowsOf(span) => return used_up("rows", *span, &run.ruling),
-            Self::BytesOf(span) => return used_up("bytes", *span, &run.ruling),
+            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), &run.ruling),
             Self::ChangedOfDelegation => {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
                 return delegation_limit(what.to_owned(), &run.ruling);
@@ -96,23 +93,29 @@ fn delegation_limit(what: String, ruling: &StatementDecision) -> DiagnosticMessa
     message
 }
 
-/// Returns the error for an exhausted budget.
+/// Returns the error for an exhausted budget of a delegation.
+pub(super) fn delegation_used_up(unit: &str, ruling: &StatementDecision) -> DiagnosticMessage {
+    delegation_limit(format!("the delegation's budget of {unit} is used up"), ruling)
+}
+
+/// Returns the error for an exhausted budget. It names the rule that set the budget.
 pub(super) fn used_up(
-    what: &str,
-    span: BudgetWindow,
+    unit: &str,
+    budget: Option<&Budget>,
     ruling: &StatementDecision,
 ) -> DiagnosticMessage {
-    let (span, next) = match span {
-        BudgetWindow::Delegation => {
-            return delegation_limit(
-                format!("the delegation's budget of {what} is used up"),
-                ruling,
-            );
-        }
+    let Some(budget) = budget else {
+        return limit_reached(format!("a budget of {unit} is used up"), "try again later", ruling);
+    };
+    let (span, next) = match budget.span {
+        BudgetWindow::Delegation => return delegation_used_up(unit, ruling),
         BudgetWindow::Hour => {
             ("an hour", "wait for the budget to refill every five minutes over the next hour")
         }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
-    limit_reached(format!("this principal's budget of {what} for {span} is used up"), next, ruling)
+    let what = format!("this principal's budget of {unit} for {span} is used up");
+    let mut message = limit_reached(what, next, ruling);
+    message.detail = format!("rule={} epoch={}", budget.rule, ruling.decision.epoch);
+    message
 }

@@ -15,7 +15,7 @@ use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
 use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind};
 
 use super::approved_rows::{RowCheck, RowLimit};
-use super::cutoff::{CutoffReason, used_up};
+use super::cutoff::{CutoffReason, delegation_used_up, used_up};
 use super::implicit_transaction::ImplicitTransaction;
 use crate::gate::{BudgetBalance, Gate, RemainingBudgets, StatementDecision};
 use crate::outbox::Effect;
@@ -162,16 +162,17 @@ impl<G: Gate> Session<G> {
             return None;
         }
         if let Some(what) = self.gate.exhausted_budget(&ruling.facts, cx.now) {
-            return Some(used_up(what, BudgetWindow::Delegation, ruling));
+            return Some(delegation_used_up(what, ruling));
         }
         if !returns_rows(&ruling.facts) || changes_rows(&ruling.facts) {
             return None;
         }
         let RemainingBudgets { rows, bytes } = self.gate.left(budgets, cx.now);
-        let gone =
-            |rest: Option<BudgetBalance>| rest.filter(|rest| rest.left == 0).map(|rest| rest.span);
-        let of_rows = gone(rows).map(|span| used_up("rows", span, ruling));
-        of_rows.or_else(|| gone(bytes).map(|span| used_up("bytes", span, ruling)))
+        let spent = |rest: Option<BudgetBalance>, what| {
+            rest.filter(|rest| rest.left == 0)
+                .map(|rest| used_up(what, budgets.get(rest.position), ruling))
+        };
+        spent(rows, "rows").or_else(|| spent(bytes, "bytes"))
     }
 
     /// Starts metering a statement that is about to be forwarded.
@@ -464,26 +465,26 @@ impl StatementMeter {
         if self.bytes_left.is_some_and(|max| sum > max) {
             return Some(CutoffReason::Bytes(self.limits.bytes_max.unwrap_or(sum)));
         }
-        if let Some(span) = use_up(&mut self.left.rows, 1) {
-            return Some(CutoffReason::RowsOf(span));
+        if let Some(position) = use_up(&mut self.left.rows, 1) {
+            return Some(CutoffReason::Budget("rows", self.limits.budgets.get(position).cloned()));
         }
-        if let Some(span) = use_up(&mut self.left.bytes, bytes) {
-            return Some(CutoffReason::BytesOf(span));
+        if let Some(position) = use_up(&mut self.left.bytes, bytes) {
+            return Some(CutoffReason::Budget("bytes", self.limits.budgets.get(position).cloned()));
         }
         (self.rows, self.bytes) = (rows, sum);
         None
     }
 }
 
-/// Subtracts `amount` from a budget. Returns the budget's period if the balance is too small.
-fn use_up(rest: &mut Option<BudgetBalance>, amount: u64) -> Option<BudgetWindow> {
+/// Subtracts `amount` from a budget. Returns the budget's position if the balance is too small.
+fn use_up(rest: &mut Option<BudgetBalance>, amount: u64) -> Option<usize> {
     let rest = rest.as_mut()?;
     match rest.left.checked_sub(amount) {
         Some(left) => {
             rest.left = left;
             None
         }
-        None => Some(rest.span),
+        None => Some(rest.position),
     }
 }
 

@@ -60,9 +60,11 @@ fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
     ruling.decision.limits.budgets.clone()
 }
 
-fn left(gate: &mut PolicyGate, table: &str) -> Option<BudgetBalance> {
+fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
     let budgets = budgets(gate, table);
-    gate.left(&budgets, NOW).rows
+    gate.left(&budgets, NOW)
+        .rows
+        .map(|BudgetBalance { left, position }| (left, budgets[position].span))
 }
 
 fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
@@ -70,8 +72,8 @@ fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
     gate.charge(NOW, (rows, 0), &budgets);
 }
 
-fn in_an_hour(left: u64) -> Option<BudgetBalance> {
-    Some(BudgetBalance { left, span: BudgetWindow::Hour })
+fn in_an_hour(left: u64) -> Option<(u64, BudgetWindow)> {
+    Some((left, BudgetWindow::Hour))
 }
 
 #[test]
@@ -94,7 +96,7 @@ fn what_an_agent_takes_is_also_its_persons() {
 fn each_rule_counts_what_it_permitted() {
     let (mut dana, _) = sessions();
     takes(&mut dana, "orders", 40);
-    let in_a_day = |left| Some(BudgetBalance { left, span: BudgetWindow::Day });
+    let in_a_day = |left| Some((left, BudgetWindow::Day));
     assert_eq!(left(&mut dana, "customers"), in_a_day(10), "orders do not count");
     takes(&mut dana, "customers", 7);
     assert_eq!(left(&mut dana, "customers"), in_a_day(3));

@@ -258,7 +258,7 @@ fn with_budget() -> Rig {
         bytes_max: None,
     };
     let mut rig = limited(Limits { budgets: vec![budget], ..Limits::default() });
-    let rows = Some(BudgetBalance { left: 5, span: BudgetWindow::Hour });
+    let rows = Some(BudgetBalance { left: 5, position: 0 });
     rig.with(|s, _| s.gate_mut().left = RemainingBudgets { rows, bytes: None });
     rig
 }
@@ -273,6 +273,15 @@ fn who_has_taken_all_reads_no_more_and_still_changes_things() {
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("54000"));
     rig.client(&query("update t"));
     assert!(!rig.to_server().is_empty(), "control: a change brings none");
+}
+
+#[test]
+fn a_spent_budget_names_only_its_rule() {
+    let mut rig = with_budget();
+    rig.with(|s, _| s.gate_mut().charged.borrow_mut().push((5, 0)));
+    rig.client(&query("select a"));
+    rig.server(&[error("42601"), ready(b'I')].concat());
+    assert_eq!(field(&rig.to_client(), b'D').as_deref(), Some("rule=site.hour epoch=1"));
 }
 
 #[test]
