@@ -176,6 +176,10 @@ def test_a_plan_lists_what_a_rerun_decides_differently(dev, policies):
     same = json.loads(plan(NOTHING, "--json").stdout)
     assert same["replayed"] == same["statements"] > len(traffic) and same["changed"] == 0, same
 
+    unrelated = '@id("unrelated") permit (principal, action == Action::"Read", resource);'
+    limited = json.loads(plan(f'{unrelated} @id("few") @max_rows("5") permit (principal, action == Action::"Read", resource);', "--json").stdout)
+    assert {it["cause"] for it in limited["changes"] if it["change"] == "tighter limits"} == {"few"}, limited
+
     rule = '@id("no-totals") forbid (principal, action == Action::"Read", resource == Column::"shop/public/orders/total_cents");'
     done = plan(rule, "--json")
     narrower = json.loads(done.stdout)

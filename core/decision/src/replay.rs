@@ -262,7 +262,7 @@ impl RecordedDecision<'_> {
             if self.depends_on_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
-            let changes = self.changes(before, after);
+            let changes = self.changes(policies, before, after);
             if *agreed.get_or_insert_with(|| changes.clone()) != changes {
                 return Err(ReplayObstacle::UnrecordedInput);
             }
@@ -325,6 +325,7 @@ impl RecordedDecision<'_> {
 
     fn changes(
         &self,
+        policies: ReplayPolicies<'_>,
         mut before: ReplayedDecision,
         mut after: ReplayedDecision,
     ) -> DecisionChanges {
@@ -348,8 +349,11 @@ impl RecordedDecision<'_> {
             }
             (_, Verdict::Allow) => vec![C::Allowed],
         };
-        let with_cause =
-            |kind: C| (kind, if kind.widens() { cause(old, new) } else { cause(new, old) });
+        let with_cause = |kind: C| match kind {
+            C::LooserLimits | C::TighterLimits => (kind, cause_of_limits(policies, old, new)),
+            _ if kind.widens() => (kind, cause(old, new)),
+            _ => (kind, cause(new, old)),
+        };
         let mut changes: DecisionChanges = kinds.into_iter().map(with_cause).collect();
         let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
         if connects(old) && connects(new) {
@@ -451,4 +455,14 @@ fn cause(stricter: &Decision, other: &Decision) -> String {
         stricter.rules.iter().map(ToString::to_string).collect(),
     ];
     candidates.into_iter().find(|it| !it.is_empty()).unwrap_or_default().join(", ")
+}
+
+/// Returns the rules that put other limits on the statement than before.
+fn cause_of_limits(policies: ReplayPolicies<'_>, old: &Decision, new: &Decision) -> String {
+    let differs = |rule: &&RuleId| {
+        let before = policies.current.limits_of(rule).filter(|_| old.rules.contains(rule));
+        before != policies.proposed.limits_of(rule).filter(|_| new.rules.contains(rule))
+    };
+    let rules: BTreeSet<&RuleId> = old.rules.iter().chain(&new.rules).filter(differs).collect();
+    rules.into_iter().map(RuleId::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -250,6 +250,13 @@ impl Policies {
         &self.warnings
     }
 
+    /// Returns the limits that a rule sets, or `None` if it sets none.
+    #[must_use]
+    pub fn limits_of(&self, id: &RuleId) -> Option<&RuleLimits> {
+        let rule = self.rules.values().find(|rule| rule.id == *id)?;
+        (rule.limits != RuleLimits::default()).then_some(&rule.limits)
+    }
+
     /// Returns each rule as it is written, by id.
     #[must_use]
     pub fn sources(&self) -> BTreeMap<&RuleId, &str> {

@@ -26,6 +26,7 @@ pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pac
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};
 pub use guarded_groups::{GuardedGroups, guarded_groups};
+pub use limits::RuleLimits;
 pub use references::{PolicyReference, ReferenceKind, references, strings_near};
 pub use writ_model::config::PolicyFile;
 

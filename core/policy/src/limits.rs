@@ -19,15 +19,15 @@ pub(crate) const LIMITS: [&str; 9] = [
 ];
 
 /// The limits that one rule sets.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct RuleLimits {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RuleLimits {
     limits: Limits,
     budgets: Vec<RuleBudget>,
     bits_per_hour: Option<u64>,
 }
 
 /// A budget that applies to each principal that the rule permits.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RuleBudget {
     span: BudgetWindow,
     rows_max: Option<u64>,

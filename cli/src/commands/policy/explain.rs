@@ -134,6 +134,7 @@ pub(super) async fn run(
         ("Approvers", "approvers"),
         ("Rules", "rules"),
         ("Limits", "limits"),
+        ("Assumes", "assumes"),
         ("Masks", "masks"),
         ("Runs as", "rewritten_sql"),
     ];
@@ -163,6 +164,9 @@ fn document(explained: &ExplainedStatement) -> Value {
         );
     }
     value["limits"] = json!(limits(&decision.limits));
+    if decision.limits.budgets.iter().any(|it| it.span != BudgetWindow::Delegation) {
+        value["assumes"] = json!("no budget is used up; only an edge knows the current usage");
+    }
     value["masks"] = explained
         .masked
         .iter()
