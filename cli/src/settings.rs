@@ -63,7 +63,7 @@ impl SavedLogin {
         if old.key.is_none() || old.key == new.key || is_same_user {
             return Ok(None);
         }
-        let path = private_path("login.previous.toml")?;
+        let path = private_path(PREVIOUS_LOGIN)?;
         old.write(&path).map(|()| Some(path))
     }
 
@@ -77,6 +77,9 @@ impl SavedLogin {
         write_private(path, &text)
     }
 }
+
+/// The name of the file that keeps a replaced login and its key.
+pub(crate) const PREVIOUS_LOGIN: &str = "login.previous.toml";
 
 /// The client settings of one invocation.
 #[derive(Debug, Clone)]

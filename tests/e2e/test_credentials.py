@@ -60,6 +60,14 @@ def test_people_get_in_by_invitation(dev):
     connected = dev.writ("connect", "shop", "--", "-X", "-A", "-t", "-c", "SELECT ssn FROM customers LIMIT 1", env=home)
     assert connected.stdout.strip() == "***-**-****", connected
 
+    saved = dev.dir / "home/writ"
+    key = (saved / "login.toml").read_text().split("key = ")[1].split()[0]
+    dev.writ("identities", "add", "user:ian", token="ADMIN")
+    assert "You are user:ian" in log_in(dev.writ("identities", "invite", "user:ian", token="ADMIN").stdout).stdout
+    assert key in (saved / "login.previous.toml").read_text()
+    dev.writ("logout", env=home)
+    assert list(saved.glob("login*.toml")) == []
+
 
 def test_a_token_brings_no_other_of_its_kind(dev):
     for who in ["DEVELOPER", "AGENT"]:

@@ -57,7 +57,8 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     };
     let _lock = federated_login::lock_saved_login().await?;
     if let Some(path) = SavedLogin::back_up_key_replaced_by(&stored)? {
-        note(&format!("Your previous login and its key are now in {}.", path.display()));
+        let path = path.display();
+        note(&format!("Your previous login and its key are in {path} until you log out."));
     }
     stored.keep()?;
     // This connection saves the addresses of all nodes.
@@ -120,7 +121,7 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
         let failed = |error: &Failure| note(&format!("Your login could not be revoked: {error}"));
         is_revoked = revoke.await.inspect_err(failed).is_ok();
     }
-    delete_saved_login()?;
+    delete_saved_logins()?;
     let text = match is_revoked {
         true => "You are logged out, and the sessions of this login have ended.",
         false => "You are logged out on this machine.",
@@ -129,13 +130,15 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
     Ok(CommandOutcome::Done)
 }
 
-fn delete_saved_login() -> Result<()> {
-    let path = stored_path()
+fn delete_saved_logins() -> Result<()> {
+    let current = stored_path()
         .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file(&path, error)),
-        _ => Ok(()),
-    }
+    [current.with_file_name(crate::settings::PREVIOUS_LOGIN), current].iter().try_for_each(|path| {
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file(path, error)),
+            _ => Ok(()),
+        }
+    })
 }
 
 /// Reads a secret from standard input.

@@ -9,6 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -64,8 +65,9 @@ async fn listen(
     port: u16,
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind(port).await?;
-    let password = secret_file(&private_path("local-password")?)?;
+    let secret = secret_file(&private_path("local-password")?)?;
     let (principal, database) = (&route.principal, &route.database);
+    let password = local_password(&secret, principal, &route.reference);
     let user = name(principal);
     let text = format!(
         "Connect your tool to {database} as {principal} with these settings:\n\n    \
@@ -82,6 +84,13 @@ async fn listen(
     planes::asked_to_end().await?;
     stop(server).await;
     Ok(CommandOutcome::Done)
+}
+
+/// Derives the password for one principal and database, so that a captured password opens no other.
+fn local_password(secret: &str, principal: &str, database: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let tag = hmac::sign(&key, format!("{principal}\0{database}").as_bytes());
+    hex::encode(tag.as_ref().get(..16).unwrap_or(tag.as_ref()))
 }
 
 /// Stops the local port after any refresh in progress. An interrupted refresh would lose the new
@@ -108,4 +117,18 @@ async fn run_through_local_port(
     let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
     stop(server).await;
     std::process::exit(status.code().unwrap_or(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::local_password;
+
+    #[test]
+    fn each_database_and_principal_has_its_own_stable_password() {
+        let password = local_password("secret", "user:dana", "prod/shop");
+        assert_eq!(password, local_password("secret", "user:dana", "prod/shop"));
+        assert_ne!(password, local_password("secret", "user:dana", "staging/shop"));
+        assert_ne!(password, local_password("secret", "user:ada", "prod/shop"));
+        assert_ne!(password, local_password("other", "user:dana", "prod/shop"));
+    }
 }

@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct EdgeRoute {
     pub(super) settings: ClientSettings,
     /// The database as the user named it, possibly with its environment.
-    reference: String,
+    pub(super) reference: String,
     pub(super) database: String,
     pub(super) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
