@@ -23,7 +23,7 @@ use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_node::handshake_limit::HandshakeLimiter;
 use writ_node::peer::{PeerError, PeerIdentity, PeerRole, key_digest};
-use writ_node::preface_timeout::PrefaceTimeout;
+use writ_node::preface_timeout::{PREFACE_MAX, PrefaceTimeout};
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
@@ -300,7 +300,8 @@ async fn accept(
                         }
                     };
                     // A server that stopped needs no more connections.
-                    let _stopped = accepted.send(Ok(PrefaceTimeout::new(stream).until(end))).await;
+                    let stream = PrefaceTimeout::new(stream, PREFACE_MAX).until(end);
+                    let _stopped = accepted.send(Ok(stream)).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
                 None => tracing::info!(%peer, "TLS handshake timed out"),

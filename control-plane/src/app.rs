@@ -26,7 +26,7 @@ use writ_node::{Clock, metrics_port, private_directory};
 use crate::approval_expiry::expire;
 pub use crate::bootstrap::FirstLogin;
 use crate::bootstrap::bootstrap;
-pub use crate::config::ControlPlaneConfig;
+pub use crate::config::{ConnectionTimeouts, ControlPlaneConfig};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
 pub use crate::federation::node_admission::EnrollmentRule;
@@ -64,8 +64,6 @@ use crate::{backup, raft};
 pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 /// Default lifetime of a token from single sign-on or workload identity.
 pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
-/// Interval between HTTP/2 keep-alive pings.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time that open streams are given to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -316,8 +314,10 @@ impl AppComponents {
         admission: NodeAdmission,
     ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.nodes.clone(), self.config.host_names.clone())?;
-        let strangers = listener::strangers();
-        let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
+        let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
+        let strangers = listener::strangers(unauthenticated);
+        let incoming =
+            listener::incoming(listener, tls, Arc::clone(&strangers), preface, self.stop.clone());
         let edges = self.edges();
         let (admin, cluster) = (self.admin(&edges), self.cluster(admission));
         let relay = Arc::new(LeaderForwarder {
@@ -340,7 +340,7 @@ impl AppComponents {
         let process = self.ids.secret("process").into_bytes();
         self.find_double(process.clone());
         let server = Server::builder()
-            .http2_keepalive_interval(Some(KEEP_ALIVE))
+            .http2_keepalive_interval(Some(keep_alive))
             .add_service(message_size::of_nodes(edges, Arc::clone(&relay)))
             .add_service(people)
             .add_service(message_size::of_cluster(cluster, relay))

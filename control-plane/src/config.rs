@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
@@ -49,6 +50,29 @@ pub struct ControlPlaneConfig {
     pub kubernetes: Option<KubernetesApi>,
     /// The ConfigMap in that cluster that receives the CA certificate.
     pub ca_config_map: Option<String>,
+    /// The timeouts of the gRPC listener's connections.
+    pub timeouts: ConnectionTimeouts,
+}
+
+/// The timeouts that close idle connections to the gRPC listener.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectionTimeouts {
+    /// The time that a client has to send the HTTP/2 preface.
+    pub preface: Duration,
+    /// The lifetime of a connection that does not authenticate. Enrolling or logging in takes one call.
+    pub unauthenticated: Duration,
+    /// The interval of the HTTP/2 pings that detect dead clients.
+    pub keep_alive: Duration,
+}
+
+impl Default for ConnectionTimeouts {
+    fn default() -> Self {
+        Self {
+            preface: writ_node::preface_timeout::PREFACE_MAX,
+            unauthenticated: Duration::from_secs(15),
+            keep_alive: Duration::from_secs(10),
+        }
+    }
 }
 
 impl ControlPlaneConfig {
@@ -107,6 +131,7 @@ impl ControlPlaneConfig {
             enrollment: Vec::new(),
             kubernetes: None,
             ca_config_map: None,
+            timeouts: ConnectionTimeouts::default(),
         }
     }
 }

@@ -310,10 +310,11 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     };
     let limits = Arc::new(ResourceLimiter::new(config.limits));
     let cancels = Arc::new(CancelRouter::new(Arc::clone(&sessions), Arc::clone(&clock)));
+    let (random, timeout) = (ports.random.clone(), limits.login_timeout());
     let acceptor = Arc::new(ClientAcceptor {
         tls: crate::accept::tls::ServerTlsProvider::new(identity_seen.clone())
             .map_err(StartError::Tls)?,
-        authenticator: Authenticator::new(clock.clone(), ports.random.clone(), metrics.clone()),
+        authenticator: Authenticator::new(clock.clone(), random, metrics.clone(), timeout),
         plaintext: config.plaintext,
         databases: Arc::clone(&databases),
         sessions: Arc::clone(&sessions),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use writ_edge_core::rate_limit::TokenBucket;
@@ -19,6 +20,8 @@ pub const SESSIONS_PER_AGENT_MAX: usize = 40;
 pub const STATEMENTS_PER_SECOND_OF_AGENTS: u32 = 500;
 /// Default limit on the total size of all sessions' buffers, in bytes.
 pub const BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// Default time for each of the two phases of a login.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of tracked principals at which those without sessions are evicted.
 const PRINCIPALS_MAX: usize = 10_000;
 /// Unit in which a session's buffers are counted, in bytes. Sizes are rounded down, so short
@@ -44,6 +47,8 @@ pub struct LimitsConfig {
     pub statements_per_second_of_agents: u32,
     /// Total size of all sessions' buffers, in bytes.
     pub buffer_bytes_max: usize,
+    /// The time that a client has for the startup handshake, and again for authentication. It is never 0.
+    pub login_timeout: Duration,
 }
 
 impl Default for LimitsConfig {
@@ -54,6 +59,7 @@ impl Default for LimitsConfig {
             statements_per_second: 0,
             statements_per_second_of_agents: STATEMENTS_PER_SECOND_OF_AGENTS,
             buffer_bytes_max: BUFFER_BYTES_MAX,
+            login_timeout: LOGIN_TIMEOUT,
         }
     }
 }
@@ -126,6 +132,12 @@ pub struct ResourceLimiter {
 }
 
 impl ResourceLimiter {
+    /// Returns the time that a client has for each phase of its login.
+    #[must_use]
+    pub fn login_timeout(&self) -> Duration {
+        self.config.login_timeout
+    }
+
     /// Creates a tracker with no usage.
     #[must_use]
     pub fn new(config: LimitsConfig) -> Self {

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
-/// The timeout for receiving the connection preface.
+/// The default timeout for receiving the connection preface.
 pub const PREFACE_MAX: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 preface (RFC 9113, section 3.4), in bytes. After it, the server's pings
 /// detect silent clients.
@@ -34,9 +34,9 @@ pub struct PrefaceTimeout<S> {
 }
 
 impl<S> PrefaceTimeout<S> {
-    /// Wraps `stream`, and gives the client [`PREFACE_MAX`] from now.
-    pub fn new(stream: S) -> Self {
-        let deadline = Box::pin(tokio::time::sleep(PREFACE_MAX));
+    /// Wraps `stream`, and gives the client `timeout` from now.
+    pub fn new(stream: S, timeout: Duration) -> Self {
+        let deadline = Box::pin(tokio::time::sleep(timeout));
         Self { stream, waiting: Some((deadline, PREFACE_BYTES)), served: None, is_cut: false }
     }
 

@@ -12,8 +12,8 @@ pytestmark = pytest.mark.edge
 
 # What the edge may take for one client that reads nothing, in bytes: its buffers for both sides, with room to spare.
 UNREAD_BYTES_MAX = 48 << 20
-# The edge gives a client so long to say who it is, in seconds; the rest is for a busy machine.
-STARTUP_SECONDS_MAX = 10 + 20
+# The test's value of `login_timeout_seconds`, and the default.
+LOGIN_SECONDS, DEFAULT_LOGIN_SECONDS = 3, 10
 
 
 def edge_bytes(dev):
@@ -39,10 +39,14 @@ def test_a_client_that_reads_nothing_is_waited_for(dev):
     until("the end", lambda: dev.psql("DIRECT", waits) == "f")
 
 
-def test_clients_that_say_half_of_it_keep_nobody_out(dev):
+@pytest.mark.alone
+def test_clients_that_say_half_of_it_keep_nobody_out(new_dev):
+    dev = new_dev()
+    dev.env["WRIT_EDGE_LOGIN_TIMEOUT_SECONDS"] = str(LOGIN_SECONDS)
+    dev.start("--separate")
     host, port = dev.env["WRIT_EDGE"].split(":")
     began = time.monotonic()
-    half = [socket.create_connection((host, int(port)), timeout=STARTUP_SECONDS_MAX) for _ in range(200)]
+    half = [socket.create_connection((host, int(port)), timeout=DEFAULT_LOGIN_SECONDS) for _ in range(200)]
     for number, stream in enumerate(half):
         # Nothing, half a length, TLS that is not begun, and a length that never comes.
         stream.sendall([b"", b"\0\0", b"\x16\x03", b"\0\0\x27\x10\0\x03"][number % 4])
@@ -54,4 +58,4 @@ def test_clients_that_say_half_of_it_keep_nobody_out(dev):
         except ConnectionError:
             pass
         stream.close()
-    assert time.monotonic() - began < STARTUP_SECONDS_MAX, "each has its time, and no more"
+    assert LOGIN_SECONDS <= time.monotonic() - began < DEFAULT_LOGIN_SECONDS, "each has its time, and no more"

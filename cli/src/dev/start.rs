@@ -306,6 +306,7 @@ fn edge_file(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> E
         keep_sessions_seconds: 0,
         workload_token_file: None,
         census_seconds: 5,
+        login_timeout_seconds: 10,
         take_over: false,
         sessions_per_principal_max: None,
         sessions_per_agent_max: crate::planes::sessions_per_agent_max(),

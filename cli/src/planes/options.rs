@@ -193,6 +193,9 @@ pub(crate) struct EdgeFile {
     /// Maximum total size of all sessions' buffers, in bytes; 0 means no limit.
     #[serde(default = "buffer_bytes_max")]
     pub(crate) buffer_bytes_max: usize,
+    /// The time for a client's startup handshake, and again for its authentication, in seconds.
+    #[serde(default = "login_timeout_seconds")]
+    pub(crate) login_timeout_seconds: u64,
     /// The directory that database credential files must be in.
     #[serde(default = "credentials_dir")]
     pub(crate) credentials_dir: PathBuf,
@@ -329,6 +332,10 @@ fn drain_seconds() -> u64 {
 
 fn keep_sessions_seconds() -> u64 {
     12 * 3_600
+}
+
+fn login_timeout_seconds() -> u64 {
+    10
 }
 
 fn census_seconds() -> u64 {

@@ -122,6 +122,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
             .collect::<Result<_>>()?,
         kubernetes: file.kubernetes.as_ref().map(super::workload::api).transpose()?,
         ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
+        timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
     };
     let running =
         start(config, ports).await.map_err(|e| Failure::no(format!("control plane: {e}")))?;
@@ -191,6 +192,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
             statements_per_second: file.statements_per_second,
             statements_per_second_of_agents: file.statements_per_second_of_agents,
             buffer_bytes_max: file.buffer_bytes_max,
+            login_timeout: Duration::from_secs(file.login_timeout_seconds.max(1)),
         },
         mask_key_file: file.mask_key_file,
     };

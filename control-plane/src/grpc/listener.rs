@@ -26,8 +26,6 @@ const ACCEPTED_MAX: usize = 256;
 /// Maximum number of unauthenticated connections, which have shown neither a certificate nor a
 /// token. One more closes the oldest. The value suits a limit of 1,024 file descriptors.
 const STRANGERS_MAX: usize = 256;
-/// Maximum lifetime of an unauthenticated connection. Enrolling or logging in takes a single call.
-const STRANGER_MAX: Duration = Duration::from_secs(15);
 /// One in this many of the process's file descriptors may be used for TLS handshakes, up to
 /// [`FLEET_HANDSHAKES_MAX`].
 const FILES_PER_HANDSHAKE: u64 = 4;
@@ -77,9 +75,9 @@ impl ListenerTls {
     }
 }
 
-/// Creates the tracker of unauthenticated connections.
-pub(crate) fn strangers() -> Arc<UnauthenticatedConnections> {
-    UnauthenticatedConnections::new(STRANGERS_MAX, STRANGER_MAX, TimeoutStart::Arrival)
+/// Creates the tracker of unauthenticated connections, which closes each one after `lifetime`.
+pub(crate) fn strangers(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
+    UnauthenticatedConnections::new(STRANGERS_MAX, lifetime, TimeoutStart::Arrival)
 }
 
 /// An accepted TLS connection.
@@ -94,9 +92,10 @@ fn admit(
     address: SocketAddr,
     keys: &ControlPlaneKeys,
     strangers: &Arc<UnauthenticatedConnections>,
+    preface_timeout: Duration,
 ) -> Option<AcceptedTlsStream> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let stream = PrefaceTimeout::new(stream);
+    let stream = PrefaceTimeout::new(stream, preface_timeout);
     if keys.get().trusts(&chain) {
         return Some(EvictableConnection::known(stream.until(keys.distrusted(chain))));
     }
@@ -116,6 +115,7 @@ pub(crate) fn incoming(
     listener: TcpListener,
     mut tls: ListenerTls,
     strangers: Arc<UnauthenticatedConnections>,
+    preface_timeout: Duration,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<AcceptedTlsStream>> {
     let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
@@ -144,7 +144,9 @@ pub(crate) fn incoming(
             tokio::spawn(async move {
                 match handshake.await {
                     Some(Ok(stream)) => {
-                        if let Some(stream) = admit(stream, address, &keys, &strangers) {
+                        if let Some(stream) =
+                            admit(stream, address, &keys, &strangers, preface_timeout)
+                        {
                             let _ = sender.send(Ok(stream)).await;
                         }
                     }

@@ -2,17 +2,17 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
-use writ_control_plane::app::{ControlPlaneConfig, StartError, start};
+use writ_control_plane::app::{ConnectionTimeouts, ControlPlaneConfig, StartError, start};
 use writ_node::handshake_limit::HANDSHAKE_MAX;
 use writ_node::peer;
 use writ_node::peer::PeerRole;
-use writ_node::preface_timeout::PREFACE_MAX;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -184,9 +184,21 @@ async fn looks_alive(mut stream: TlsStream<TcpStream>) -> std::io::Result<usize>
     }
 }
 
+/// The timeout that a test waits for.
+const SHORT: Duration = Duration::from_secs(4);
+
+async fn world_with(timeouts: ConnectionTimeouts) -> World {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = ControlPlaneConfig::loopback(dir.path().join("control"), 0);
+    let running = start(ControlPlaneConfig { timeouts, ..config }, ports()).await.expect("started");
+    World { dir, running }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_only_answers_pings_does_not_stay() {
-    let world = World::new().await;
+    let (unauthenticated, keep_alive) = (SHORT, SHORT / 8);
+    let world =
+        world_with(ConnectionTimeouts { unauthenticated, keep_alive, ..Default::default() }).await;
     let request = v1::ListEventsRequest { from: 1, follow: true };
     let mut following = world.admin().list_events(request).await.expect("control").into_inner();
     let stranger = tokio::spawn(looks_alive(stranger(&world).await));
@@ -207,7 +219,14 @@ async fn who_only_answers_pings_does_not_stay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_says_nothing_after_its_handshake_ends() {
-    let world = World::new().await;
+    // No other timeout ends a connection during the test.
+    let never = 10 * PATIENCE;
+    let world = world_with(ConnectionTimeouts {
+        preface: SHORT,
+        unauthenticated: never,
+        keep_alive: never,
+    })
+    .await;
     let begun = tokio::time::Instant::now();
     // One says nothing, one half of what it has to say.
     let mut ends = Vec::new();
@@ -222,8 +241,8 @@ async fn a_connection_that_says_nothing_after_its_handshake_ends() {
     let mut admin = world.admin();
     admin.who_am_i(v1::Empty {}).await.expect("control: who speaks is heard");
     for end in ends {
-        tokio::time::timeout(2 * PREFACE_MAX, end).await.expect("in time").expect("no panic");
+        tokio::time::timeout(PATIENCE, end).await.expect("in time").expect("no panic");
     }
-    assert!(begun.elapsed() >= PREFACE_MAX, "not before its time");
+    assert!(begun.elapsed() >= SHORT, "not before its time");
     admin.who_am_i(v1::Empty {}).await.expect("control: and stays");
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::cancel_router::CancelRouter;
 use super::predecessor::TakeoverServer;
-use crate::accept::acceptor::{ClientAcceptor, STARTUP_TIMEOUT};
+use crate::accept::acceptor::ClientAcceptor;
 use crate::drain::DrainController;
 
 /// The grace period for clients that connected just before the handover, after which their idle
@@ -74,11 +74,13 @@ impl RetirementTask {
 }
 
 /// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
-/// starts within [`STARTUP_TIMEOUT`].
+/// starts within the login timeout.
 async fn settle(acceptor: &ClientAcceptor) {
     let began = Instant::now();
     let mut quiet_since = began;
-    while quiet_since.elapsed() < SETTLE && began.elapsed() < STARTUP_TIMEOUT + SETTLE {
+    while quiet_since.elapsed() < SETTLE
+        && began.elapsed() < acceptor.limits.login_timeout() + SETTLE
+    {
         tokio::time::sleep(LOOK_EVERY).await;
         if acceptor.logging_in() > 0 {
             quiet_since = Instant::now();

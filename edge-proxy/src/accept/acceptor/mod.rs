@@ -48,16 +48,13 @@ pub(crate) use delegation::{ClientOrigin, connecting_client};
 /// Fills a buffer with random bytes.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// Timeout for the startup handshake, and separately for authentication.
-pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 /// Interval between TCP keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
 
 /// Maximum number of connections that have not yet sent a startup message. Each has
-/// [`STARTUP_TIMEOUT`] to send it.
+/// the login timeout to send it.
 pub const OPENINGS_MAX: usize = 4_096;
 
 /// Handles new client connections, from the TLS handshake to the end of the session.
@@ -155,7 +152,7 @@ impl ClientAcceptor {
         };
         let (acceptor, bound_to) = self.handshake();
         let opening = Box::pin(async move { open(tcp, &acceptor).await });
-        let opening = tokio::time::timeout(STARTUP_TIMEOUT, opening).await;
+        let opening = tokio::time::timeout(self.limits.login_timeout(), opening).await;
         drop(opens);
         match opening {
             Ok(Ok(HandshakeOutcome::Session(stream, startup))) => {
@@ -323,7 +320,8 @@ impl ClientAcceptor {
     ) {
         let ClientRefusal { code, reason, hint } = refused;
         let message = DiagnosticMessage::fatal(code, reason.clone(), hint);
-        let _ = tokio::time::timeout(STARTUP_TIMEOUT, turn_away(stream, &message)).await;
+        let _ =
+            tokio::time::timeout(self.limits.login_timeout(), turn_away(stream, &message)).await;
         self.shared.journal.refused(
             (self.shared.clock)(),
             ConnectionRefused {

@@ -23,7 +23,7 @@ use writ_model::{Actor, PrincipalId, Secret, sqlstate};
 use writ_node::Clock;
 use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
-use crate::accept::acceptor::{ClientRefusal, STARTUP_TIMEOUT, no_configuration};
+use crate::accept::acceptor::{ClientRefusal, no_configuration};
 use crate::accept::client_certificates;
 use crate::accept::handshake::ClientStream;
 use crate::telemetry::metrics::EdgeMetrics;
@@ -60,6 +60,8 @@ pub struct Authenticator {
     mock_salts: Secret<[u8; KEY_BYTES]>,
     /// An MCP client presents its token with every request.
     signatures: SignatureCache,
+    /// The time that a client has to authenticate.
+    timeout: std::time::Duration,
 }
 
 /// Fills a buffer with cryptographically secure random bytes.
@@ -95,7 +97,12 @@ pub(crate) fn asks_for_certificates(config: Option<&EdgeConfig>) -> bool {
 impl Authenticator {
     /// Creates an authenticator with no recorded failures.
     #[must_use]
-    pub fn new(clock: Clock, random: RandomFill, metrics: Arc<EdgeMetrics>) -> Self {
+    pub fn new(
+        clock: Clock,
+        random: RandomFill,
+        metrics: Arc<EdgeMetrics>,
+        timeout: std::time::Duration,
+    ) -> Self {
         let mut mock_salts = [0; KEY_BYTES];
         random(&mut mock_salts);
         let number = || {
@@ -105,7 +112,15 @@ impl Authenticator {
         };
         let attempts = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
         let mock_salts = Secret::new(mock_salts);
-        Self { clock, random, metrics, attempts, mock_salts, signatures: SignatureCache::default() }
+        Self {
+            clock,
+            random,
+            metrics,
+            attempts,
+            mock_salts,
+            signatures: SignatureCache::default(),
+            timeout,
+        }
     }
 
     /// Verifies a token for this edge's environment.
@@ -132,7 +147,7 @@ impl Authenticator {
         let user = startup.get("user").unwrap_or_default();
         let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
         let mut login = AuthExchange { by: self, stream, user, newest, link, address };
-        tokio::time::timeout(STARTUP_TIMEOUT, login.run()).await.unwrap_or_else(|_| {
+        tokio::time::timeout(self.timeout, login.run()).await.unwrap_or_else(|_| {
             Err(ClientRefusal::new(
                 sqlstate::AUTHENTICATION,
                 "authentication timed out",

@@ -70,7 +70,12 @@ impl Edge {
         };
         let random: RandomFill = Arc::new(|bytes: &mut [u8]| rand::fill(bytes));
         Self {
-            authenticator: Authenticator::new(Arc::new(|| NOW), random, Arc::default()),
+            authenticator: Authenticator::new(
+                Arc::new(|| NOW),
+                random,
+                Arc::default(),
+                crate::limits::LOGIN_TIMEOUT,
+            ),
             config: Mutex::new(Arc::new(config)),
             tls,
             certificate,
