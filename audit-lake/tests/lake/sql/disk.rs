@@ -11,12 +11,27 @@ use crate::support::source::Source;
 const OWN_DISK_VARIABLE: &str = "WRIT_TEST_OWN_DISK";
 const MIB: u64 = 1024 * 1024;
 
+/// Runs a test with a tmpfs at `$TMPDIR`. The unmount matters if the namespace shares its mounts.
+const WITH_TMPFS: &str = r#"mount -t tmpfs -o size=2g tmpfs "$TMPDIR" && "$0" --exact --nocapture "$1"; umount "$TMPDIR""#;
+
+/// Returns the options of `unshare` that allow mounting. Linux refuses a user namespace in a chroot,
+/// where root can still have a mount namespace.
+fn namespace_options() -> [&'static str; 3] {
+    let unprivileged = ["--user", "--map-root-user", "--mount"];
+    let probe = Command::new("unshare").args(unprivileged).arg("true").output();
+    if probe.expect("unshare runs").status.success() {
+        unprivileged
+    } else {
+        ["--mount", "--propagation", "unchanged"]
+    }
+}
+
 /// Reruns `test` in a mount namespace in which temporary files are on their own tmpfs.
 fn on_its_own_disk(test: &str) {
     let disk = tempfile::tempdir().expect("a directory");
     let ran = Command::new("unshare")
-        .args(["--user", "--map-root-user", "--mount", "sh", "-c"])
-        .arg(r#"mount -t tmpfs -o size=2g tmpfs "$TMPDIR" && exec "$0" --exact --nocapture "$1""#)
+        .args(namespace_options())
+        .args(["sh", "-c", WITH_TMPFS])
         .arg(std::env::current_exe().expect("this program"))
         .arg(test)
         .env("TMPDIR", disk.path())
