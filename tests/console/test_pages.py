@@ -52,6 +52,7 @@ def number(text):
     return int(text.split()[0].replace(",", ""))
 
 
+@pytest.mark.long
 def test_dashboard_numbers_equal_sql_and_the_records_behind_them(dev, sign_in):
     page, linked = sign_in("AUDITOR"), sign_in("AUDITOR")
     reads = "count(DISTINCT statement_id) FROM access WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND"

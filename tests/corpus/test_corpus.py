@@ -57,6 +57,7 @@ def test_cases(corpus, selected, directory):
         pytest.fail("\n".join(map(cases.describe, bad)), pytrace=False)
 
 
+@pytest.mark.long
 def test_most_attacks_leak_without_the_edge(corpus, selected):
     """The control: cases that do not leak from an unprotected database would prove nothing."""
     leaks, attacks = cases.control(corpus, selected)

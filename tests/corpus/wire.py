@@ -3,6 +3,7 @@
 No driver sits between a case and the socket, so the leak detectors see exactly what the edge sent.
 """
 
+import functools
 import re
 import socket
 import ssl
@@ -45,6 +46,12 @@ class Url:
         self.tls = query.get("sslmode", ["disable"])[0] != "disable"
 
 
+@functools.cache
+def tls_context(ca):
+    """Creating a context costs more than a handshake, and the corpus connects thousands of times."""
+    return ssl.create_default_context(cafile=ca)
+
+
 def message(kind, body):
     return kind + struct.pack("!i", len(body) + 4) + body
 
@@ -84,8 +91,7 @@ class Wire:
         plain.sendall(struct.pack("!ii", 8, SSL_REQUEST))
         if plain.recv(1) != b"S":
             raise ConnectionError("the server does not speak TLS")
-        context = ssl.create_default_context(cafile=self.url.ca)
-        return context.wrap_socket(plain, server_hostname=self.url.host)
+        return tls_context(self.url.ca).wrap_socket(plain, server_hostname=self.url.host)
 
     def authenticate(self):
         while True:

@@ -147,6 +147,7 @@ def test_what_others_make_meanwhile_voids_no_approval(dev):
     assert dev.direct(f"SELECT count(*) FROM {SMALL}") == "0" and rows(dev) == "1000"
 
 
+@pytest.mark.long
 def test_twenty_statements_wait_while_the_company_changes(dev):
     tables(dev)
     held = [dev.hold(f"DELETE FROM {BIG} /* {n} */") for n in range(20)]

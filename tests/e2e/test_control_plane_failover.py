@@ -67,6 +67,7 @@ def test_leaders_are_killed_and_nobody_notices(dev):
     work.end()
 
 
+@pytest.mark.long
 def test_nodes_get_another_version_by_turns_and_go_back(dev):
     """WRIT_TEST_OTHER_VERSION is that version's executable; without one, the nodes are only started anew."""
     other = os.environ.get("WRIT_TEST_OTHER_VERSION")

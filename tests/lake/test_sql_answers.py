@@ -11,6 +11,9 @@ pytestmark = [pytest.mark.lake, pytest.mark.timeout(1200)]
 
 FILES = sorted(pathlib.Path(__file__).with_name("answers").glob("*.sql"))
 assert FILES, "no cases"
+# Each of these files takes minutes. The dialect is frozen, so they rarely find a regression.
+LONG_FILES = {"aggregates", "names", "numbers", "plans", "queries", "texts", "times"}
+assert LONG_FILES < {path.stem for path in FILES}
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +40,7 @@ def test_the_comparison_detects_differences(sides):
             assert found[0] == "WRONG", (ours, found)
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", [pytest.param(it, id=it.stem, marks=[pytest.mark.long] * (it.stem in LONG_FILES)) for it in FILES])
 def test_written_cases(sides, pytestconfig, path):
     check_cases(sides, path.name, path.read_text().split("\n"), pytestconfig.getoption("cases"))
 
@@ -48,6 +51,7 @@ def check_generated(sides, config, default_seed, count):
     check_cases(sides, "grammar", sql_grammar.cases(seed, count), config.getoption("cases"))
 
 
+@pytest.mark.long
 def test_generated_cases(sides, pytestconfig):
     check_generated(sides, pytestconfig, 1, 240)
 

@@ -34,11 +34,11 @@ done";
 /// The instruction count needs an optimized build, for which Clippy's driver would generate other code.
 /// Without that wrapper, only a separate target directory keeps the artifacts of CI's copy apart.
 const INSTRUCTIONS: &str = "\
-if [ -n \"${RUSTC_WORKSPACE_WRAPPER:-}\" ]; then export CARGO_TARGET_DIR=$CARGO_TARGET_DIR/ci/optimized; fi
-env -u RUSTC_WORKSPACE_WRAPPER loadtest/instructions";
+CARGO_TARGET_DIR=$CARGO_TARGET_DIR/ci/optimized env -u RUSTC_WORKSPACE_WRAPPER loadtest/instructions";
 
 /// The suites that are too slow for every change. The random seeds change every day.
-const LONG_SUITES: [(&str, &str); 7] = [
+const LONG_SUITES: [(&str, &str); 8] = [
+    ("instructions", INSTRUCTIONS),
     (
         "generated-sql",
         "WRIT_FUZZ_STATEMENTS=40000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
@@ -55,7 +55,7 @@ const LONG_SUITES: [(&str, &str); 7] = [
          WRIT_TEST_PG_BIN=$(tests/testkit/postgres-build 18) \
          tests/unit -E 'binary_id(writ-edge-core::it) & test(oracle::)'",
     ),
-    ("long-unit", "NEXTEST_PROFILE=long tests/unit"),
+    ("long-unit", "NEXTEST_PROFILE=long tests/unit --ignore-default-filter -E 'not default()'"),
     ("long-end-to-end", "tests/run -m long"),
     ("fuzz", "env -u RUSTC_WORKSPACE_WRAPPER fuzz/run 300"),
     ("deny", "$(deploy/install-tool cargo-deny 0.19.0) check"),
@@ -83,26 +83,22 @@ pub(crate) fn ci(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
         ),
         Step::new("build and lint", "deploy/build --locked --all-targets"),
     ]);
-    // The feature builds replace the `writ` binary, so no test can run beside them.
-    let other_builds =
-        checks(vec![vec![Step::new("feature builds", FEATURE_BUILDS)], instruction_counts(lanes)]);
-    let units =
-        vec![Step::new("unit tests", "tests/unit"), Step::new("docs", "docs/build --check")];
+    // The feature builds replace the `writ` binary. The end-to-end tests keep their own link to it, and
+    // the steps that use it directly are in this queue.
+    let units = vec![
+        Step::new("unit tests", "tests/unit"),
+        Step::new("docs", "docs/build --check"),
+        Step::new("feature builds", FEATURE_BUILDS),
+    ];
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).chain(["quick"]).collect();
-    [build, other_builds].into_iter().chain(tests(lanes, &markers, units)).collect()
+    [build].into_iter().chain(tests(lanes, &markers, units)).collect()
 }
 
 /// Returns the plan of `cargo xtask lane`.
 pub(crate) fn lanes(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     let build = prerequisites(vec![Step::new("build", "deploy/build")]);
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).collect();
-    [build].into_iter().chain(tests(lanes, &markers, instruction_counts(lanes))).collect()
-}
-
-fn instruction_counts(lanes: &BTreeSet<Lane>) -> Vec<Step> {
-    Vec::from_iter(
-        lanes.contains(&Lane::Edge).then(|| Step::new("instruction counts", INSTRUCTIONS)),
-    )
+    [build].into_iter().chain(tests(lanes, &markers, Vec::new())).collect()
 }
 
 /// Returns the stages that run the end-to-end tests with one of `markers`, beside the steps in `others`.
