@@ -68,9 +68,9 @@ class Employee(Machine):
         assert not check or done.returncode == 0, done.stdout
         return done
 
-    def listen(self):
+    def listen(self, *options):
         """Runs `writ connect --listen`. Returns the process and psycopg2's connection arguments."""
-        process, _, settings = self.start("connect", "shop", "--listen", "0", "--json", until_output=r"(?s)\{.*\}")
+        process, _, settings = self.start("connect", "shop", "--listen", "0", "--json", *options, until_output=r"(?s)\{.*\}")
         return process, json.loads(settings[0])
 
 

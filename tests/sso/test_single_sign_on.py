@@ -80,6 +80,20 @@ def test_policy_can_demand_a_recent_second_factor(dev):
     dev.apply_policy("")
 
 
+@pytest.mark.parametrize("options, is_accepted", [([], False), (["--any-local-user"], True)])
+def test_the_local_password_works_for_another_user_only_if_that_is_allowed(dev, options, is_accepted):
+    user = Employee(dev)
+    user.log_in()
+    listener, settings = user.listen(*options)
+    connect(settings).close()
+    as_nobody = ["runuser" if os.geteuid() == 0 else "sudo", "-u", "nobody", "--"]
+    target = "host={host} port={port} dbname={database} user={user} password={password}".format(**settings)
+    done = subprocess.run([*as_nobody, "psql", "-XAt", target, "-c", "SELECT 1"], capture_output=True, text=True, cwd="/", timeout=60)
+    assert (done.stdout == "1\n") == is_accepted, done.stderr
+    assert ("--any-local-user" in done.stderr) != is_accepted, done.stderr
+    listener.terminate()
+
+
 def test_clients_keep_working_across_token_lifetimes_and_a_key_rotation(dev):
     user = Employee(dev)
     user.log_in()

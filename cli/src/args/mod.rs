@@ -329,6 +329,9 @@ pub(crate) struct ConnectArgs {
     /// with your current token.
     #[arg(long, value_name = "PORT", conflicts_with = "psql")]
     pub(crate) listen: Option<u16>,
+    /// Let other users of this machine connect to the local port, if they have its password
+    #[arg(long, requires = "listen")]
+    pub(crate) any_local_user: bool,
     /// Arguments to pass to psql, after `--`
     #[arg(last = true)]
     pub(crate) psql: Vec<String>,

@@ -10,6 +10,7 @@ use tokio_rustls::client::TlsStream;
 use writ_node::peer::PeerRole;
 
 use super::route::EdgeRoute;
+use super::socket_owner;
 use crate::commands::auth::{edge_address, name};
 use crate::failure::{Failure, Result};
 use crate::pg_client;
@@ -27,14 +28,22 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after `accept` fails, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The conditions for using a local port.
+pub(super) struct LocalAccess {
+    pub(super) password: String,
+    /// True if other users of this machine may connect. They can capture a stored password, by
+    /// opening the port while Writ is not running.
+    pub(super) allows_any_user: bool,
+}
+
 /// Serves clients for ever, and keeps the route's token fresh.
-pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, password: String) {
-    let password: Arc<str> = password.into();
+pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: LocalAccess) {
+    let access = Arc::new(access);
     let accept = async {
         loop {
             match listener.accept().await {
                 Ok((client, _)) => {
-                    tokio::spawn(relay(client, Arc::clone(&route), Arc::clone(&password)));
+                    tokio::spawn(relay(client, Arc::clone(&route), Arc::clone(&access)));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             }
@@ -43,9 +52,9 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, password
     tokio::join!(accept, route.keep_token_fresh());
 }
 
-async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, password: Arc<str>) {
+async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, access: Arc<LocalAccess>) {
     let _ = client.set_nodelay(true);
-    let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut client, &route, &password)).await;
+    let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut client, &route, &access)).await;
     match login {
         Ok(Ok(Some(mut edge))) => {
             let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
@@ -62,17 +71,23 @@ async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, password: Arc<str>)
 async fn log_in(
     client: &mut TcpStream,
     route: &EdgeRoute,
-    password: &str,
+    access: &LocalAccess,
 ) -> Result<Option<TlsStream<TcpStream>>> {
     let mut startup = receive(client).await?;
     while startup == SSL_REQUEST || startup == GSS_REQUEST {
         client.write_u8(b'N').await.map_err(lost)?;
         startup = receive(client).await?;
     }
-    let mut edge = open_edge(route).await?;
     if startup.starts_with(&CANCEL_REQUEST) {
+        let mut edge = open_edge(route).await?;
         return send(&mut edge, b"", &startup).await.map(|()| Some(edge));
     }
+    if !access.allows_any_user && !socket_owner::is_this_user_or_root(client).await {
+        let error = "this port accepts only the user who runs `writ connect`; \
+            to accept other users of this machine, add --any-local-user";
+        return send(client, b"E", &fatal("28000", error)).await.map(|()| None);
+    }
+    let mut edge = open_edge(route).await?;
     send(&mut edge, b"", &with_target(&startup, name(&route.principal), &route.database)?).await?;
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
@@ -85,7 +100,7 @@ async fn log_in(
         }
     }
     let (tag, given) = (client.read_u8().await.map_err(lost)?, receive(client).await?);
-    let expected = [password.as_bytes(), b"\0"].concat();
+    let expected = [access.password.as_bytes(), b"\0"].concat();
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {
         let error = fatal("28P01", "wrong local password; use the one that `writ connect` printed");

@@ -2,6 +2,7 @@
 
 mod local_port;
 mod route;
+mod socket_owner;
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -15,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 
+use self::local_port::LocalAccess;
 use self::route::EdgeRoute;
 pub(crate) use self::route::nearest_edge;
 use super::auth::{edge_address, name};
@@ -29,7 +31,7 @@ use crate::settings::{ClientSettings, private_path, secret_file};
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
     let route = Arc::new(EdgeRoute::find(settings, &args.database, args.edge.as_deref()).await?);
     if let Some(port) = args.listen {
-        return listen(settings, route, port).await;
+        return listen(settings, route, port, args.any_local_user).await;
     }
     let mut psql = Command::new("psql");
     psql.env("PGUSER", name(&route.principal)).env("PGDATABASE", &route.database).args(&args.psql);
@@ -63,9 +65,10 @@ async fn listen(
     settings: &ClientSettings,
     route: Arc<EdgeRoute>,
     port: u16,
+    allows_any_user: bool,
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind(port).await?;
-    let secret = secret_file(&private_path("local-password")?)?;
+    let secret = secret_file(&private_path("local-password-key")?)?;
     let (principal, database) = (&route.principal, &route.database);
     let password = local_password(&secret, principal, &route.reference);
     let user = name(principal);
@@ -80,7 +83,8 @@ async fn listen(
     });
     sentence(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
-    let server = tokio::spawn(local_port::serve(listener, route, password));
+    let access = LocalAccess { password, allows_any_user };
+    let server = tokio::spawn(local_port::serve(listener, route, access));
     planes::asked_to_end().await?;
     stop(server).await;
     Ok(CommandOutcome::Done)
@@ -111,7 +115,9 @@ async fn run_through_local_port(
     let password = hex::encode(rand::random::<[u8; 16]>());
     psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
     psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
-    let server = tokio::spawn(local_port::serve(listener, route, password));
+    // Nobody else can have this password, because it is new.
+    let access = LocalAccess { password, allows_any_user: true };
+    let server = tokio::spawn(local_port::serve(listener, route, access));
     // Ctrl-C is for psql, which then cancels its statement through this process.
     let _ignored = signal(SignalKind::interrupt());
     let status = tokio::process::Command::from(psql).status().await.map_err(|e| no_psql(&e))?;
