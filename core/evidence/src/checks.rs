@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use crate::moment::{DAY_US, HOUR_US, Moment};
-use crate::tables::{AccessRow, AccountRow, PopulationTables, ServerDay, ServerRole, StatementRow};
+use crate::tables::{
+    AccessRow, AccountRow, ApprovalRow, PopulationTables, ServerDay, ServerRole, StatementRow,
+};
 use crate::text::SharedStr;
 
 /// The kind of test, which determines how its items are interpreted.
@@ -145,6 +147,15 @@ fn held_until_approved(tables: &PopulationTables) -> TestFindings {
     among(&tables.statements, |row| &*row.decision == "hold", item)
 }
 
+fn four_eyes(tables: &PopulationTables) -> TestFindings {
+    let is_case = |it: &ApprovalRow| it.granted_at.is_some() && it.confirmation_only != Some(true);
+    among(&tables.approvals, is_case, |row| {
+        let approvers = row.approved_by.as_deref().unwrap_or_default();
+        let requesters = format!("{},{}", row.actor_user, row.on_behalf_of);
+        (approvers.is_empty() || meet(approvers, &requesters)).then(|| row.approval_id.to_string())
+    })
+}
+
 fn rules_then_data(tables: &PopulationTables) -> TestFindings {
     // Only each user's last unmasked access matters.
     let mut last: HashMap<&SharedStr, Moment> = HashMap::new();
@@ -279,20 +290,9 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Approvers are independent of requesters",
         population: "approvals",
-        cases: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL",
-        sql: "SELECT approval_id AS item FROM approvals WHERE granted_at IS NOT NULL AND (coalesce(approved_by, '') = '' OR array_has_any(string_to_array(approved_by, ','), string_to_array(actor_user || ',' || coalesce(on_behalf_of, ''), ',')))",
-        run: |tables| {
-            among(
-                &tables.approvals,
-                |row| row.granted_at.is_some(),
-                |row| {
-                    let approved_by = row.approved_by.as_deref().unwrap_or_default();
-                    let asked = format!("{},{}", row.actor_user, row.on_behalf_of);
-                    let alone = approved_by.is_empty() || meet(approved_by, &asked);
-                    alone.then(|| row.approval_id.to_string())
-                },
-            )
-        },
+        cases: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE",
+        sql: "SELECT approval_id AS item FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE AND (coalesce(approved_by, '') = '' OR array_has_any(string_to_array(approved_by, ','), string_to_array(actor_user || ',' || coalesce(on_behalf_of, ''), ',')))",
+        run: four_eyes,
     },
     TestDefinition {
         id: "ran-as-approved",

@@ -179,15 +179,11 @@ impl Evidence {
             unknown_leavers,
             first_record,
             events_missing,
-            counted_databases,
+            uncounted_databases,
         } = folded;
         let can_run =
             |check: &&TestDefinition| setup.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
         let doubts = seals.doubts(&roots, size, &streams, &setup.settings);
-        let used = tables.sessions.iter().map(|row| &*row.database);
-        let databases = used.chain(tables.server_sessions.iter().map(|row| &*row.database));
-        let uncounted = databases.filter(|name| !counted_databases.contains(*name));
-        let uncounted_databases: BTreeSet<String> = uncounted.map(str::to_owned).collect();
         let is_reconciled = uncounted_databases.is_empty()
             && tables.server_sessions.iter().all(|row| checks::is_told(row) && row.unsure == 0);
         let outcome = |check: &TestDefinition| {

@@ -19,10 +19,10 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::SHAPES;
+use crate::tables::{CONFIRMATION_ONLY, SHAPES};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 /// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
@@ -82,7 +82,7 @@ impl Manifest {
             first_checkpoint: seals.first.as_ref().map(hex),
             last_checkpoint: hex(&seals.last),
             key: seals.key.map(|key| key.to_string()),
-            tables: tables(),
+            tables: tables(FORMAT),
             files,
         }
     }
@@ -125,13 +125,14 @@ impl Manifest {
 
     /// Returns true if the manifest lists the expected tables and columns.
     pub(crate) fn knows_tables(&self) -> bool {
-        self.tables == tables()
+        self.tables == tables(self.format)
     }
 }
 
-fn tables() -> serde_json::Value {
+fn tables(format: u32) -> serde_json::Value {
     let columns = |columns: &[(&str, &str)]| {
-        columns.iter().map(|(name, kind)| serde_json::json!([name, kind])).collect()
+        let columns = columns.iter().filter(|(name, _)| format >= 4 || *name != CONFIRMATION_ONLY);
+        columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
     };
     let table = |shape: &crate::tables::TableShape| {
         (shape.name.to_owned(), serde_json::Value::Array(columns(shape.columns)))

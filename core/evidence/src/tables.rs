@@ -127,6 +127,9 @@ pub struct ApprovalRow {
     pub approved_by: Option<SharedStr>,
     pub granted_at: Option<Moment>,
     pub used_at: Option<Moment>,
+    /// True if the rule asked for no approver, and the person that the requester acts for confirmed. `None` before format 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmation_only: Option<bool>,
 }
 
 /// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.
@@ -275,6 +278,9 @@ const TEXT: &str = "VARCHAR";
 const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
+/// The column of `approvals` that format 4 added.
+pub(crate) const CONFIRMATION_ONLY: &str = "confirmation_only";
+
 /// The schemas of all tables, in presentation order.
 pub const SHAPES: &[TableShape] = &[
     TableShape {
@@ -369,6 +375,7 @@ pub const SHAPES: &[TableShape] = &[
             ("approved_by", TEXT),
             ("granted_at", TIME),
             ("used_at", TIME),
+            (CONFIRMATION_ONLY, FLAG),
         ],
     },
     TableShape {

@@ -70,8 +70,9 @@ FROM kinds JOIN files ON name = 'queries/' || id || '.sql', pack ORDER BY n;
 
 -- Databases whose connection counter was not read after the period ended: a late direct connection is not counted yet.
 CREATE TABLE uncounted AS
-SELECT database FROM sessions UNION SELECT database FROM server_sessions
-EXCEPT SELECT database FROM readings WHERE server IN (SELECT server FROM readings, settings WHERE counted IS NOT NULL AND at >= us(period_end))
+WITH counted AS (SELECT server FROM readings, settings WHERE counted IS NOT NULL AND at >= us(period_end))
+SELECT database FROM (SELECT database, environment FROM sessions EXCEPT SELECT database, environment FROM server_counts WHERE server IN counted)
+UNION SELECT database FROM servers, settings WHERE first_at < us(period_end) AND server NOT IN counted
 ORDER BY 1;
 
 CREATE TABLE tests AS

@@ -21,7 +21,7 @@ CREATE TEMP VIEW approval_uses       AS SELECT t.* FROM settings CROSS JOIN main
 CREATE TEMP VIEW server_sessions     AS SELECT t.* FROM settings CROSS JOIN main.server_sessions t     USING (day);
 
 CREATE TEMP TABLE approvals AS
-SELECT approval_id, actor_user, on_behalf_of, approved_by, iif(granted_at < period_end, granted_at, NULL) AS granted_at
+SELECT approval_id, actor_user, on_behalf_of, approved_by, confirmation_only, iif(granted_at < period_end, granted_at, NULL) AS granted_at
 FROM main.approvals, settings
 WHERE day IN (substr(time, 1, 10), substr(granted_at, 1, 10), substr(used_at, 1, 10)) OR approval_id IN (SELECT approval_id FROM statements);
 

@@ -13,6 +13,8 @@ use crate::text::{SharedStr, StringInterner, joined};
 struct TrackedApproval {
     row: ApprovalRow,
     approved_by: BTreeSet<String>,
+    /// True if the requester acts for somebody, and the rule asks for no approver.
+    is_confirmation_enough: bool,
     last: Moment,
 }
 
@@ -39,17 +41,21 @@ fn asked(value: &Value, path: &str) -> (String, WaitingStatement) {
 }
 
 fn requested(event: &TimedEvent, payload: &Value, names: &mut StringInterner) -> TrackedApproval {
+    let on_behalf_of = names.list(list(payload, "/request/on_behalf_of"));
+    let has_no_quorum = payload.pointer("/request/quorum") == Some(&0.into());
     TrackedApproval {
+        is_confirmation_enough: has_no_quorum && !on_behalf_of.is_empty(),
         row: ApprovalRow {
             approval_id: field(payload, "/id").into(),
             time: event.at,
             status: names.get("pending"),
             actor_user: names.get(field(payload, "/request/principal")),
-            on_behalf_of: names.list(list(payload, "/request/on_behalf_of")),
+            on_behalf_of,
             statement_text: some(field(payload, "/request/statement_text")),
             approved_by: None,
             granted_at: None,
             used_at: None,
+            confirmation_only: Some(false),
         },
         approved_by: BTreeSet::new(),
         last: event.at,
@@ -63,6 +69,10 @@ impl TrackedApproval {
         let status = match event.body.kind.as_str() {
             "approval_voted" if payload.pointer("/vote/approve") == Some(&true.into()) => {
                 self.approved_by.insert(field(payload, "/vote/approver").to_owned());
+                return;
+            }
+            "approval_confirmed" => {
+                self.row.confirmation_only = Some(self.is_confirmation_enough);
                 return;
             }
             "approval_granted" => {

@@ -101,7 +101,7 @@ pub(crate) struct FoldOutput {
     pub(crate) unknown_leavers: Vec<String>,
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
-    pub(crate) counted_databases: BTreeSet<String>,
+    pub(crate) uncounted_databases: BTreeSet<String>,
 }
 
 /// Consumes the lines of `records.jsonl.gz` in order.
@@ -310,6 +310,7 @@ impl<'s> RecordFold<'s> {
             known.values(&tables, &mut names)
         });
         FoldOutput {
+            uncounted_databases: servers.uncounted(&tables.sessions, settings.period_end),
             tables,
             days: days.unwrap_or_default(),
             streams: streams.all(),
@@ -320,7 +321,6 @@ impl<'s> RecordFold<'s> {
             unknown_leavers,
             first_record: self.first_record,
             events_missing,
-            counted_databases: servers.counted_through(settings.period_end),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_audit::{ServerRoles, ServerSessions};
 
 use crate::moment::{DAY_US, Moment};
-use crate::tables::{PeriodSettings, ServerDay, ServerRole};
+use crate::tables::{PeriodSettings, ServerDay, ServerRole, SessionRow};
 use crate::text::StringInterner;
 
 /// An edge process that is silent this long without a final reading is presumed dead, in microseconds.
@@ -36,8 +36,8 @@ struct CounterReading {
 /// The readings for one database on one server.
 #[derive(Debug, Default)]
 struct ServerReadings {
-    /// The database's names in Writ. Rows use the first.
-    databases: BTreeSet<String>,
+    /// The database's names in Writ, each with its environment.
+    databases: BTreeSet<(String, String)>,
     readings: Vec<CounterReading>,
 }
 
@@ -66,7 +66,8 @@ fn signed(count: u64) -> i64 {
 impl ServerFold {
     pub(super) fn counted(&mut self, at: Moment, source: &str, body: &ServerSessions) {
         let server = self.counts.entry(body.place.server.clone()).or_default();
-        server.databases.insert(body.place.database.to_string());
+        let place = &body.place;
+        server.databases.insert((place.database.to_string(), place.environment.to_string()));
         let edge = source.split('#').next().unwrap_or(source).to_owned();
         server.readings.push(CounterReading {
             at,
@@ -92,7 +93,7 @@ impl ServerFold {
         let mut rows = Vec::new();
         for server in self.counts.values_mut() {
             server.readings.sort_by_key(|reading| reading.at);
-            let database = names.get(server.databases.first().map_or("", String::as_str));
+            let database = names.get(server.name());
             let segments = server.segments();
             let begin = server.readings.first().map_or(settings.period_end, |first| first.at);
             let mut from = settings.period_start.max(begin.day());
@@ -107,11 +108,17 @@ impl ServerFold {
         rows
     }
 
-    /// Returns the databases whose counter was read at or after `end`. For any other database, a late direct connection is not counted yet.
-    pub(super) fn counted_through(&self, end: Moment) -> BTreeSet<String> {
+    /// Returns the databases whose counter was not read at or after `end`. For these, a late direct connection is not counted yet.
+    pub(super) fn uncounted(&self, sessions: &[SessionRow], end: Moment) -> BTreeSet<String> {
         let is_final = |reading: &CounterReading| reading.counted.is_some() && reading.at >= end;
-        let servers = self.counts.values().filter(|server| server.readings.iter().any(is_final));
-        servers.flat_map(|server| server.databases.iter().cloned()).collect()
+        let (counted, open): (Vec<_>, Vec<_>) =
+            self.counts.values().partition(|server| server.readings.iter().any(is_final));
+        let counted = counted.iter().flat_map(|server| &server.databases);
+        let counted: BTreeSet<_> = counted.map(|(name, place)| (&**name, &**place)).collect();
+        let used = sessions.iter().map(|row| (&*row.database, &*row.environment));
+        let used = used.filter(|database| !counted.contains(database)).map(|(name, _)| name);
+        let open = open.iter().filter(|server| server.readings.iter().any(|it| it.at < end));
+        used.chain(open.map(|server| server.name())).map(str::to_owned).collect()
     }
 
     /// Returns each server's most recently reported login roles.
@@ -141,6 +148,11 @@ fn host(server: &str) -> &str {
 }
 
 impl ServerReadings {
+    /// Returns the name under which rows list the database.
+    fn name(&self) -> &str {
+        self.databases.first().map_or("", |(name, _)| name)
+    }
+
     /// Splits the readings wherever the counter was reset or an edge process died.
     fn segments(&self) -> Vec<Vec<BypassBounds>> {
         let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();

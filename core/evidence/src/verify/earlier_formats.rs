@@ -13,11 +13,13 @@ use sha2::{Digest, Sha256};
 use super::{PackFiles, VerificationReport, WHOLE_BYTES_MAX};
 use crate::evidence::{Evidence, RESULTS};
 use crate::pack::{MANIFEST, Manifest};
+use crate::tables::PopulationTables;
 
-/// The digests of the SQL of formats 1 and 2. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 2] = [
+/// The digests of the SQL of formats 1 to 3. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 3] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
+    "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
 ];
 /// The files that were added after format 1, with the format that added each.
 const ADDED_FILES: [(&str, u32); 3] =
@@ -39,6 +41,13 @@ struct StoredTest {
 
 fn is_sql(name: &str) -> bool {
     ["documents/", "queries/", "tables/"].iter().any(|directory| name.starts_with(directory))
+}
+
+/// Removes the columns that `format` did not have, so that the tables and the test results are those of that format.
+pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
+    if format < 4 {
+        tables.approvals.iter_mut().for_each(|row| row.confirmation_only = None);
+    }
 }
 
 /// Checks the files whose content changed in later formats, and leaves in `names` those that can still be re-created byte for byte.
@@ -90,7 +99,7 @@ fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bo
         evidence
             .results
             .iter()
-            .filter(|test| !ADDED_TESTS.contains(&test.id) || test.found.cases > 0)
+            .filter(|test| format >= 3 || !ADDED_TESTS.contains(&test.id) || test.found.cases > 0)
     };
     stored.tests.len() == expected().count()
         && stored.tests.iter().zip(expected()).all(|(stored, test)| {

@@ -289,7 +289,9 @@ fn fold(
         verdict.add(RECORDS, error);
         return None;
     }
-    let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), fold.finish());
+    let mut folded = fold.finish();
+    earlier_formats::remove_newer_columns(&mut folded.tables, manifest.format);
+    let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), folded);
     evidence.doubts.iter().for_each(|doubt| verdict.add(RECORDS, doubt));
     if !trusted.keys.is_empty() {
         seals.signatures(trusted.keys).iter().for_each(|doubt| verdict.add(MANIFEST, doubt));

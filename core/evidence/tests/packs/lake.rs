@@ -265,6 +265,15 @@ impl Lake {
         self.ran(held, 3);
     }
 
+    /// Records a request that Dana confirms, and that is then granted without a vote.
+    pub(crate) fn confirmed(&mut self, id: &str, requester: &str, quorum: u32) {
+        let on_behalf_of = session("c1", requester).on_behalf_of;
+        let request = json!({"principal": requester, "on_behalf_of": on_behalf_of, "confirm": true, "quorum": quorum});
+        self.event("approval_requested", "node:edge-1", json!({"id": id, "request": request}));
+        self.event("approval_confirmed", "user:dana", json!({ "id": id }));
+        self.event("approval_granted", "user:dana", json!({ "id": id }));
+    }
+
     /// Returns a signed checkpoint over all records so far.
     pub(crate) fn seal(&mut self) -> SignedCheckpoint {
         self.checkpoints += 1;

@@ -2,7 +2,7 @@
 
 mod attacks;
 mod documents;
-mod format1;
+mod earlier_formats;
 mod known;
 mod lake;
 mod manifests;

@@ -228,3 +228,21 @@ fn a_sample_is_a_working_paper_with_its_proof() {
     let paper = |id: &str, by_others| (id.to_owned(), true, by_others, Some(true));
     assert_eq!(said, [paper("apr-1", true), paper("apr-2", false)]);
 }
+
+#[test]
+fn a_confirmation_replaces_an_approver_only_for_an_agent_and_only_if_the_rule_says_so() {
+    let mut lake = Lake::begin("2026-01-10");
+    let first = lake.seal();
+    lake.go_on("2026-04-02");
+    lake.confirmed("by-rule", "agent:bot", 0);
+    lake.confirmed("vote-missing", "agent:bot", 1);
+    lake.confirmed("own-request", "user:dana", 0);
+    lake.go_on("2026-07-01T08:00");
+    let last = lake.seal();
+    let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());
+    let found = &evidence.result("four-eyes").expect("the test").found;
+    assert_eq!(found.items, ["own-request", "vote-missing"].map(str::to_owned).into());
+    assert_eq!((found.cases, evidence.tables.approvals.len()), (2, 3));
+    let (code, text) = script(&pack, &[]);
+    assert_eq!(code, 0, "{text}");
+}

@@ -1,6 +1,6 @@
 //! Tests that reconcile the database servers' session counts with the sessions that edges opened.
 
-use writ_audit::{RecordBody, ServerSessions, SignedCheckpoint};
+use writ_audit::{RecordBody, ServerDatabase, ServerSessions, SignedCheckpoint};
 use writ_evidence::Evidence;
 use writ_evidence::evidence::TestStatus;
 use writ_evidence::tables::ServerDay;
@@ -18,6 +18,8 @@ type Reading = (&'static str, Option<u64>, i64, u64, u64);
 struct Rig {
     lake: Lake,
     first: SignedCheckpoint,
+    /// The database that the next readings are for.
+    place: ServerDatabase,
 }
 
 impl Rig {
@@ -25,7 +27,7 @@ impl Rig {
         let mut lake = Lake::begin("2026-01-10");
         lake.go_on("2026-03-31T20:00");
         let first = lake.seal();
-        Self { lake, first }
+        Self { lake, first, place: server() }
     }
 
     fn read(&mut self, at: &str, reading: Reading) -> &mut Self {
@@ -36,7 +38,7 @@ impl Rig {
         let (edge, counted, since, opened, opened_max) = reading;
         self.lake.go_on(at);
         let body = RecordBody::ServerSessions(ServerSessions {
-            place: server(),
+            place: self.place.clone(),
             counted,
             counted_since: Some(Timestamp(since)),
             process_since: match edge {
@@ -204,6 +206,37 @@ fn the_bypass_test_passes_only_if_the_whole_period_was_counted() {
         assert_eq!(status, Some(expected), "{last_reading} {opened_max}");
         let is_satisfied = pack.text("oscal/assessment-results.json").contains("cc7.1_obj");
         assert_eq!(is_satisfied, expected == TestStatus::NoExceptions);
+        let (code, text) = script(&pack, &[]);
+        assert_eq!(code, 0, "{text}");
+    }
+}
+
+#[test]
+fn a_final_reading_does_not_count_for_a_database_of_the_same_name() {
+    let staging = ServerDatabase {
+        environment: "staging".parse().expect("a name"),
+        server: "staging-db:5432/shop".to_owned(),
+        ..server()
+    };
+    let idle = (EDGE, Some(100), 0, 10, 10);
+    // Production has a session, and then no reading, an early one, or a final one.
+    for (last_reading, is_counted) in
+        [(None, false), (Some("2026-06-30T23:59:50"), false), (Some("2026-07-01"), true)]
+    {
+        let mut rig = Rig::new();
+        rig.lake.go_on("2026-04-02");
+        rig.lake.opened("c1", "user:dana", true);
+        if let Some(at) = last_reading {
+            rig.read(at, idle);
+        }
+        rig.place = staging.clone();
+        let (pack, evidence) = rig.read("2026-07-01T01:00", idle).pack();
+        let gap = "a connection counter has not been read since the period ended (shop)";
+        assert_eq!(
+            evidence.incomplete().iter().any(|it| it == gap),
+            !is_counted,
+            "{last_reading:?}"
+        );
         let (code, text) = script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
     }

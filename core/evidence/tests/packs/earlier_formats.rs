@@ -1,4 +1,5 @@
-//! Compatibility with format 1. `format-1.tar.gz` is the test quarter as exported by the last version that wrote that format.
+//! Compatibility with earlier formats. Each archive was exported by the last version that wrote its format.
+//! `format-1.tar.gz` is the test quarter, and `format-3.tar.gz` has one confirmed request.
 
 use std::io::Read;
 
@@ -11,8 +12,12 @@ use crate::words::with_file;
 const TAR_BLOCK_BYTES: usize = 512;
 
 fn fixture() -> Pack {
+    unpack(include_bytes!("format-1.tar.gz"))
+}
+
+fn unpack(archive: &[u8]) -> Pack {
     let mut tar = Vec::new();
-    GzDecoder::new(&include_bytes!("format-1.tar.gz")[..]).read_to_end(&mut tar).expect("gzip");
+    GzDecoder::new(archive).read_to_end(&mut tar).expect("gzip");
     let field = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
     let (mut pack, mut rest) = (Pack::default(), tar.as_slice());
     while rest[0] != 0 {
@@ -65,8 +70,19 @@ fn only_the_script_re_creates_format_1_documents_and_writ_says_so() {
 #[test]
 fn a_current_pack_cannot_pass_as_format_1() {
     let mut pack = Pack::quarter(false).0;
-    let manifest = pack.text("manifest.json").replace("\"format\": 3", "\"format\": 1");
+    let manifest = pack.text("manifest.json").replace("\"format\": 4", "\"format\": 1");
     pack.put("manifest.json", &manifest);
     pack.list_anew();
     found("a downgrade", &pack, "manifest.json", "not those of format 1");
+}
+
+#[test]
+fn a_format_3_pack_verifies_with_the_results_of_its_format() {
+    let pack = unpack(include_bytes!("format-3.tar.gz"));
+    let report = pack.verify();
+    assert_eq!(report.findings, []);
+    let evidence = report.evidence.expect("the evidence");
+    assert!(evidence.result("four-eyes").expect("the test").found.items.contains("by-rule"));
+    let (code, text) = script(&pack, &[]);
+    assert_eq!(code, 0, "{text}");
 }
