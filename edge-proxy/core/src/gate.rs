@@ -13,7 +13,7 @@ use writ_model::{
     BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, RuleId, StatementFacts,
     Timestamp, Verdict,
 };
-use writ_sql::{MaskWriteBack, QualifiedSql, StatementHints};
+use writ_sql::{MaskWriteBack, ParameterValues, QualifiedSql, StatementHints};
 
 use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
@@ -80,10 +80,10 @@ pub struct StatementDecision {
     pub tries: u32,
     /// True if changed rows still count as guesses after they are committed.
     pub frees_keys: bool,
-    /// True if the planner's row estimate was requested before the decision.
-    pub estimated: bool,
-    /// The planner's row estimate.
-    pub expected: Option<u64>,
+    /// The planner's row estimate, if one was requested. `Some(None)` if the planner gave none.
+    pub expected: Option<Option<u64>>,
+    /// The bind values that the decision depends on.
+    pub parameters: ParameterValues,
     /// Values written to masked columns that may be masks which the client read earlier.
     pub written_back: Box<[MaskWriteBack]>,
     /// The session that the statement cancels or terminates. The edge does this itself.
@@ -182,8 +182,8 @@ impl StatementDecision {
             guesses: self.guesses,
             tries: self.tries,
             frees_keys: self.frees_keys,
-            estimated: self.estimated,
             expected: self.expected,
+            parameters: self.parameters.clone(),
             written_back: Box::default(),
             stops: None,
             ascii: LazyAsciiSql::default(),

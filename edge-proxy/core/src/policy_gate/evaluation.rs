@@ -238,8 +238,7 @@ impl PolicyGate {
             ruling.screen = screen.map(Arc::new);
         }
         ruling.inputs = inputs;
-        ruling.estimated = expected.is_some();
-        ruling.expected = expected.flatten();
+        ruling.expected = expected;
         if redacts {
             ruling.redact_binds = true;
             ruling.profile = ruling.profile.without_text().unwrap_or(ruling.profile);

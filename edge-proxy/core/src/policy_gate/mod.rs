@@ -45,7 +45,7 @@ use writ_model::{
     Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, SessionChannel,
     StatementFacts, StatementKind, Timestamp, Usage, Verdict,
 };
-use writ_sql::{DefaultSearchPath, NameContext, StatementHints, StatementShape};
+use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
 
 use crate::gate::{
     CatalogView, DecisionVersion, Gate, LeakBudgetBalance, LocalCatalogResult, RemainingBudgets,
@@ -303,8 +303,8 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<StatementDecision> {
         self.sql_names.hints = hints;
-        let ruling = self.decide(text, None, now);
-        self.sql_names.hints = StatementHints::default();
+        let mut ruling = self.decide(text, None, now);
+        ruling.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
         Arc::new(ruling)
     }
 
@@ -370,7 +370,7 @@ impl Gate for PolicyGate {
             }
         }
         // The prepared statements were decided with row estimates. Use the largest.
-        let expected = prepared.iter().flatten().filter_map(|ruling| ruling.expected).max();
+        let expected = prepared.iter().flatten().filter_map(|ruling| ruling.expected?).max();
         let mut ruling = self.rule_on_facts(outer, facts, expected.map(Some), now);
         ruling.qualified.clone_from(&outer.qualified);
         execute_prepared::tell_as(&mut ruling, prepared);
@@ -409,9 +409,13 @@ impl Gate for PolicyGate {
     ) -> Arc<StatementDecision> {
         let (here, stamp) = (Arc::clone(&self.names), self.stamp);
         self.set_names(SessionNames::clone(names));
-        let ruling = match before.estimated {
-            true => self.rule_expecting(&before.text, before.expected, now),
-            false => self.rule(&before.text, now),
+        let ruling = match (before.parameters.clone(), before.expected) {
+            (parameters @ ParameterValues::Bound(_), _) => {
+                let hints = StatementHints { parameters, ..StatementHints::default() };
+                self.rule_with(&before.text, hints, now)
+            }
+            (_, Some(rows)) => self.rule_expecting(&before.text, rows, now),
+            (_, None) => self.rule(&before.text, now),
         };
         self.set_names(SessionNames::clone(&here));
         self.stamp = stamp;
@@ -448,7 +452,7 @@ impl Gate for PolicyGate {
     }
 
     fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
-        !ruling.estimated
+        ruling.expected.is_none()
             && self.state.policies.wants_estimates()
             && !matches!(ruling.decision.verdict, Verdict::Deny(_))
             && estimable(&ruling.facts)

@@ -71,7 +71,7 @@ pub(super) fn ruling(
         screen: None,
         tries,
         frees_keys,
-        estimated: false,
+        parameters: writ_sql::ParameterValues::Unknown,
         expected: None,
         written_back: written_back.into(),
         stops: None,

@@ -292,7 +292,7 @@ impl WordGate {
             screen: shown.contains("screened").then(|| {
                 Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })
             }),
-            estimated: false,
+            parameters: writ_sql::ParameterValues::Unknown,
             guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
             frees_keys: matches!(word.as_str(), "free" | "offer"),
             expected: None,
@@ -397,7 +397,7 @@ impl Gate for WordGate {
         }
     }
     fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
-        ruling.text.starts_with(b"expect") && !ruling.estimated
+        ruling.text.starts_with(b"expect") && ruling.expected.is_none()
     }
     fn rule_expecting(
         &mut self,
@@ -408,7 +408,7 @@ impl Gate for WordGate {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
         let mut ruling = Arc::into_inner(self.ruling(text, verdict(word), sqlstate::REFUSED))
             .expect("just made");
-        ruling.estimated = true;
+        ruling.expected = Some(rows);
         Arc::new(ruling)
     }
     fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {

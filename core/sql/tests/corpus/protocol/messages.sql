@@ -389,6 +389,15 @@ wait
 query SELECT ssn FROM people ORDER BY id
 wait
 
+-- case: bound parameter as setting name in a slow statement
+-- mode: script
+-- expect: answered
+parse - SELECT set_config($1, $2, false), pg_sleep(0.6)
+bind - - application_name|report
+execute -
+sync
+wait
+
 -- case: bound parameter as dynamic text
 -- mode: script
 parse - SELECT query_to_xml($1, true, false, '')

@@ -528,7 +528,7 @@ impl DecisionScope {
         }
         let mut rulings = lock(&self.rulings);
         // A different estimate can change the decision for the same facts.
-        if !ruling.estimated && !rulings.by_facts.contains_key(&ruling.facts) {
+        if ruling.expected.is_none() && !rulings.by_facts.contains_key(&ruling.facts) {
             rulings.make_room(ruling);
             rulings.by_facts.insert(Arc::clone(&ruling.facts), Arc::clone(ruling));
         }

@@ -50,7 +50,7 @@ fn ruling(text: &str) -> Arc<StatementDecision> {
         touched: Arc::from([]),
         redact_binds: false,
         screen: None,
-        estimated: false,
+        parameters: writ_sql::ParameterValues::Unknown,
         frees_keys: false,
         guesses: 0,
         expected: None,
