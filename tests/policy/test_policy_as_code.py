@@ -164,6 +164,15 @@ def test_explain_agrees_with_the_edge(dev):
     assert "server_version" in dev.psql("ADMIN", call) and dev.psql("DBA1", call, check=False).returncode != 0
 
 
+def test_explain_states_that_it_assumes_an_unspent_budget(dev, policies):
+    def explain(annotation):
+        rule = f'@id("budget") {annotation} permit (principal, action == Action::"Read", resource);'
+        return dev.writ("policy", "explain", "user:dana", "shop", "SELECT id FROM orders", "--policies", policies(rule), token="ADMIN").stdout
+
+    assert "no budget is used up" in explain('@rows_per_hour("5")')
+    assert "no budget is used up" not in explain("")
+
+
 def test_a_plan_lists_what_a_rerun_decides_differently(dev, policies):
     traffic = [(who, sql) for who in ("DEVELOPER", "AGENT") for sql in (
         "SELECT total_cents FROM orders WHERE id = 1", "SELECT status FROM orders WHERE id = 1", "SELECT * FROM reporting.sales",
