@@ -112,6 +112,9 @@ def test_postgis(dev, postgis):
     """The last check, since the extension changes what the others describe. Each statement and its errors."""
     statements = POSTGIS.strip().split("\n\n")
     outputs, wrong = [], []
+    # Writ masks geographic locations by default.
+    for column in ["at", "area", "whole"]:
+        dev.writ("databases", "classify", "shop", f"mig.places.{column}", "--harmless", "--ahead", token="ADMIN")
     as_superuser(dev, "CREATE EXTENSION postgis")
     try:
         for _ in range(100):  # The edge learns of it within a second.
