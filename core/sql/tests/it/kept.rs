@@ -283,6 +283,8 @@ fn masks_are_no_data_of_their_own() {
         "INSERT INTO people VALUES (3, '***', NULL, '1980-01-01', 1, true, 'x')",
         "INSERT INTO people (id, name, ssn, born) VALUES (3, 'Eve', '***-**-****', '1980-01-01')",
         "INSERT INTO people (id, name) VALUES (3, 'Eve'), (4, '***')",
+        "INSERT INTO people (id, name, born) VALUES (3, 'Eve', '1900-01-01T00:00:00'::timestamp)",
+        "INSERT INTO people (id, name, born) VALUES (3, 'Eve', 'Jan 1 1900')",
         "INSERT INTO people (id, name) VALUES (3, '***') ON CONFLICT (id) DO UPDATE SET tier = 'x'",
         "INSERT INTO people (id, name) SELECT id, p1::varchar FROM (VALUES (3, 'Eve', 0), (4, '***', 1)) AS v(id, p1, n) ORDER BY n",
     ] {
@@ -300,6 +302,9 @@ fn masks_are_no_data_of_their_own() {
     assert_eq!(run(&server, listed), format!("{ANN}|gold\n{BO}"), "the row is there");
     let new = run(&server, "INSERT INTO people (id, name, pay) VALUES (3, 'Eve', 0)");
     assert!(new.ends_with("\n3|Eve|||0.00||"), "{new}");
+    let other_day =
+        run(&server, "INSERT INTO people (id, name, born) VALUES (3, 'Eve', '1900-01-02')");
+    assert!(other_day.ends_with("\n3|Eve||1900-01-02|||"), "{other_day}");
     let from_others =
         run(&server, "UPDATE people p SET name = o.name FROM others o WHERE o.id = p.id");
     assert!(from_others.contains("others.name is masked for you"), "{from_others}");

@@ -98,6 +98,13 @@ fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
     names.filter(|names| !names.is_empty() && infer.where_clause.is_none())
 }
 
+/// Returns true if the literal `text` may have the same value as `mask`. The server compares the values.
+fn may_spell(text: &str, mask: &str) -> bool {
+    // Drivers write a date in their own format, and may write it in a time zone where it is the day before.
+    let is_date = mask.starts_with("1900-01-01");
+    text == mask || (is_date && (text.contains("1900") || text.contains("1899")))
+}
+
 /// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
 /// the SQL that replaces it, and the values of its placeholders.
 fn new_row(
@@ -120,7 +127,7 @@ fn new_row(
         let (Some(shown), false) = (shown, back.is_ordinary()) else { continue };
         let may_be = match inner(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-            _ => given_text(cell).is_some_and(|text| text == shown),
+            _ => given_text(cell).is_some_and(|text| may_spell(&text, &shown)),
         };
         if !may_be {
             continue;
