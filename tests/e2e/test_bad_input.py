@@ -41,6 +41,14 @@ def test_garbage_and_oversize_are_survived(dev):
     connection.close()
 
 
+def test_a_refused_database_url_does_not_claim_the_directory(dev):
+    directory = os.path.join(dev.dir, "refused")
+    for mode, error in [("verify-ca", "use sslmode=verify-full"), ("on", "unknown sslmode")]:
+        url = f"postgresql://app:secret@localhost/shop?sslmode={mode}"
+        done = dev.run([dev.binary, "dev", "--data-dir", directory, "--port-base", str(reserve_ports()), "--database-url", url], check=False)
+        assert done.returncode == 2 and error in done.stderr, done.stderr
+
+
 def test_a_taken_port_is_named(dev):
     base = reserve_ports()
     with socket.socket() as s:

@@ -185,7 +185,7 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
 
 /// Parses the libpq URL of an external database into a target and a TLS mode. The mode is `None` if
 /// the URL leaves it to the server. Fails for a mode that the edge could only weaken.
-fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
+pub(super) fn theirs(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
     let mut url = url::Url::parse(url).map_err(|_| {
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;

@@ -87,6 +87,8 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 
 /// Chooses the settings of this run, and checks or installs what they need.
 fn prepare(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
+    // Refuse a bad URL before the directory is bound to it.
+    args.database_url.as_deref().map(bootstrap::theirs).transpose()?;
     let mut choices = choose(dir, args.port_base, args.database_url.as_deref())?;
     choices.oidc |= args.oidc;
     choices.in_container |= args.in_container;
