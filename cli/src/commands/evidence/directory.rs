@@ -87,12 +87,9 @@ impl StagingDirectory {
 
     /// Renames the staging directory to the output directory.
     pub(super) fn done(self) -> Result<()> {
-        let sync = |path: &Path| File::open(path).and_then(|directory| directory.sync_all());
-        sync(&self.path)
-            .and_then(|()| fs::rename(&self.path, &self.place))
-            .and_then(|()| {
-                sync(self.place.parent().filter(|p| *p != Path::new("")).unwrap_or(Path::new(".")))
-            })
+        File::open(&self.path)
+            .and_then(|directory| directory.sync_all())
+            .and_then(|()| writ_node::atomic_file::rename(&self.path, &self.place))
             .map_err(|error| file(&self.place, error))
     }
 }
