@@ -169,7 +169,8 @@ def test_a_dry_run_that_fails_or_could_leave_a_trace_says_why(dev, statement, re
 ])
 def test_implicit_code_can_prevent_a_dry_run(dev, name, definition, reason):
     table = f"with_{name}"
-    create(dev, table, f"CREATE TABLE {table} AS SELECT 1 AS id; {definition.format(table)}")
+    # A write to a table with one row would not be held.
+    create(dev, table, f"CREATE TABLE {table} AS SELECT generate_series(1, 5) AS id; {definition.format(table)}")
     held = dev.hold(f"UPDATE {table} SET n = DEFAULT")
     dry_run = impact(dev, held)["dry_run"]
     assert reason in dry_run["reason"] if reason else dry_run["status"] == "measured"

@@ -102,7 +102,8 @@ def test_a_row_estimate_does_not_depend_on_masked_values(dev):
 
 
 def test_an_approved_statement_runs_once_however_the_file_is_split(dev):
-    define(dev, "once", "CREATE TABLE once AS SELECT 0 AS n", "CREATE TABLE once_log (step int)")
+    # A write to a table with one row would need no approval.
+    define(dev, "once", "CREATE TABLE once AS SELECT 0 AS n FROM generate_series(1, 5)", "CREATE TABLE once_log (step int)")
     first, second = "INSERT INTO once_log VALUES (1)", "UPDATE once SET n = n + 1"
     path = os.path.join(dev.dir, "once.sql")
     with open(path, "w", encoding="utf-8") as file:
@@ -117,7 +118,7 @@ def test_an_approved_statement_runs_once_however_the_file_is_split(dev):
     until("the second run to wait", lambda: dev.pending() or not again.is_alive())
     ahead.cancel()
     again.join()
-    assert dev.psql("DIRECT", "SELECT n FROM once") == "1"
+    assert dev.psql("DIRECT", "SELECT DISTINCT n FROM once") == "1"
 
 
 def test_a_late_answer_is_checked_after_a_slow_catalog_read(dev):
