@@ -86,12 +86,14 @@ pub(crate) fn ci(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     // The feature builds replace the `writ` binary. The end-to-end tests keep their own link to it, and
     // the steps that use it directly are in this queue.
     let units = vec![
-        Step::new("unit tests", "tests/unit"),
+        Step::new("unit tests", "tests/unit -E 'not test(::alone_)'"),
         Step::new("docs", "docs/build --check"),
         Step::new("feature builds", FEATURE_BUILDS),
     ];
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).chain(["quick"]).collect();
-    [build].into_iter().chain(tests(lanes, &markers, units)).collect()
+    let alone = Step::new("unit tests that run alone", "tests/unit -E 'test(::alone_)'");
+    let alone = checks(vec![vec![alone]]);
+    [build].into_iter().chain(tests(lanes, &markers, units)).chain([alone]).collect()
 }
 
 /// Returns the plan of `cargo xtask lane`.

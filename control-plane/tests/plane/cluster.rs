@@ -426,7 +426,7 @@ async fn a_node_whose_clock_is_an_hour_off_is_named_and_does_not_lead() {
 
 /// The edges' streams share one connection from their node to the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_that_read_nothing_hold_up_no_other() {
+async fn alone_edges_that_read_nothing_hold_up_no_other() {
     let three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
     let join = async |name: &str| {

@@ -63,7 +63,7 @@ async fn an_edge_follows_each_change_as_one_epoch() {
 /// An environment may have any number of columns. A configuration too large to deliver would leave
 /// outdated permissions in force.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_configuration_of_any_size_arrives() {
+async fn alone_a_configuration_of_any_size_arrives() {
     let world = World::new().await;
     world.shop().await;
     let mut edge = world.edge("edge-1").await;
