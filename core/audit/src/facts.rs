@@ -155,7 +155,8 @@ impl RecordedFacts {
             opaque,
             session,
             uncounted_changes,
-            defined: DdlFacts { schemas, kinds: defined_kinds, replaces: _, moves: _, creates: _ },
+            defined:
+                DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ },
             // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
             parameters: _,
             executes: _,

@@ -1,6 +1,7 @@
 //! Observe mode: a service's statements run although policy would hold them, and their records say so.
 //!
-//! Access rules, limits and masks still apply. So does any hold or refusal that protects masked data (E3).
+//! Access rules, limits and masks still apply. So does any hold or refusal that protects masked data (E3), and
+//! the hold on storing code (E9).
 
 use writ_model::{Decision, OpaqueReason, StatementFacts, Verdict};
 
@@ -30,6 +31,7 @@ pub(crate) fn relax(
 ) -> Decision {
     if !request.asker.subject.actor.principal.is_observed()
         || (!facts.opaque.is_empty() && request.masks.hides_data())
+        || !facts.defined.code.is_empty()
     {
         return decision;
     }

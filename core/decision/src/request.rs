@@ -8,7 +8,7 @@ use writ_model::{
     StatementFacts, StatementKind, Verdict,
 };
 use writ_policy::{ColumnSensitivity, Policies, PolicySubject, RequestContext};
-use writ_sql::{Analysis, MaskWriteBack, NameContext, QualifiedSql, Rewrite};
+use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_strings};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
@@ -59,8 +59,8 @@ pub struct DecisionOutcome {
     pub rewritten: Option<String>,
     /// The effect of the rewrite on the result.
     pub masking: MaskingEffect,
-    /// The SQL to send instead if the only change is to schema-qualify its names.
-    pub qualified: Option<QualifiedSql>,
+    /// The SQL to send instead if the only changes make it independent of the session's settings (E9).
+    pub qualified: Option<String>,
     /// Values written to masked columns that may be masks which the client read earlier.
     pub written_back: Vec<MaskWriteBack>,
     /// True if a constraint violation could reveal masked values.
@@ -147,6 +147,7 @@ impl DecisionRequest<'_> {
     ) -> DecisionOutcome {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
+        facts.opaque.extend(analysis.stored_code());
         facts.opaque.extend(analysis.oracles(catalog, masks));
         facts.opaque.extend(self.shows_by_moving(&facts));
         let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
@@ -182,7 +183,14 @@ impl DecisionRequest<'_> {
             }
         };
         let (decision, sqlstate) = self.judge(&facts, answer(&facts));
-        let qualified = analysis.qualified(text).filter(|_| rewritten.is_none());
+        // With the setting off, a statement with a backslash is opaque and was not read.
+        let escaped =
+            |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
+        let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
+        let qualified = rewritten.is_none().then(|| {
+            let qualified = analysis.qualified(text);
+            escaped(qualified.as_deref().unwrap_or(text)).or(qualified)
+        });
         DecisionOutcome {
             asks_constraints: !analysis.constraints_asked(catalog, masks).is_empty(),
             tries: analysis.values_tried(catalog, masks).unwrap_or(1),
@@ -192,7 +200,7 @@ impl DecisionRequest<'_> {
             sqlstate,
             rewritten,
             masking,
-            qualified,
+            qualified: qualified.flatten(),
             written_back,
         }
     }

@@ -3,7 +3,9 @@
 use writ_model::config::Database;
 use writ_model::label::LabelText;
 use writ_model::role::{RoleAssignment, acts_as};
-use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict};
+use writ_model::{
+    Actor, DelegatedContext, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict,
+};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
 /// The rule ID reported when a statement could change the session's role.
@@ -40,7 +42,16 @@ pub fn connect(
 }
 
 /// Returns the role to which the database maps `actor`, or `None` if it has no role mappings.
-pub fn role_of(database: &Database, actor: &Actor) -> Result<Option<String>, Denial> {
+///
+/// Any user can delegate to any agent, so a delegation gets the role of its person and never the agent's own.
+pub fn role_of(
+    database: &Database,
+    actor: &Actor,
+    delegated: Option<&DelegatedContext>,
+) -> Result<Option<String>, Denial> {
+    let person = actor.chain.split_first().filter(|_| delegated.is_some());
+    let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
+    let actor = person.as_ref().unwrap_or(actor);
     match acts_as(&database.roles, actor) {
         RoleAssignment::Login => Ok(None),
         RoleAssignment::Role(role) => Ok(Some(role.to_owned())),
@@ -78,11 +89,11 @@ pub(crate) fn refusal(
             "do not use SET ROLE, SET SESSION AUTHORIZATION or definitions that set their own role",
         );
     }
-    // These three reasons describe fully analyzed statements. Other opaque code could switch to any
-    // role that the edge's login can assume.
+    // These reasons describe fully analyzed statements. Other opaque code could switch to any role
+    // that the edge's login can assume.
     let unknown = |why: &&OpaqueReason| {
         use OpaqueReason as R;
-        !matches!(why, R::Oracle(_) | R::Comparison(_) | R::Replacement(_))
+        !matches!(why, R::Oracle(_) | R::Comparison(_) | R::Replacement(_) | R::StoredCode(_))
     };
     let why = facts.opaque.iter().find(unknown)?;
     denial(

@@ -159,7 +159,7 @@ impl<'a> SimulatedSession<'a> {
             ..policies.connect(&subject, context)
         };
         let limits = crate::connect(policies, &subject, context).map_err(refused)?;
-        let role = crate::role_of(database, actor)
+        let role = crate::role_of(database, actor, context.delegated.as_deref())
             .map_err(|it| crate::refusal(crate::roles::ROLE_RULE, it, subject.epoch))?;
         Ok(Self { policies, subject, context, limits, role })
     }

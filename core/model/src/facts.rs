@@ -159,9 +159,11 @@ pub enum OpaqueReason {
     Oracle(String),
     /// DDL that would reveal how masked values compare. The detail names the relation.
     Comparison(String),
-    /// DDL that could make already allowed statements read masked data or run unchecked code. The
-    /// detail names the object that they would use.
+    /// DDL that defines an object over masked columns, or that could show masked data under another
+    /// name. The detail names the object.
     Replacement(String),
+    /// DDL that stores code, or changes what stored code does (E9). The detail names the code.
+    StoredCode(String),
     /// A DO block in a change that is approved as a whole. It covers the rest of its query string.
     DoBlock(String),
 }
@@ -205,6 +207,7 @@ names_of_reasons! {
     Oracle = "oracle",
     Comparison = "comparison",
     Replacement = "replacement",
+    StoredCode = "stored_code",
     DoBlock = "do_block",
 }
 
@@ -222,18 +225,6 @@ pub struct RelationUse {
     /// True if the statement uses the relation only through views.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub through_view: bool,
-}
-
-/// An object that DDL replaces or adds, and that already decided statements may then use.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ReplacedObject {
-    /// The object, such as `function public.f`.
-    pub name: String,
-    /// The relations that statements would read through it. `None` if it may do more than read.
-    pub reads: Option<BTreeSet<RelationUse>>,
-    /// The OID of the relation that it replaces, if any. Columns that were masked there too are not
-    /// newly exposed.
-    pub covered_by: Option<u32>,
 }
 
 /// A change of session state that later name resolution or masking depends on.
@@ -322,8 +313,11 @@ pub struct DdlFacts {
     pub schemas: BTreeSet<Option<String>>,
     /// The kinds of the objects, such as `table`.
     pub kinds: BTreeSet<String>,
-    /// Replacements of objects on which other sessions' statements were decided.
-    pub replaces: BTreeSet<ReplacedObject>,
+    /// Relations that take the name of another one, or that show a remote one.
+    pub replaces: BTreeSet<String>,
+    /// The code that is stored or whose meaning may change, such as `function public.f`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub code: BTreeSet<String>,
     /// Relations that are renamed or moved to another schema.
     pub moves: BTreeSet<RenamedRelation>,
     /// The schemas and names of the permanent relations that exist afterwards and did not before.
@@ -501,11 +495,12 @@ impl StatementFacts {
         };
         let holds =
             |kind: &String| matches!(kind.as_str(), "table" | "index" | "sequence" | "schema");
-        let DdlFacts { kinds, replaces, moves, schemas: _, creates: _ } = &self.defined;
+        let DdlFacts { kinds, replaces, code, moves, schemas: _, creates: _ } = &self.defined;
         self.session.contains(&SessionEffect::Definitions)
             && !(self.kinds.iter().all(is_new)
                 && kinds.iter().all(holds)
                 && replaces.is_empty()
+                && code.is_empty()
                 && moves.is_empty()
                 && self.opaque.is_empty())
     }

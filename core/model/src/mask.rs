@@ -51,14 +51,6 @@ impl ColumnMasks {
         self.by_relation.get(schema)?.get(relation)
     }
 
-    /// Returns true if a masked column outside `pg_catalog` has one of these names.
-    #[must_use]
-    pub fn names_any_of(&self, columns: &BTreeSet<String>) -> bool {
-        let of_users = self.by_relation.iter().filter(|(schema, _)| *schema != "pg_catalog");
-        let mut masked = of_users.flat_map(|(_, relations)| relations.values());
-        masked.any(|relation| relation.keys().any(|column| columns.contains(column)))
-    }
-
     /// Sets whether the principal may compare its own values with the column's real values rather
     /// than the masked ones.
     pub fn let_match(&mut self, column: ColumnRef, may: bool) {

@@ -47,6 +47,7 @@ forbid (principal, action == Action::"WithoutApproval", resource)
 when {
   ["prod", "production"].contains(context.environment) && context.channel == "propose_change" &&
   (context.kinds.containsAny(["drop", "truncate", "alter"]) || !context.has_predicate ||
+   context.opaque.contains("stored_code") ||
    (!context.bounded && (!context.countable || context has rows_undone)))
 };
 
@@ -115,24 +116,8 @@ unless { context.channel == "propose_change" };
 permit (principal is User, action == Action::"RunOpaque", resource)
 when {
   context.opaque.containsAny(["oracle", "comparison", "replacement"]) &&
-  ["oracle", "comparison", "replacement"].containsAll(context.opaque)
+  ["oracle", "comparison", "replacement", "stored_code"].containsAll(context.opaque)
 };
-
-// Some DDL can change what already allowed statements run or read: functions that read masked
-// columns or have side effects, triggers that call them, and DDL that frees a table's name.
-// Services may also run it with a DBA's approval, because migrations need it.
-
-@id("pack.services-may-define-code")
-permit (principal is Service, action == Action::"RunOpaque", resource)
-when { context.opaque == ["replacement"] };
-
-@id("pack.hold-code")
-@approvers("dba")
-@quorum("1")
-@expires("5m")
-@reason("other statements could run this code, and it reads masked columns or may have side effects; a DBA must approve it")
-forbid (principal, action == Action::"WithoutApproval", resource)
-when { context.opaque.contains("replacement") };
 
 @id("pack.hold-constraint-probes")
 @approvers("dba")
@@ -152,6 +137,37 @@ when { context.opaque.contains("oracle") };
 @reason("the statement would reveal how masked values compare; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("comparison") };
+
+// Stored code runs inside other statements, where no mask and no rule applies to it. Storing it needs
+// an approval from every author and in every environment. A principal that is exempt from
+// pack.hold-code has the rights of the database's owner.
+
+@id("pack.anybody-may-propose-code")
+permit (principal, action == Action::"RunOpaque", resource)
+when { context.opaque == ["stored_code"] };
+
+@id("pack.hold-code")
+@approvers("dba")
+@quorum("1")
+@expires("5m")
+@reason("the statement stores code, or changes a relation that stored code names; a DBA must approve it")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.opaque.contains("stored_code") };
+
+// A view or an index over masked columns, a foreign table, or a table that takes another's name can
+// show masked data elsewhere. Services may also ask for an approval, because migrations need it.
+
+@id("pack.services-may-define-over-masks")
+permit (principal is Service, action == Action::"RunOpaque", resource)
+when { context.opaque.contains("replacement") && ["replacement", "stored_code"].containsAll(context.opaque) };
+
+@id("pack.hold-definitions-over-masks")
+@approvers("dba")
+@quorum("1")
+@expires("5m")
+@reason("the definition reads masked columns, or could show them under another name; a DBA must approve it")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.opaque.contains("replacement") };
 
 // A DO block runs only from a file that was approved as a whole (`writ approvals request`). No mask
 // applies inside it, so its approver must be somebody who may see the data unmasked.

@@ -1,5 +1,5 @@
-//! Rules about columns: those for `Read`, `Write`, `Export` or `WithoutApproval` that name a column, a tag or
-//! `resource.masked`.
+//! Rules about columns: those for `Read`, `Write`, `Export` or `WithoutApproval` that name a column, a tag,
+//! `resource.masked` or `resource.table`, and those that forbid a name inside one table.
 //!
 //! Access is granted per table. Column rules then narrow it, so a column needs no `permit`. Only column rules
 //! are evaluated on columns, because a rule such as "nothing but this table" would otherwise forbid the
@@ -13,15 +13,20 @@ use writ_model::{ColumnMasks, ColumnRef, RelationUse, StatementFacts, StatementK
 use crate::compile::{MATCH, Policies, UNMASKED};
 use crate::entities::{ColumnResource, ColumnSensitivity};
 use crate::limits::{covers, covers_any};
-use crate::tokens::mentions;
+use crate::tokens::CedarToken::Word;
+use crate::tokens::{mentions, tokens};
 
 /// The actions that column rules apply to.
 const ACTIONS: [&str; 4] = ["Read", "Write", "Export", "WithoutApproval"];
 
 /// Returns true if `policy` is a column rule. Fails for a `permit` that appears to grant single columns.
 pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
+    let text = policy.to_string();
+    let names_part_of_table = policy.effect() == Effect::Forbid
+        && mentions(&text, &["name"])
+        && tokens(&text).windows(2).any(|it| matches!(it, [(_, Word("in")), (_, Word("Table"))]));
     let is_one = covers_any(policy, |action| ACTIONS.contains(&action))
-        && mentions(&policy.to_string(), &["Column", "tag", "masked"]);
+        && (mentions(&text, &["Column", "tag", "masked", "table"]) || names_part_of_table);
     let has_other_use = policy.action_constraint() == ActionConstraint::Any
         || covers_any(policy, |action| [UNMASKED, MATCH, "WithoutApproval"].contains(&action));
     if is_one && policy.effect() == Effect::Permit && !has_other_use {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cedar_policy::{Authorizer, EntityUid};
+use cedar_policy::{Authorizer, Effect, EntityUid, PolicySet};
 use writ_model::facts::WriteExtent;
 use writ_model::{
     Decision, Limits, PrincipalId, RelationUse, RuleId, StatementFacts, StatementKind, Verdict,
@@ -17,6 +17,7 @@ use crate::entities::{
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
 use crate::holds::{self, RuleHold};
+use crate::limits::RuleLimits;
 
 /// The partial decision, accumulated over the authorization requests so far.
 #[derive(Default)]
@@ -25,6 +26,8 @@ pub(crate) struct DecisionBuilder {
     holds: Vec<RuleHold>,
     strict: bool,
     limits: Limits,
+    /// True if observe mode may lift the holds.
+    is_observed: bool,
     /// The principal of the current request.
     pub(crate) asked: Option<PrincipalId>,
 }
@@ -143,13 +146,17 @@ impl Policies {
             &mut DecisionBuilder,
         ) -> CheckResult,
     ) -> Decision {
-        let mut tally = DecisionBuilder { strict: facts.is_strict(), ..DecisionBuilder::default() };
+        let mut tally = DecisionBuilder {
+            strict: facts.is_strict(),
+            is_observed: s.actor.principal.is_observed(),
+            ..DecisionBuilder::default()
+        };
         let outcome =
             self.asker(s, c, facts, sensitive).map_err(|e| broken(&e)).and_then(|asker| {
                 let principals = principals(s).map_err(|e| broken(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
-        let DecisionBuilder { rules, holds, strict, limits, asked: _ } = tally;
+        let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
         let (verdict, rules) = match (outcome, holds::combine(holds, &s.database.owner, facts)) {
             (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
             (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
@@ -364,6 +371,9 @@ fn approval(
             if rules.is_empty() {
                 note(&exemptions, tally);
             }
+            if rules.is_empty() || tally.is_observed {
+                add_permit_limits(asker, principal, question, tally)?;
+            }
             note(&rules, tally);
             for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
                 if !tally.holds.contains(hold) {
@@ -372,6 +382,27 @@ fn approval(
             }
             Ok(())
         }
+        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
+    }
+}
+
+/// Adds the limits of the `permit` rules that a hold overrides. Nobody approves a statement whose
+/// hold is lifted, so those limits still apply to it.
+fn add_permit_limits(
+    asker: &PolicyEvaluator<'_>,
+    principal: &EntityUid,
+    RequiredPermission { action, resource, .. }: &RequiredPermission,
+    tally: &mut DecisionBuilder,
+) -> CheckResult {
+    let permits = asker.set.policies().filter(|it| it.effect() == Effect::Permit).cloned();
+    let permits = PolicySet::from_policies(permits).map_err(|e| broken(&BuildError::of(e)))?;
+    match asker.ask_in(&permits, principal, action, resource) {
+        AuthorizationResult::Yes(mut rules) => {
+            rules.retain(|rule| rule.limits != RuleLimits::default());
+            note(&rules, tally);
+            Ok(())
+        }
+        AuthorizationResult::No(_) => Ok(()),
         AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
     }
 }

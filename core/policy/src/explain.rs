@@ -62,7 +62,9 @@ pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Po
 }
 
 fn opaque(facts: &StatementFacts) -> PolicyDenial {
-    let Some(why) = facts.opaque.first() else {
+    // The default pack only holds stored code, so any other reason explains a denial better.
+    let is_other = |why: &&OpaqueReason| !matches!(why, OpaqueReason::StoredCode(_));
+    let Some(why) = facts.opaque.iter().find(is_other).or(facts.opaque.first()) else {
         let reason = "the statement type is not recognized".to_owned();
         return built_in("closed.opaque", reason, "use a plain SQL statement");
     };
@@ -118,10 +120,12 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
             "index the masked column alone and without WHERE, or ask a person to run it: a DBA can approve it",
         ),
         OpaqueReason::Replacement(_) => (
-            format!(
-                "{detail} reads masked columns or may have side effects, and would change what existing statements do"
-            ),
+            format!("the definition could show masked columns of {detail} under another name"),
             "leave that out, or ask a person to run it: a DBA can approve it",
+        ),
+        OpaqueReason::StoredCode(_) => (
+            format!("the statement stores or changes code: {detail}"),
+            "ask a policy author to permit Action::\"RunOpaque\" for \"stored_code\"",
         ),
         OpaqueReason::Session(_) => (
             format!("the session's state is not known: {detail}"),

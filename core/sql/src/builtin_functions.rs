@@ -16,6 +16,8 @@ use crate::resolve::overlay::CatalogOverlay;
 const HARMLESS: &str = include_str!("known/harmless.txt");
 /// Functions that report server activity.
 const OF_WORK: &str = include_str!("known/physical.txt");
+/// Functions that a stored expression may call without an approval.
+const STORABLE: &str = include_str!("known/storable.txt");
 
 /// Built-in functions that run a string as SQL, or read relations by name.
 const DYNAMIC: &[&str] = &[
@@ -203,6 +205,11 @@ static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(HARMLES
 static OF_WORK_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(OF_WORK).collect());
 static OF_WORK_BEGINNINGS: LazyLock<Vec<&str>> =
     LazyLock::new(|| words(OF_WORK).filter_map(|name| name.strip_suffix('*')).collect());
+
+/// Returns true if a stored expression may call the built-in functions of this name without an approval.
+pub(crate) fn is_storable(name: &str) -> bool {
+    words(STORABLE).any(|word| word == name)
+}
 
 fn is_harmless(name: &str) -> bool {
     HARMLESS_NAMES.contains(name)

@@ -31,7 +31,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
-pub use ddl::concurrent_ddl::code_may_run;
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
 pub use masking::hmac_masks::MASK_KEY_SETTINGS;
@@ -39,13 +38,15 @@ pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
 use pg_query::protobuf as pb;
 pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
 use resolve::overlay::{CatalogOverlay, RelationChangeList};
-pub use resolve::qualify::QualifiedSql;
+pub use resolve::qualify::position_before_qualifying;
 pub use resolve::search_path::{DefaultSearchPath, NameContext, schemas_of};
+pub use routines::deferred_calls::code_may_run;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_text;
 pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
 pub use sql_text::ascii::in_ascii;
+pub use sql_text::escape_strings::with_escape_strings;
 pub use sql_text::normalize::{NormalizedStatement, written};
 pub use sql_text::redact::{VALUE, without_values};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
@@ -225,13 +226,17 @@ fn facts_of(
     let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.facts);
     let destroys_existing = walk_all(&mut walk, &mut tree);
     ddl::new_relations::conclude(&mut walk, destroys_existing);
+    let rebound = routines::named_relations::code_that_names(catalog, &walk.made.changed_names);
+    walk.facts.defined.code.extend(rebound);
+    let qualified = std::mem::take(&mut walk.qualified).places(text, &tree);
+    let qualified = qualified.map_err(|reason| walk.opaque(reason)).unwrap_or_default();
     ddl::do_blocks::cover_in_change(&tree, names, &mut walk.facts);
     let more = AnalysisExtras {
         defines_for_itself: walk.has_defined(),
         asks_settings: walk.asks_settings,
         code_reads: std::mem::take(&mut walk.code_reads),
         offered: std::mem::take(&mut walk.offered),
-        qualified: std::mem::take(&mut walk.qualified).places(text, &tree),
+        qualified,
     };
     walk.facts.uncounted_changes |= walk.changes.seen() > counted;
     Ok((!walk.too_deep).then(|| (walk.into_facts(), more)))
@@ -281,10 +286,10 @@ impl Analysis {
         &self.facts
     }
 
-    /// Returns `text` with schema-qualified relation names, or `None` if its names cannot resolve
-    /// differently. `text` must be the SQL that was analysed.
+    /// Returns `text` with schema-qualified names, or `None` if no name lacks its schema. `text` must be
+    /// the SQL that was analysed.
     #[must_use]
-    pub fn qualified(&self, text: &str) -> Option<QualifiedSql> {
+    pub fn qualified(&self, text: &str) -> Option<String> {
         if self.qualified.is_empty() {
             return None;
         }
@@ -293,7 +298,7 @@ impl Analysis {
         let moved = text.len().saturating_sub(self.text.len());
         let place = |at: usize| if at < same { at } else { at + moved };
         let places = self.qualified.iter().map(|(at, schema)| (place(*at), schema.clone()));
-        Some(QualifiedSql::new(text, &places.collect()))
+        Some(resolve::qualify::written(text, &places.collect()))
     }
 
     /// Returns the column lineage of the query string. No decision depends on it, so it is computed
@@ -395,6 +400,11 @@ impl Analysis {
             || masking::constraint_oracles::frees(catalog, masks, &self.facts)
     }
 
+    /// Returns the code that the query string stores (E9), as reasons for policy to decide.
+    pub fn stored_code(&self) -> impl Iterator<Item = OpaqueReason> {
+        self.facts.defined.code.iter().cloned().map(OpaqueReason::StoredCode)
+    }
+
     /// Returns every way in which the query string can probe masked values (E3), as reasons for
     /// policy to decide. No rewrite can stop a unique constraint from revealing that a value
     /// exists.
@@ -407,9 +417,10 @@ impl Analysis {
         found.retain(|_| !counted);
         found.extend(masking::ordering_leaks::suppressed(catalog, masks, &self.facts));
         let found = found.into_iter().map(OpaqueReason::Oracle);
+        let replaced = self.facts.defined.replaces.iter().filter(|_| masks.hides_data());
         found
             .chain(masking::ordering_leaks::of(catalog, masks, &self.facts))
-            .chain(ddl::concurrent_ddl::of(catalog, masks, &self.facts))
+            .chain(replaced.cloned().map(OpaqueReason::Replacement))
             .chain(side_channels::functions(catalog, masks, &self.facts))
             .chain(self.code_that_reads_masked(catalog, masks))
             .collect()

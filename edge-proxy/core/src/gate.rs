@@ -13,7 +13,7 @@ use writ_model::{
     BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, RuleId, StatementFacts,
     Timestamp, Verdict,
 };
-use writ_sql::{MaskWriteBack, ParameterValues, QualifiedSql, StatementHints};
+use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, position_before_qualifying};
 
 use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
@@ -59,8 +59,8 @@ pub struct StatementDecision {
     pub rewritten: Option<Box<[u8]>>,
     /// The effect of that rewrite on the result.
     pub masking: MaskingEffect,
-    /// The SQL to send instead if the only rewrite is to schema-qualify names.
-    pub qualified: Option<Box<QualifiedSql>>,
+    /// The SQL to send instead if the only changes make it independent of the session's settings (E9).
+    pub qualified: Option<Box<[u8]>>,
     /// The part of the audit record that is the same for every execution.
     pub profile: EncodedStatement,
     /// The inputs to policy evaluation, or `None` if policy was not evaluated.
@@ -120,33 +120,28 @@ impl StatementDecision {
         self.rewritten.is_some() && !self.masking.is_precaution && !is_label_only(&self.facts)
     }
 
-    /// Copies this decision for different SQL with identical facts. Returns `None` if more than the
-    /// SQL would differ: the statement was rewritten, or its record is redacted.
-    pub(crate) fn for_text(&self, text: &str) -> Option<Self> {
-        if secrets::may_hold_one(text.as_bytes()) { None } else { self.for_checked_text(text) }
+    /// Copies this decision for different SQL with identical facts, whose qualified form is `sent`. Returns
+    /// `None` if more than the SQL would differ: the statement was rewritten, or its record is redacted.
+    pub(crate) fn for_text(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
+        self.for_checked_text(text, sent).filter(|_| !secrets::may_hold_one(text.as_bytes()))
     }
 
-    /// Like `for_text`, for SQL that is known to contain no secret. It was either checked before,
-    /// or differs only in integers from SQL that was.
-    pub(crate) fn for_checked_text(&self, text: &str) -> Option<Self> {
-        if !self.is_sent_as_it_came() || self.redact_binds {
+    /// Like `for_text`, for SQL that is known to contain no secret.
+    pub(crate) fn for_checked_text(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
+        if self.rewritten.is_some() || self.redact_binds {
             return None;
         }
-        self.for_other_literals(text, None)
+        self.for_other_literals(text, sent)
     }
 
-    /// Returns this ruling for a statement that differs only in literals, and whose rewrite is `rewritten`. The caller has checked that
-    /// nothing else depends on those literals.
+    /// Returns this ruling for a statement that differs only in literals, and that is forwarded as `sent`. The caller
+    /// has checked that nothing else depends on those literals.
     #[inline]
-    pub(crate) fn for_other_literals(&self, text: &str, rewritten: Option<String>) -> Option<Self> {
+    pub(crate) fn for_other_literals(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
         // A redacted record contains no literals.
         let profile =
             if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
-        Some(self.copy(
-            text.as_bytes(),
-            rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
-            profile,
-        ))
+        Some(self.copy(text.as_bytes(), sent, profile))
     }
 
     /// Returns the decision to record for a run of a template: allowed, with `rule` among the rules.
@@ -160,12 +155,14 @@ impl StatementDecision {
         })?;
         Some(Self {
             decision: Arc::new(decision),
-            ..self.copy(&self.text, self.rewritten.clone(), profile)
+            ..self.copy(&self.text, self.changed_sql().map(Box::from), profile)
         })
     }
 
     #[inline]
-    fn copy(&self, text: &[u8], rewritten: Option<Box<[u8]>>, profile: EncodedStatement) -> Self {
+    fn copy(&self, text: &[u8], sent: Option<Box<[u8]>>, profile: EncodedStatement) -> Self {
+        let (rewritten, qualified) =
+            if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
         Self {
             text: text.into(),
             facts: Arc::clone(&self.facts),
@@ -173,7 +170,7 @@ impl StatementDecision {
             sqlstate: self.sqlstate,
             rewritten,
             masking: self.masking.clone(),
-            qualified: None,
+            qualified,
             profile,
             inputs: self.inputs.clone(),
             touched: Arc::clone(&self.touched),
@@ -193,14 +190,13 @@ impl StatementDecision {
     /// Returns the SQL to send to the server.
     #[must_use]
     pub fn sent(&self) -> &[u8] {
-        let qualified = self.qualified.as_deref().map(|found| found.text.as_bytes());
-        self.rewritten.as_deref().or(qualified).unwrap_or(&self.text)
+        self.changed_sql().unwrap_or(&self.text)
     }
 
-    /// Returns true if the client's SQL is sent unchanged.
+    /// Returns the SQL to send, or `None` if the client's SQL is sent unchanged.
     #[must_use]
-    pub fn is_sent_as_it_came(&self) -> bool {
-        self.rewritten.is_none() && self.qualified.is_none()
+    pub fn changed_sql(&self) -> Option<&[u8]> {
+        self.rewritten.as_deref().or(self.qualified.as_deref())
     }
 
     /// Returns an equivalent ASCII-only form of the SQL to send, or `None` if no such form is
@@ -223,15 +219,18 @@ impl StatementDecision {
         }
         let told = frame::error_field(error, b'P').and_then(|told| std::str::from_utf8(told).ok());
         let told = told.and_then(|told| told.parse().ok());
-        match (&self.rewritten, &self.qualified) {
-            (Some(sent), _) => told
-                .and_then(|told| position_before_rewrite(&self.text, sent, told))
-                .map_or(ErrorPositions::LeftOut, ErrorPositions::At),
-            (None, Some(qualified)) => told.map_or(ErrorPositions::Kept, |told| {
-                ErrorPositions::At(qualified.position_before(told))
-            }),
-            (None, None) => ErrorPositions::Kept,
-        }
+        let (Some(sent), Some(told)) = (self.changed_sql(), told) else {
+            return ErrorPositions::Kept;
+        };
+        let before = if self.rewritten.is_some() {
+            position_before_rewrite
+        } else {
+            position_before_qualifying
+        };
+        let texts = std::str::from_utf8(&self.text).ok().zip(std::str::from_utf8(sent).ok());
+        texts
+            .and_then(|(text, sent)| before(text, sent, told))
+            .map_or(ErrorPositions::LeftOut, ErrorPositions::At)
     }
 
     /// The ids of the determining rules, comma-separated.
@@ -243,8 +242,7 @@ impl StatementDecision {
 
 /// Returns the position in `text` of the character at `position` in `sent`, if that is before the first difference between the
 /// two or after the last. Positions count characters from 1.
-fn position_before_rewrite(text: &[u8], sent: &[u8], position: usize) -> Option<usize> {
-    let (text, sent) = (std::str::from_utf8(text).ok()?, std::str::from_utf8(sent).ok()?);
+fn position_before_rewrite(text: &str, sent: &str, position: usize) -> Option<usize> {
     let is_same = |(a, b): &(char, char)| a == b;
     if position <= text.chars().zip(sent.chars()).take_while(is_same).count() {
         return Some(position);
@@ -469,7 +467,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// Builds a refusal for input that is not readable SQL, such as an oversized message.
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str)
     -> Arc<StatementDecision>;
-    /// Returns true if errors must not quote rows of this relation, because it has masked columns.
+    /// Returns true if errors must not quote rows of this relation, because it has masked or forbidden columns.
     fn hides_rows(&self, schema: &str, relation: &str) -> bool;
     /// Decides the SQL of `before` again, using name resolution state that the session had at
     /// another time.

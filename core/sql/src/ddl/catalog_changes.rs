@@ -16,6 +16,7 @@ use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind as Kind};
 use super::definitions::{new_column, range_parts};
 use crate::analyzer::Analyzer;
 use crate::resolve::overlay::{CreatedRelation, RowOrigin, creation_schema};
+use crate::resolve::qualify;
 use crate::resolve::scope::family;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::dml::all_columns;
@@ -34,6 +35,9 @@ impl Analyzer<'_> {
         let temporary = relation.relpersistence == "t";
         let sure = !self.names_changed && !self.schema_made;
         let schema = creation_schema(&self.names, &relation.schemaname, temporary, sure);
+        if relation.schemaname.is_empty() && !temporary {
+            qualify::at(self, relation.location, &schema);
+        }
         if schema == "pg_temp" || schema.is_empty() {
             // Names that the relation may shadow become unknown: see `resolve`.
             self.effect(SessionEffect::Names);
@@ -48,6 +52,7 @@ impl Analyzer<'_> {
         if if_absent && is_there {
             return;
         }
+        self.made.changed_names.insert(relation.relname.clone());
         let content = if if_absent && !told { RowOrigin::Unsure } else { RowOrigin::Own };
         self.made.insert(&schema, &relation.relname, CreatedRelation { content, hooked });
         self.covers(&schema, &relation.relname);
@@ -215,14 +220,11 @@ impl Analyzer<'_> {
         let kind = drop.remove_type();
         for (at, object) in drop.objects.iter().enumerate() {
             self.named(Some(object));
+            qualify::listed_object(self, at, kind, Some(object));
             if let (true, Some(NodeEnum::List(list))) = (is_relation(kind), &object.node) {
                 let name = parse::strings(&list.items);
                 match name.as_slice() {
-                    [name] => {
-                        let found = self.names.resolve(self.catalog, "", name);
-                        self.settle_dropped(at, name, found);
-                        self.drop_relation("", name, cascade);
-                    }
+                    [name] => self.drop_relation("", name, cascade),
                     [.., schema, name] => self.drop_relation(schema, name, cascade),
                     [] => {}
                 }
@@ -231,7 +233,8 @@ impl Analyzer<'_> {
                 self.definitions_change();
             }
             if let (O::ObjectSchema, Some(NodeEnum::String(schema))) = (kind, &object.node) {
-                self.uncovers_all_of(&schema.sval);
+                let members = self.catalog.relations().filter(|it| it.schema == schema.sval);
+                self.made.changed_names.extend(members.map(|it| it.name.clone()));
             }
         }
         let followed = is_relation(kind)
@@ -266,7 +269,8 @@ impl Analyzer<'_> {
             ResolvedRelation::Relation(found) => {
                 // Dropping a view does not write its base relation.
                 self.note_write(found, &all_columns(Some(found)));
-                self.uncovers(found);
+                // Stored code may find another relation of this name from now on.
+                self.made.changed_names.insert(found.name.clone());
                 if cascade || !self.catalog.children(found.oid).is_empty() {
                     self.definitions_change();
                 }
@@ -307,19 +311,16 @@ impl Analyzer<'_> {
                 self.definitions_grow();
             }
             O::ObjectFunction | O::ObjectProcedure | O::ObjectRoutine | O::ObjectAggregate => {
-                if let Some(NodeEnum::ObjectWithArgs(function)) =
-                    rename.object.as_ref().and_then(|object| object.node.as_ref())
-                {
-                    self.names_function(&parse::strings(&function.objname));
-                }
-                self.takes_function_name(std::slice::from_ref(&rename.newname));
                 self.made_functions.insert(rename.newname.clone());
                 self.definitions_grow();
             }
             kind => {
+                // A composite type is a relation.
+                if kind == O::ObjectType {
+                    self.made.changed_names.insert(rename.newname.clone());
+                }
                 if kind == O::ObjectSchema {
                     self.moves_schema(&rename.subname, &rename.newname);
-                    self.uncovers_all_of(&rename.subname);
                 }
                 self.altered(rename.relation.as_ref(), true);
                 self.definitions_change();
@@ -330,6 +331,7 @@ impl Analyzer<'_> {
     /// Records that a relation gets a new name or schema. The policy gate carries its masks over.
     pub(crate) fn moves(&mut self, relation: &Relation, schema: &str, name: &str) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
+        self.made.changed_names.insert(name.clone());
         let columns = BTreeMap::new();
         self.facts.defined.moves.insert(RenamedRelation {
             oid: relation.oid,
@@ -361,10 +363,10 @@ impl Analyzer<'_> {
         // In a function body, later statements would read under the new name.
         let found = self.altered(Some(relation), self.in_body);
         let schema = relation.schemaname.as_str();
+        self.made.changed_names.insert(rename.newname.clone());
         match found {
             Some(found) => {
                 self.moves(&found, &found.schema, &rename.newname);
-                self.uncovers(&found);
                 let alone = family(self.catalog, &found, false).len() == 1;
                 if !alone || found.kind != RelationKind::Table {
                     return self.definitions_change();

@@ -9,6 +9,7 @@ use writ_model::{OpaqueReason, StatementFacts, StatementKind as K};
 
 use crate::analyzer::Analyzer;
 use crate::resolve::search_path::NameContext;
+use crate::sql_text::escape_strings::with_escape_strings;
 use crate::statements::settings::SETTINGS_PREFIX;
 use crate::syntax_tree::{limits, parse};
 
@@ -16,7 +17,12 @@ impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but
     /// simple DDL.
     pub(crate) fn block(&mut self, block: &pb::DoStmt) -> bool {
-        let Some(inner) = body(block).and_then(definitions) else { return false };
+        let Some((location, body)) = body(block) else { return false };
+        let Some((offset, inner)) = definitions(body) else { return false };
+        // The server reads the body with the session's value of `standard_conforming_strings`.
+        if with_escape_strings(body).is_some() {
+            return false;
+        }
         let Ok(levels) = limits::check(inner) else { return false };
         if !parse::fits_here(levels) {
             self.too_deep = true;
@@ -29,8 +35,12 @@ impl Analyzer<'_> {
         if tree.stmts.is_empty() || !tree.stmts.iter().all(known) {
             return false;
         }
+        let outside = std::mem::take(&mut self.qualified.names);
         for statement in tree.stmts.iter_mut().filter_map(|s| s.stmt.as_deref_mut()) {
             self.statement(statement);
+        }
+        for (at, schema) in std::mem::replace(&mut self.qualified.names, outside) {
+            self.qualified.in_blocks.insert((location, offset + at), schema);
         }
         true
     }
@@ -91,14 +101,14 @@ fn is_followed(statement: &NodeEnum) -> bool {
     }
 }
 
-/// Returns the body of a DO block if its language is PL/pgSQL.
-fn body(block: &pb::DoStmt) -> Option<&str> {
+/// Returns the body of a DO block, after the offset of its constant, if its language is PL/pgSQL.
+fn body(block: &pb::DoStmt) -> Option<(usize, &str)> {
     let mut body = None;
     for argument in &block.args {
         let Some(NodeEnum::DefElem(argument)) = &argument.node else { return None };
         let text = argument.arg.as_deref().and_then(parse::string)?;
         match argument.defname.as_str() {
-            "as" => body = Some(text),
+            "as" => body = Some((usize::try_from(argument.location).ok()?, text)),
             "language" if text.eq_ignore_ascii_case("plpgsql") => {}
             _ => return None,
         }
@@ -106,11 +116,11 @@ fn body(block: &pb::DoStmt) -> Option<&str> {
     body
 }
 
-/// Returns the statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`.
+/// Returns the statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`, after their offset.
 ///
 /// PL/pgSQL uses PostgreSQL's own scanner. It treats a statement that does not start with a
 /// PL/pgSQL keyword as SQL, up to the semicolon.
-fn definitions(body: &str) -> Option<&str> {
+fn definitions(body: &str) -> Option<(usize, &str)> {
     let scanned = pg_query::scan(body).ok()?;
     let mut words = Vec::new();
     for token in &scanned.tokens {
@@ -147,5 +157,5 @@ fn definitions(body: &str) -> Option<&str> {
     let starts = |at: usize| is(at, "create") || is(at, "alter");
     let all_sql = (1..end).filter(|at| *at == 1 || is(at - 1, ";")).all(starts);
     let (first, last) = (words.get(1)?, words.get(end.checked_sub(1)?)?);
-    (end > 2 && all_sql && last.2 == ";").then(|| body.get(first.0..last.1)).flatten()
+    (end > 2 && all_sql && last.2 == ";").then_some((first.0, body.get(first.0..last.1)?))
 }

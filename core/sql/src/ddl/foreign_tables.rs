@@ -52,7 +52,7 @@ impl Analyzer<'_> {
 
     fn shows(&mut self, table: &str) {
         if !self.planning {
-            self.replaces(format!("foreign table {table}"), None, None);
+            self.facts.defined.replaces.insert(format!("foreign table {table}"));
         }
     }
 }

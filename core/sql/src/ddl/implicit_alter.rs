@@ -108,6 +108,25 @@ impl Analyzer<'_> {
         self.covers(&schema, name);
     }
 
+    /// Records that a new relation shadows another one in the default search path. Other sessions'
+    /// writes would go to the new relation.
+    pub(crate) fn covers(&mut self, schema: &str, name: &str) {
+        let path = &self.names.default_path.schemas;
+        let place = |schema: &str| match path.iter().position(|of_path| of_path == schema) {
+            // The schema comes first as soon as it exists.
+            None if self.names.begins_with(schema) => Some(0),
+            place => place.map(|place| place + 1),
+        };
+        let is_before = |other: &Relation| {
+            place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
+        };
+        let others = self.catalog.base().relations_named(name);
+        let mut others = others.filter(|other| is_before(other) && !other.is_system());
+        if !self.planning && others.next().is_some() {
+            self.facts.defined.replaces.insert(format!("{schema}.{name}"));
+        }
+    }
+
     /// Records the names of the keys and sequences that a table element creates.
     pub(crate) fn keys_take_names(&mut self, table: &pb::RangeVar, element: &Node) {
         match &element.node {
@@ -154,6 +173,8 @@ impl Analyzer<'_> {
     /// Analyses CREATE SCHEMA together with the objects that it creates.
     pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
         let schema = self.new_schema(create);
+        // The elements look for names in the new schema first.
+        self.schema_made = true;
         for element in &mut create.schema_elts {
             stands_in(element, &schema);
             self.statement(element);

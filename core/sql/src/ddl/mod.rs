@@ -2,7 +2,6 @@
 
 pub(crate) mod alter_table;
 pub(crate) mod catalog_changes;
-pub(crate) mod concurrent_ddl;
 pub(crate) mod ddl_over_masked;
 mod definitions;
 pub(crate) mod do_blocks;
@@ -10,20 +9,23 @@ pub(crate) mod foreign_tables;
 pub(crate) mod implicit_alter;
 pub(crate) mod new_relations;
 mod statement_kinds;
+mod stored_code;
 pub(crate) mod temporary_relations;
 pub(crate) mod type_widening;
 
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use statement_kinds::{attaches_code, plain};
+use statement_kinds::plain;
+use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::Analyzer;
 use crate::ddl::ddl_over_masked::DataRetention;
-use crate::resolve::scope::RangeEntry;
+use crate::resolve::qualify;
+use crate::resolve::scope::{RangeEntry, family};
 use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
@@ -32,6 +34,11 @@ impl Analyzer<'_> {
     /// Analyses a statement that creates, alters or drops an object.
     pub(crate) fn definition(&mut self, node: &mut Node) {
         self.shows_elsewhere(node.node.as_ref());
+        stored_code::record(self, node, Self::relation_definition);
+    }
+
+    /// Analyses DDL for relations, and passes any other DDL on.
+    fn relation_definition(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreateStmt(create)) => self.create_table(create),
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
@@ -44,14 +51,18 @@ impl Analyzer<'_> {
             Some(NodeEnum::CreateTableAsStmt(create)) => self.create_as(create),
             Some(NodeEnum::ViewStmt(view)) => {
                 self.kind(Kind::Create);
-                // A view over a temporary relation is temporary without saying so.
                 self.effect(SessionEffect::Names);
+                let temporary_before = self.qualified.temporary_uses;
                 self.keeping(DataRetention::Code, |walk| view.query.children(walk));
-                if let Some(relation) = &view.view {
-                    if view.replace && relation.relpersistence != "t" {
-                        self.alters(relation);
+                if let Some(mut relation) = view.view.clone() {
+                    // A view over a temporary relation is temporary without saying so.
+                    if self.qualified.temporary_uses > temporary_before {
+                        relation.relpersistence = "t".to_owned();
                     }
-                    self.define(relation, false, true);
+                    if view.replace && relation.relpersistence != "t" {
+                        self.alters(&relation);
+                    }
+                    self.define(&relation, false, true);
                 }
             }
             Some(NodeEnum::IndexStmt(index)) => self.index(index),
@@ -61,6 +72,10 @@ impl Analyzer<'_> {
                 self.kind(Kind::Grant);
                 for object in &grant.objects {
                     self.named(Some(object));
+                    if let Some(NodeEnum::RangeVar(it)) = &object.node {
+                        let found = self.names.resolve(self.catalog, &it.schemaname, &it.relname);
+                        self.settle_name(it, found);
+                    }
                 }
                 self.names_change();
             }
@@ -88,13 +103,9 @@ impl Analyzer<'_> {
                 let moved = self.altered(alter.relation.as_ref(), self.in_body);
                 if let Some(relation) = &moved {
                     self.moves(relation, &alter.newschema, &relation.name);
-                    self.uncovers(relation);
                     self.covers(&alter.newschema, &relation.name);
                 }
                 self.named(alter.object.as_deref());
-                if let Some(NodeEnum::ObjectWithArgs(function)) = node_of(alter.object.as_deref()) {
-                    self.names_function(&parse::strings(&function.objname));
-                }
                 self.definitions_change();
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
@@ -106,6 +117,7 @@ impl Analyzer<'_> {
             Some(NodeEnum::CommentStmt(comment)) => {
                 self.kind(Kind::Alter);
                 self.named(comment.object.as_deref());
+                qualify::listed_object(self, 0, comment.objtype(), comment.object.as_deref());
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
                 self.kind(Kind::Alter);
@@ -229,6 +241,7 @@ impl Analyzer<'_> {
                 if let Some(relation) = &part.name {
                     self.mention_one(relation);
                 }
+                self.loose(|walk| part.bound.children(walk));
             }
             _ => self.node(element),
         }
@@ -339,10 +352,13 @@ impl Analyzer<'_> {
     ) -> Option<Relation> {
         let relation = relation?;
         self.facts.defines.insert(relation.relname.clone());
+        self.made.changed_names.insert(relation.relname.clone());
         let found = self.mention_one(relation)?;
         if self.planning {
             self.read(&found, &[], false);
         } else {
+            let members = family(self.catalog, &found, false);
+            self.made.changed_names.extend(members.iter().map(|it| it.name.clone()));
             self.note_altered(&found);
         }
         if renames {
@@ -371,8 +387,12 @@ impl Analyzer<'_> {
             Some(NodeEnum::CreateFunctionStmt(create)) => {
                 self.kind(Kind::Create);
                 self.facts.defines.insert(parse::strings(&create.funcname).join("."));
-                self.defines_function(create);
-                self.made_functions.extend(parse::strings(&create.funcname).pop());
+                let name = parse::strings(&create.funcname).pop().unwrap_or_default();
+                let exists = self.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
+                if create.replace && exists {
+                    self.kind(Kind::Alter);
+                }
+                self.made_functions.insert(name);
                 self.function_settings(&create.options);
                 self.made_in(&create.funcname);
                 // The constraints of the return type apply to its results.
@@ -393,7 +413,6 @@ impl Analyzer<'_> {
             Some(NodeEnum::CreateDomainStmt(create)) => {
                 self.kind(Kind::Create);
                 self.facts.defines.insert(parse::strings(&create.domainname).join("."));
-                self.takes_type_name(&create.domainname);
                 self.made_in(&create.domainname);
                 self.elements(&mut create.constraints);
                 self.definitions_grow();
@@ -418,11 +437,6 @@ impl Analyzer<'_> {
             ) => self.hook(node),
             Some(other) => {
                 self.stored_settings(other);
-                self.defines_code(other);
-                if attaches_code(other) {
-                    let what = "code attached to an operator, a cast or an event".to_owned();
-                    self.opaque(OpaqueReason::UntrustedFunction(what));
-                }
                 if self.simple_definition(other) {
                 } else if let Some(kind) = self.nothing_to_install(other).or_else(|| plain(other)) {
                     self.kind(kind);
@@ -488,7 +502,6 @@ impl Analyzer<'_> {
                 self.over(table.as_ref(), DataRetention::Rows, |walk| {
                     trigger.when_clause.children(walk)
                 });
-                self.adds_trigger(trigger);
                 if let Some(table) = &table {
                     self.trigger_compares(table, &trigger.funcname);
                     self.defined_trigger(table);
@@ -522,8 +535,4 @@ impl Analyzer<'_> {
         self.effect(SessionEffect::Names);
         self.definitions_grow();
     }
-}
-
-fn node_of(node: Option<&Node>) -> Option<&NodeEnum> {
-    node.and_then(|node| node.node.as_ref())
 }

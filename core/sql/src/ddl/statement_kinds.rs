@@ -1,24 +1,7 @@
 //! Classifies DDL statements by their node type alone.
 
-use pg_query::{NodeEnum, protobuf as pb};
+use pg_query::NodeEnum;
 use writ_model::StatementKind as Kind;
-
-/// Returns true if a statement attaches a function to syntax in which later analysis cannot see the
-/// call.
-pub(super) fn attaches_code(statement: &NodeEnum) -> bool {
-    match statement {
-        NodeEnum::DefineStmt(define) => define.kind() == pb::ObjectType::ObjectOperator,
-        NodeEnum::CreateCastStmt(cast) => cast.func.is_some(),
-        NodeEnum::CreateOpClassStmt(_)
-        | NodeEnum::CreateConversionStmt(_)
-        | NodeEnum::CreateTransformStmt(_)
-        | NodeEnum::CreateEventTrigStmt(_)
-        | NodeEnum::AlterEventTrigStmt(_)
-        | NodeEnum::CreateAmStmt(_)
-        | NodeEnum::CreatePlangStmt(_) => true,
-        _ => false,
-    }
-}
 
 /// Returns the kind of a statement that neither reads nor writes rows and has no expression over
 /// them.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::lineage::SourceColumn;
-use writ_model::{ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts};
+use writ_model::{Catalog, ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts};
 
 use crate::analyzer::Analyzer;
 use crate::lineage::{self, ViewExpansion};
@@ -71,8 +71,30 @@ impl Analyzer<'_> {
             named.any(|f| f.oid >= FIRST_USER_OID && !self.has_fixed_names(f.oid))
         };
         match facts.functions.iter().any(runs_text) {
-            true => facts.reads.iter().flat_map(|read| self.read_elsewhere(read)).collect(),
+            true => facts
+                .reads
+                .iter()
+                .flat_map(|read| read_elsewhere(self.catalog.base(), read))
+                .collect(),
             false => Vec::new(),
         }
     }
+}
+
+/// Returns the reads that result if the relation's name resolves to another schema. A whole-row
+/// reference has other columns there, and a name from an outer scope may match one of them.
+fn read_elsewhere(catalog: &Catalog, read: &RelationUse) -> Vec<RelationUse> {
+    let here = catalog.relation_by_oid(read.oid);
+    let is_here = |name: &str| here.is_some_and(|here| here.column(name).is_some());
+    let used = |other: &Relation| {
+        let new = other.columns.iter().filter(|column| !is_here(&column.name));
+        RelationUse {
+            oid: other.oid,
+            schema: other.schema.clone(),
+            name: other.name.clone(),
+            columns: new.map(|it| it.name.clone()).chain(read.columns.iter().cloned()).collect(),
+            through_view: false,
+        }
+    };
+    catalog.relations_named(&read.name).filter(|other| other.oid != read.oid).map(used).collect()
 }

@@ -4,7 +4,7 @@
 //! After a change that cannot be tracked exactly, the analyser treats every name as unknown (E2).
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use writ_model::{Catalog, Function, Relation};
@@ -201,6 +201,8 @@ pub(crate) struct CreatedRelations {
     by_name: BTreeMap<(String, String), CreatedRelation>,
     /// True if one of them is a partition or inherits, and so may hold another relation's rows.
     pub(crate) has_children: bool,
+    /// The names of all relations that are created, renamed, altered or dropped.
+    pub(crate) changed_names: BTreeSet<String>,
 }
 
 impl CreatedRelations {

@@ -1,20 +1,21 @@
-//! Adds schema qualifiers to relation names that could resolve differently at execution time.
+//! Adds the schema to every unqualified relation name, and to ambiguous function names (E9).
 //!
 //! A statement is decided with the current meaning of its names, but PostgreSQL resolves them again
-//! when it runs. In between, another session may create a missing schema of the search path, create
-//! a view in an earlier schema, or drop a type and with it a temporary table. A qualified name
-//! resolves to the relation that was decided on, or fails (E2, C4).
-//!
-//! With the role's default search path, `concurrent_ddl` prevents unnoticed shadowing, and the SQL
-//! is left unchanged.
+//! when it runs. In between, stored code may change the search path without the edge noticing, and
+//! another session may create a relation in an earlier schema. A qualified name resolves to the object
+//! that was decided on, or fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use pg_query::protobuf as pb;
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::OpaqueReason;
 
 use crate::analyzer::Analyzer;
+use crate::ddl::catalog_changes::is_relation;
 use crate::masking::mask::quoted;
 use crate::resolve::search_path::ResolvedRelation;
+use crate::syntax_tree::parse;
 
 /// The schemas to insert, by the byte offset of the name that each qualifies.
 pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;
@@ -22,62 +23,47 @@ pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;
 /// The schema qualifiers that the analyser has found to be needed.
 #[derive(Debug, Default)]
 pub(crate) struct PendingQualifiers {
-    names: SchemaQualifiers,
-    /// The qualifiers for DROP, whose names have no locations. The key is the 1-based statement
-    /// number and the index of the name.
-    dropped: BTreeMap<(u32, usize), String>,
+    pub(crate) names: SchemaQualifiers,
+    /// The qualifiers for DROP and COMMENT, whose names have no locations. The key is the 1-based
+    /// statement number and the index of the name.
+    listed: BTreeMap<(u32, usize), String>,
+    /// The qualifiers inside DO blocks. The key is the offset of the string constant, and the offset of
+    /// the name in its value.
+    pub(crate) in_blocks: BTreeMap<(usize, usize), String>,
+    /// The number of names so far that resolved to a temporary relation.
+    pub(crate) temporary_uses: usize,
 }
 
 impl PendingQualifiers {
-    /// Returns all qualifiers by their byte offsets in `text`.
-    pub(crate) fn places(self, text: &str, tree: &pb::ParseResult) -> SchemaQualifiers {
+    /// Returns all qualifiers by their byte offsets in `text`. Fails if one has no known place.
+    pub(crate) fn places(
+        self,
+        text: &str,
+        tree: &pb::ParseResult,
+    ) -> Result<SchemaQualifiers, OpaqueReason> {
+        let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut places = self.names;
-        for ((statement, name), schema) in self.dropped {
-            let raw =
-                usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n.checked_sub(1)?));
-            let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
-            let at = start.and_then(|start| dropped_names(text, start).get(name).copied());
-            places.extend(at.map(|at| (at, schema)));
+        let tokens = if self.listed.is_empty() { Vec::new() } else { tokens(text) };
+        let (mut scanned, mut names) = (0, Vec::new());
+        for ((statement, name), schema) in self.listed {
+            if statement != scanned {
+                let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
+                let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
+                let first = tokens.partition_point(|token| Some(token.start) < start);
+                names = listed_names(text, tokens.get(first..).unwrap_or_default());
+                scanned = statement;
+            }
+            places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
         }
-        places
-    }
-}
-
-/// SQL with schema qualifiers inserted.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QualifiedSql {
-    /// The qualified SQL.
-    pub text: String,
-    /// The offset and length of each insertion, in characters of `text`.
-    put_in: Vec<(usize, usize)>,
-}
-
-impl QualifiedSql {
-    pub(crate) fn new(text: &str, places: &SchemaQualifiers) -> Self {
-        let (mut put_in, mut from, mut at) = (Vec::new(), 0, 0);
-        for (place, schema) in places {
-            at += text.get(from..*place).map_or(0, |before| before.chars().count());
-            let length = quoted(schema).chars().count() + 1;
-            put_in.push((at, length));
-            (from, at) = (*place, at + length);
+        for ((constant, offset), schema) in self.in_blocks {
+            // Only between dollar quotes is the value the same as its text.
+            let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
+            let tag = tag.filter(|_| !schema.contains('$'));
+            let tag =
+                tag.ok_or_else(|| unplaced("an unqualified name in a DO block without $$"))?;
+            places.insert(constant + tag + 2 + offset, schema);
         }
-        Self { text: written(text, places), put_in }
-    }
-
-    /// Wraps replacement SQL for a statement that cannot fail, so that no error positions need
-    /// mapping.
-    #[must_use]
-    pub fn instead(text: String) -> Self {
-        Self { text, put_in: Vec::new() }
-    }
-
-    /// Maps an error position from PostgreSQL back to the original SQL. Both positions count
-    /// characters from 1.
-    #[must_use]
-    pub fn position_before(&self, position: usize) -> usize {
-        let earlier = self.put_in.iter().take_while(|(start, _)| *start < position);
-        let moved: usize = earlier.map(|(start, length)| (*length).min(position - start - 1)).sum();
-        position - moved
+        Ok(places)
     }
 }
 
@@ -96,70 +82,159 @@ pub(crate) fn written(text: &str, places: &SchemaQualifiers) -> String {
     out
 }
 
-/// Returns the byte offsets of the names in the DROP statement at offset `start`.
-fn dropped_names(text: &str, start: usize) -> Vec<usize> {
-    let rest = text.get(start..).unwrap_or_default();
-    let Ok(scanned) = pg_query::scan(rest) else { return Vec::new() };
-    let words: Vec<(usize, &str)> = scanned
-        .tokens
-        .iter()
-        .filter(|t| !matches!(t.token(), pb::Token::SqlComment | pb::Token::CComment))
-        .filter_map(|t| {
-            let (from, to) = (usize::try_from(t.start).ok()?, usize::try_from(t.end).ok()?);
-            Some((start + from, rest.get(from..to)?))
-        })
-        .collect();
-    let is = |at: usize, known: &str| {
-        words.get(at).is_some_and(|(_, word)| word.eq_ignore_ascii_case(known))
+/// Returns the byte ranges of the tokens of `text`, without comments.
+fn tokens(text: &str) -> Vec<Range<usize>> {
+    let all = pg_query::scan_tokens(text).unwrap_or_default().into_iter();
+    all.filter(|it| !matches!(it.token(), pb::Token::SqlComment | pb::Token::CComment))
+        .filter_map(|it| Some(usize::try_from(it.start).ok()?..usize::try_from(it.end).ok()?))
+        .collect()
+}
+
+/// Maps an error position in `sent` back to `text`. Both count characters from 1. `sent` must have the
+/// tokens of `text`, with qualifiers added.
+#[must_use]
+pub fn position_before_qualifying(text: &str, sent: &str, position: usize) -> Option<usize> {
+    let (byte, _) = sent.char_indices().nth(position.checked_sub(1)?)?;
+    let (written, forwarded) = (tokens(text), tokens(sent));
+    let word = |of: &'_ str, token: Option<&Range<usize>>| {
+        token.and_then(|it| of.get(it.clone())).map(str::to_owned)
     };
-    // DROP [MATERIALIZED | FOREIGN] TABLE [IF EXISTS] a, b
-    let kind = 1 + usize::from(is(1, "materialized") || is(1, "foreign"));
+    let mut next = 0;
+    for (index, token) in written.iter().enumerate() {
+        let is_dot = |word: Option<String>| word.as_deref() == Some(".");
+        let is_written = word(text, Some(token)) == word(sent, forwarded.get(next))
+            && is_dot(word(text, written.get(index + 1)));
+        if is_dot(word(sent, forwarded.get(next + 1))) && !is_written {
+            next += 2;
+        }
+        let own = forwarded.get(next)?;
+        if byte < own.end {
+            let inside = if own.len() == token.len() { byte.saturating_sub(own.start) } else { 0 };
+            return Some(text.get(..token.start + inside)?.chars().count() + 1);
+        }
+        next += 1;
+    }
+    None
+}
+
+/// Returns the byte offsets of the relation names in the DROP or COMMENT that `tokens` start with.
+fn listed_names(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
+    let is = |at: usize, known: &str| {
+        let word = tokens.get(at).and_then(|it| text.get(it.clone()));
+        word.is_some_and(|word| word.eq_ignore_ascii_case(known))
+    };
+    let end = (0..tokens.len()).find(|at| is(*at, ";")).unwrap_or(tokens.len());
+    // DROP or COMMENT ON, then [MATERIALIZED | FOREIGN] TABLE [IF EXISTS] a, b
+    let kind = if is(0, "comment") { 2 } else { 1 };
+    let kind = kind + usize::from(is(kind, "materialized") || is(kind, "foreign"));
     let first = kind + if is(kind + 1, "if") && is(kind + 2, "exists") { 3 } else { 1 };
-    let names = words.iter().enumerate().skip(first).take_while(|(_, (_, word))| *word != ";");
-    names.filter(|(at, _)| *at == first || is(at - 1, ",")).map(|(_, (place, _))| *place).collect()
+    // Or: TRIGGER name ON a
+    let first = (first..end).find(|at| is(*at, "on")).map_or(first, |at| at + 1);
+    let names = (first..end).filter(|at| *at == first || is(at - 1, ","));
+    names.filter_map(|at| tokens.get(at)).map(|token| token.start).collect()
+}
+
+/// Returns true if the current statement is the client's own SQL, and its names resolve as the
+/// analysis assumes. If they may not, the statement is opaque.
+fn can_qualify(walk: &Analyzer<'_>) -> bool {
+    !walk.in_view() && !walk.in_body && !walk.names_changed && !walk.definitions_changed
+}
+
+/// Records that the name at `location` is in `schema`, unless that is empty.
+pub(crate) fn at(walk: &mut Analyzer<'_>, location: i32, schema: &str) {
+    if let Ok(location) = usize::try_from(location)
+        && !schema.is_empty()
+        && can_qualify(walk)
+    {
+        walk.qualified.names.insert(location, schema.to_owned());
+    }
+}
+
+/// Records the schema of the relation in object number `index` of a DROP or COMMENT.
+pub(crate) fn listed_object(
+    walk: &mut Analyzer<'_>,
+    index: usize,
+    kind: pb::ObjectType,
+    object: Option<&Node>,
+) {
+    use pb::ObjectType as T;
+    let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return };
+    let is_part = matches!(
+        kind,
+        T::ObjectColumn
+            | T::ObjectTabconstraint
+            | T::ObjectTrigger
+            | T::ObjectPolicy
+            | T::ObjectRule
+    );
+    let name = match list.items.as_slice() {
+        [name] if is_relation(kind) => name,
+        [name, _] if is_part => name,
+        _ => return,
+    };
+    let name = parse::string(name).unwrap_or_default();
+    let schema = schema_of(walk, name, walk.names.resolve(walk.catalog, "", name));
+    if let Some(schema) = schema.filter(|_| can_qualify(walk)) {
+        walk.qualified.listed.insert((walk.facts.statements, index), schema);
+    }
+}
+
+/// Qualifies a function name if another search path could find another function. Returns the
+/// functions that the call may still reach under such a path, because its overloads are in several schemas.
+pub(crate) fn function(walk: &mut Analyzer<'_>, name: &str, location: i32) -> Vec<u32> {
+    let catalog = walk.catalog;
+    let is_on_path = |schema: &str| walk.names.path().any(|it| it == schema);
+    // PostgreSQL never looks for a function in a temporary schema.
+    let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
+    let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
+    let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
+    if elsewhere.is_empty() || !can_qualify(walk) {
+        return Vec::new();
+    }
+    let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
+    let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
+    match schemas.first() {
+        Some(schema) if schemas.len() == 1 => {
+            at(walk, location, schema);
+            Vec::new()
+        }
+        _ => elsewhere,
+    }
+}
+
+/// Returns the schema that an unqualified name resolved to. Returns `None` if it is unknown, or if
+/// an earlier statement may have given the name to a new relation.
+fn schema_of(walk: &Analyzer<'_>, name: &str, found: ResolvedRelation<'_>) -> Option<String> {
+    match (found, walk.made("", name)) {
+        (ResolvedRelation::Unknown, _) => walk.made_schema(name),
+        (_, Some(_)) => None,
+        (ResolvedRelation::Temporary, None) => Some("pg_temp".to_owned()),
+        (ResolvedRelation::Relation(found), None) => Some(found.schema.clone()),
+        (ResolvedRelation::System(schema), None) => Some(schema.to_owned()),
+    }
 }
 
 impl Analyzer<'_> {
-    /// Records the schema that an unqualified name resolved to, if it needs a qualifier.
+    /// Records the schema that a relation name resolved to.
     pub(crate) fn settle_name(&mut self, relation: &pb::RangeVar, found: ResolvedRelation<'_>) {
-        if !relation.schemaname.is_empty() || self.in_view() {
+        if self.in_view() {
             return;
         }
-        let schema = self.unsure_schema(&relation.relname, found);
-        if self.in_body {
-            // A function body cannot be rewritten, so an ambiguous name in it is unknown.
-            let count = self.catalog.base().relations_named(&relation.relname).take(2).count();
-            let others = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
-            if schema.is_some() && others {
-                self.meaning_changed(&relation.relname);
-            }
-            return;
+        let name = &relation.relname;
+        let is_qualified = !relation.schemaname.is_empty();
+        let schema = if is_qualified { None } else { schema_of(self, name, found) };
+        let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
+        self.qualified.temporary_uses += usize::from(is_temporary);
+        let Some(schema) = schema else { return };
+        if !self.in_body {
+            return at(self, relation.location, &schema);
         }
-        if let (Some(schema), Ok(at)) = (schema, usize::try_from(relation.location)) {
-            self.qualified.names.insert(at, schema);
+        // A function body cannot be rewritten, so an ambiguous name in it is unknown.
+        let count = self.catalog.base().relations_named(name).take(2).count();
+        let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
+        if is_ambiguous && (is_temporary || !self.names.is_first(&schema)) {
+            self.meaning_changed(name);
         }
-    }
-
-    /// Like `settle_name`, for name number `at` of a DROP statement.
-    pub(crate) fn settle_dropped(&mut self, at: usize, name: &str, found: ResolvedRelation<'_>) {
-        if let Some(schema) = self.unsure_schema(name, found) {
-            self.qualified.dropped.insert((self.facts.statements, at), schema);
-        }
-    }
-
-    /// Returns the schema that a name resolved to, if it could resolve differently later.
-    fn unsure_schema(&self, name: &str, found: ResolvedRelation<'_>) -> Option<String> {
-        let made;
-        let schema = match found {
-            ResolvedRelation::Temporary => return Some("pg_temp".to_owned()),
-            ResolvedRelation::Relation(found) => &found.schema,
-            ResolvedRelation::System(schema) => schema,
-            ResolvedRelation::Unknown => {
-                made = self.made_schema(name)?;
-                &made
-            }
-        };
-        (!self.names.is_first(schema)).then(|| schema.to_owned())
     }
 }
 
@@ -168,33 +243,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_are_those_of_the_text_as_it_was() {
-        let text = "SELECT 'é', nothing FROM mine, other WHERE nowhere = 1";
+    fn positions_are_those_of_the_original_text() {
+        let text = r"SELECT 'é', 'a\', m.nothing FROM mine m, app.other, third WHERE nowhere = 1";
         let places =
-            ["mine", "other"].map(|name| (text.find(name).expect("there"), "pg_temp".into()));
-        let qualified = QualifiedSql::new(text, &places.into());
+            ["mine", "third"].map(|name| (text.find(name).expect("there"), "pg_temp".into()));
+        let sent = crate::with_escape_strings(&written(text, &places.into())).expect("changed");
         let at =
             |text: &str, word: &str| text[..text.find(word).expect("there")].chars().count() + 1;
-        for word in ["nothing", "mine", "other", "nowhere"] {
-            let sent = at(&qualified.text, word);
-            assert_eq!(qualified.position_before(sent), at(text, word), "{word}");
+        let before = |word| position_before_qualifying(text, &sent, at(&sent, word));
+        for word in ["nothing", "mine", "app", "other", "third", "nowhere"] {
+            assert_eq!(before(word), Some(at(text, word)), "{word}");
         }
-        let schema = at(&qualified.text, "\"pg_temp\"");
-        assert_eq!(qualified.position_before(schema), at(text, "mine"));
+        assert_eq!(before("\"pg_temp\""), Some(at(text, "mine")));
     }
 
     #[test]
-    fn the_names_of_a_drop_are_found() {
+    fn the_names_of_a_drop_or_comment_are_found() {
         for (text, names) in [
             ("DROP TABLE a", "a"),
-            (
-                "SELECT 1; drop table if exists a, /* , */ \"B\"\"c\" CASCADE; SELECT 2, 3",
-                "a|\"B\"\"c\"",
-            ),
+            ("drop table if exists a, /* , */ \"B\"\"c\" CASCADE; SELECT 2, 3", "a|\"B\"\"c\""),
             ("DROP MATERIALIZED VIEW IF EXISTS a,b", "a|b"),
+            ("DROP TRIGGER IF EXISTS audit ON a CASCADE", "a"),
+            ("COMMENT ON FOREIGN TABLE a IS 'on, b'", "a"),
+            ("COMMENT ON COLUMN a.b IS NULL", "a.b"),
+            ("COMMENT ON CONSTRAINT c ON a IS NULL", "a"),
         ] {
-            let start = text.to_lowercase().find("drop").expect("a drop");
-            let found: Vec<&str> = dropped_names(text, start)
+            let found: Vec<&str> = listed_names(text, &tokens(text))
                 .into_iter()
                 .map(|at| text[at..].split([',', ' ', ';']).next().expect("a word"))
                 .collect();

@@ -94,7 +94,7 @@ impl NameContext {
     }
 
     /// Returns true if a name found in `schema` keeps resolving there, whatever other sessions
-    /// create or drop. `concurrent_ddl` guards against shadowing in the default path.
+    /// create or drop. Shadowing in the default path needs an approval (see `Analyzer::covers`).
     pub(crate) fn is_first(&self, schema: &str) -> bool {
         let implicit = |s: &str| is_temporary(s) || s == "pg_catalog";
         let before = self.path().take_while(|of_path| *of_path != schema);

@@ -11,6 +11,7 @@ use crate::builtin_functions::{FunctionDisclosure, is_dynamic, is_system_schema,
 use crate::hints::{ParameterValues, UNBOUND_SETTING};
 use crate::masking::mask::quoted;
 use crate::masking::{equality_filters, mask};
+use crate::resolve::qualify;
 use crate::resolve::scope::{ColumnLookup, RangeSource};
 use crate::resolve::search_path::ResolvedRelation;
 use crate::routines::implicit_code::makes_rows;
@@ -27,6 +28,9 @@ impl Analyzer<'_> {
             _ => None,
         };
         self.function_name(&name, value);
+        if let [name] = name.as_slice() {
+            qualify::function(self, name, call.location).into_iter().for_each(|oid| self.run(oid));
+        }
         // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(equality_filters::is_fixed) {
             self.advisory_lock(name.last().map_or("", String::as_str));

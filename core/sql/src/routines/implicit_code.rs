@@ -34,7 +34,7 @@ pub(crate) fn makes_rows(name: &str) -> bool {
 #[derive(Default)]
 pub(crate) struct ImplicitCodeUses {
     /// The unqualified names of the types that are used.
-    types: BTreeSet<String>,
+    pub(crate) types: BTreeSet<String>,
     /// The column types of the tables that the query string creates. They count only if something
     /// is written.
     made: BTreeSet<String>,
@@ -383,8 +383,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Records that a relation's implicit code runs. Its author had unmasked access or an approval
-    /// (see `concurrent_ddl`), so it may run; its output is checked where it becomes visible. If
+    /// Records that a relation's implicit code runs. The code was approved or did not come through
+    /// an edge (see `stored_code`), so it may run; its output is checked where it becomes visible. If
     /// the session could change its name resolution, it is analysed like any other call.
     fn hook_runs(&mut self, relation: &Relation, hook: &RelationHook) {
         let makes = |function| self.makes_temporary(function, &mut BTreeSet::new());
@@ -575,7 +575,7 @@ fn kinds_act(kinds: &BTreeSet<Kind>) -> bool {
 }
 
 /// Returns the unqualified name of a type, without modifiers and array brackets.
-fn last_of(name: &str) -> String {
+pub(crate) fn last_of(name: &str) -> String {
     split(name.split(['[', '(']).next().unwrap_or_default()).1
 }
 

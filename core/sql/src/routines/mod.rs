@@ -2,10 +2,12 @@
 
 pub(crate) mod audit_triggers;
 pub(crate) mod calls;
+pub(crate) mod deferred_calls;
 pub(crate) mod derived_columns;
 pub(crate) mod fast_path;
 pub(crate) mod function_bodies;
 pub(crate) mod implicit_code;
+pub(crate) mod named_relations;
 pub(crate) mod plpgsql;
 pub(crate) mod plpgsql_facts;
 pub(crate) mod refcursors;

@@ -7,6 +7,7 @@ use writ_model::{Catalog, OpaqueReason};
 
 use crate::analyzer::Analyzer;
 use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
+use crate::resolve::qualify;
 use crate::syntax_tree::parse;
 use crate::{Analysis, NameContext};
 
@@ -29,7 +30,7 @@ impl Analysis {
         label: &LabelText,
     ) -> Result<Option<String>, OpaqueReason> {
         parse::with_stack(&self.text, 0, || {
-            let mut tree = parse::parse(&self.text)?;
+            let mut tree = parse::parse(&qualify::written(&self.text, &self.qualified))?;
             let changes = RelationChangeList::default();
             let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
             let mut changed = false;

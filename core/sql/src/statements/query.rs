@@ -127,6 +127,9 @@ impl Analyzer<'_> {
         if let Some(relation) = &into.rel {
             self.kind(StatementKind::Create);
             self.define(relation, if_absent, false);
+            // The tag of EXPLAIN ANALYZE does not count the stored rows.
+            self.facts.uncounted_changes |=
+                !self.planning && self.facts.kinds.contains(&StatementKind::Explain);
         }
         into.options.children(self);
     }

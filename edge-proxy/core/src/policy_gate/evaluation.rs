@@ -10,7 +10,7 @@ use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
-use writ_sql::{QualifiedSql, ShapeTemplate, StatementHints};
+use writ_sql::{ShapeTemplate, StatementHints};
 
 use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::StatementDecision;
@@ -54,9 +54,9 @@ impl PolicyGate {
         if shares
             && let Some(known) =
                 answered.known.filter(|known| is_built_from(known, &decided, masks))
-            && let Some(ruling) = known.for_text(text)
+            && let Some(ruling) = known.for_text(text, decided.qualified.clone().map(sql_bytes))
         {
-            self.scope.note(text.as_bytes(), &known);
+            self.scope.note(&ruling, &known);
             return ruling;
         }
         self.ruling(text.as_bytes(), decided, answered.inputs, &question, expected)
@@ -81,7 +81,7 @@ impl PolicyGate {
             (request.facts(), request.sent(&self.state, &self.names.login_path), None)
         };
         let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
-        ruling.qualified = Some(Box::new(QualifiedSql::instead(sent)));
+        ruling.qualified = Some(sql_bytes(sent));
         ruling.stops = stops;
         Some(ruling)
     }
@@ -95,18 +95,18 @@ impl PolicyGate {
         now: Timestamp,
     ) -> Option<ShapeTemplate> {
         let text = std::str::from_utf8(&ruling.text).ok()?;
-        let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
+        let sent = ruling.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
         let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.matches_any());
         if (matches && ruling.reads_masks()) || secrets::may_hold_one(&ruling.text) {
             return None;
         }
-        let assignments = ruling.is_sent_as_it_came() && !ruling.redact_binds;
-        ShapeTemplate::new(text, rewritten, assignments, |probe| {
+        let assignments = ruling.rewritten.is_none() && !ruling.redact_binds;
+        ShapeTemplate::new(text, sent, assignments, |probe| {
             let fresh = self.decide(probe.as_bytes(), None, now);
-            let sql =
-                fresh.rewritten.as_deref().map(|sql| String::from_utf8_lossy(sql).into_owned());
-            (ruling.for_other_literals(probe, sql.clone())? == fresh).then_some(sql)
+            let sql = fresh.changed_sql();
+            (ruling.for_other_literals(probe, sql.map(Box::from))? == fresh)
+                .then(|| sql.map(|sql| String::from_utf8_lossy(sql).into_owned()))
         })
     }
 
@@ -246,6 +246,19 @@ impl PolicyGate {
         ruling
     }
 
+    /// Returns true if policy does not let the principal read every column of a relation without an approval.
+    pub(super) fn forbids_whole_row(&self, schema: &str, name: &str, masks: &ColumnMasks) -> bool {
+        if self.catalog().relation(schema, name).is_none() {
+            return false;
+        }
+        let [schema, name] = [schema, name].map(|it| it.replace('"', "\"\""));
+        let text = format!("TABLE \"{schema}\".\"{name}\"");
+        let context = self.key.context(self.now, self.usage(self.now));
+        let question = self.question(&context, masks);
+        let analysis = writ_sql::analyze(&text, question.catalog, question.names);
+        question.ask(analysis.facts()).verdict != Verdict::Allow
+    }
+
     /// Refuses a statement because the masks could not be evaluated (C5).
     fn without_masks(&self, text: &[u8], denial: Denial) -> StatementDecision {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
@@ -259,6 +272,10 @@ impl PolicyGate {
     pub(super) fn plain_ruling(&self, text: &[u8], decided: DecisionOutcome) -> StatementDecision {
         statement_profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
     }
+}
+
+pub(super) fn sql_bytes(sql: String) -> Box<[u8]> {
+    sql.into_bytes().into_boxed_slice()
 }
 
 /// The source of a policy decision.
@@ -283,7 +300,7 @@ fn is_built_from(
         sqlstate,
         rewritten: None,
         masking,
-        qualified: None,
+        qualified: _,
         written_back,
         asks_constraints,
         tries,

@@ -25,7 +25,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
         compares,
         rows: RowsUse { upserts, copies },
         uncounted_changes,
-        defined: DdlFacts { schemas, kinds: sorts, replaces, moves, creates: _ },
+        defined: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,
@@ -56,6 +56,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.defined.schemas.extend(schemas.iter().cloned());
     facts.defined.kinds.extend(sorts.iter().cloned());
     facts.defined.replaces.extend(replaces.iter().cloned());
+    facts.defined.code.extend(code.iter().cloned());
     facts.defined.moves.extend(moves.iter().cloned());
 }
 

@@ -143,7 +143,7 @@ impl PolicyGate {
         let (ledger, detect) = (current.ledger(), current.detect());
         let usage = ledger.account(&key.principal, now).last_hour(now);
         let (actor, session_limits) = may_connect(&state, &key, now, usage)?;
-        let acting = writ_decision::role_of(&state.database, &actor)?;
+        let acting = writ_decision::role_of(&state.database, &actor, key.delegated.as_deref())?;
         let is_query = key.delegated.as_ref().is_some_and(|it| it.channel == SessionChannel::Query);
         key.read_only = session_limits.read_only || is_query;
         key.chain = Arc::new(basis::of_chain(&actor));
@@ -396,7 +396,10 @@ impl Gate for PolicyGate {
 
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {
         match &self.scope.masks {
-            Ok(masks) => writ_sql::rows_are_masked(self.catalog(), masks, schema, relation),
+            Ok(masks) => {
+                writ_sql::rows_are_masked(self.catalog(), masks, schema, relation)
+                    || self.forbids_whole_row(schema, relation, masks)
+            }
             Err(_) => true,
         }
     }

@@ -50,7 +50,8 @@ impl PolicyGate {
         if limits.read_only && !self.key.read_only {
             return Err("this principal's sessions are now read-only".into());
         }
-        if role_of(&self.state.database, &actor).map_err(|denial| denial.reason)? != self.acting {
+        let role = role_of(&self.state.database, &actor, self.key.delegated.as_deref());
+        if role.map_err(|denial| denial.reason)? != self.acting {
             return Err("this principal now uses a different database role".into());
         }
         if actor != self.actor {

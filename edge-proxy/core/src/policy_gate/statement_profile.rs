@@ -65,7 +65,7 @@ pub(super) fn ruling(
         sqlstate,
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
-        qualified: qualified.map(Box::new),
+        qualified: qualified.map(super::evaluation::sql_bytes),
         touched: touched.into(),
         redact_binds,
         screen: None,
@@ -118,7 +118,8 @@ fn hides_columns(why: &OpaqueReason) -> bool {
         | R::Rewrite(_)
         | R::Oracle(_)
         | R::Comparison(_)
-        | R::Replacement(_) => false,
+        | R::Replacement(_)
+        | R::StoredCode(_) => false,
     }
 }
 

@@ -335,11 +335,14 @@ struct DecisionCache {
 /// An index from SQL to a cached decision on other SQL with identical facts.
 struct KnownFactsIndex {
     /// Entries keyed by exact SQL.
-    texts: HashMap<Box<[u8]>, Arc<StatementDecision>, ahash::RandomState>,
+    texts: HashMap<Box<[u8]>, TextDecision, ahash::RandomState>,
     /// Entries keyed by shape. `None` means that literals may affect the decision.
     shapes: HashMap<Box<[u8]>, Option<Arc<ShapeDecision>>, ahash::RandomState>,
     room: CacheBudget,
 }
+
+/// The ruling on another statement with the same facts, and this statement's qualified SQL.
+type TextDecision = (Arc<StatementDecision>, Option<Box<[u8]>>);
 
 /// The ruling on one statement, and how to apply it to the others of its shape.
 struct ShapeDecision {
@@ -353,10 +356,12 @@ impl KnownFactsIndex {
         Self { texts: HashMap::default(), shapes: HashMap::default(), room }
     }
 
-    fn insert(&mut self, text: &[u8], base: &Arc<StatementDecision>) {
-        self.make_room(text.len());
-        if self.texts.insert(text.into(), Arc::clone(base)).is_none() {
-            self.count(text.len());
+    fn insert(&mut self, ruling: &StatementDecision, base: &Arc<StatementDecision>) {
+        let bytes = ruling.text.len() + ruling.changed_sql().map_or(0, <[u8]>::len);
+        self.make_room(bytes);
+        let entry = (Arc::clone(base), ruling.qualified.clone());
+        if self.texts.insert(ruling.text.clone(), entry).is_none() {
+            self.count(bytes);
         }
     }
 
@@ -429,7 +434,7 @@ impl DecisionCache {
 /// Estimates the memory that a `StatementDecision` uses, in bytes.
 fn size_of(ruling: &StatementDecision) -> usize {
     let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
-    let sent = if ruling.is_sent_as_it_came() { 0 } else { ruling.sent().len() };
+    let sent = ruling.changed_sql().map_or(0, <[u8]>::len);
     3 * ruling.text.len() + sent + ruling.profile.len_bytes() + inputs + RULING_BYTES
 }
 
@@ -449,9 +454,9 @@ impl DecisionScope {
         if let Some(ruling) = rulings.by_text.get(text) {
             return Some(Arc::clone(ruling));
         }
-        let base = Arc::clone(rulings.noted.texts.get(text)?);
+        let (base, sent) = rulings.noted.texts.get(text)?.clone();
         drop(rulings);
-        let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?)?);
+        let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?, sent)?);
         let mut rulings = lock(&self.rulings);
         // Keep half of the cache free for more frequent statements.
         if rulings.room.has(size_of(&ruling) + CACHE_BYTES_MAX / 2) {
@@ -475,8 +480,8 @@ impl DecisionScope {
             return None;
         }
         let text = std::str::from_utf8(text).ok()?;
-        let rewritten = base.template.apply(shape, text)?;
-        let ruling = Arc::new(base.ruling.for_other_literals(text, rewritten)?);
+        let sent = base.template.apply(shape, text)?.map(super::evaluation::sql_bytes);
+        let ruling = Arc::new(base.ruling.for_other_literals(text, sent)?);
         if again {
             lock(&self.rulings).keep(&ruling);
         }
@@ -501,10 +506,10 @@ impl DecisionScope {
         lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
     }
 
-    /// Records that `text` has the same facts as `base`.
-    pub(super) fn note(&self, text: &[u8], base: &Arc<StatementDecision>) {
-        if text.len() <= CACHED_TEXT_BYTES_MAX {
-            lock(&self.rulings).noted.insert(text, base);
+    /// Records that the statement of `ruling` has the same facts as that of `base`.
+    pub(super) fn note(&self, ruling: &StatementDecision, base: &Arc<StatementDecision>) {
+        if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
+            lock(&self.rulings).noted.insert(ruling, base);
         }
     }
 

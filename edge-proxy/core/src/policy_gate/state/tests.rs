@@ -71,7 +71,7 @@ fn what_is_remembered_of_ever_new_texts_is_bounded() {
         let ruling = ruling(&text);
         scope.remember(&ruling);
         scope.remember_text(&ruling);
-        scope.note(format!("{text} again").as_bytes(), &ruling);
+        scope.note(&self::ruling(&format!("{text} again")), &ruling);
         assert!(scope.known(text.as_bytes()).is_some(), "control: the newest is there");
         let rulings = lock(&scope.rulings);
         let kept = rulings.by_text.values().chain(rulings.by_facts.values());
@@ -92,7 +92,7 @@ fn what_is_too_long_is_not_remembered() {
     let ruling = ruling(&text);
     scope.remember(&ruling);
     scope.remember_text(&ruling);
-    scope.note(text.as_bytes(), &ruling);
+    scope.note(&ruling, &ruling);
     assert!(scope.known(text.as_bytes()).is_none() && scope.of_facts(&ruling.facts).is_none());
 }
 

@@ -23,7 +23,8 @@ fn may_be_outdated(ruling: &StatementDecision) -> bool {
         | R::Rewrite(_)
         | R::Oracle(_)
         | R::Comparison(_)
-        | R::Replacement(_) => true,
+        | R::Replacement(_)
+        | R::StoredCode(_) => true,
         R::Syntax(_) | R::Limit(_) | R::UnknownNode(_) | R::DynamicSql(_) | R::DoBlock(_) => false,
     };
     let opaque = &ruling.facts.opaque;

@@ -137,7 +137,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         if session.parse_shared(self.name, &prepared, cx) {
             return;
         }
-        if prepared.ruling.is_sent_as_it_came() && self.text.is_ascii() {
+        if prepared.ruling.changed_sql().is_none() && self.text.is_ascii() {
             session.forward(permit, whole, cx);
         } else {
             let text = session.bytes_of(&prepared.ruling);

@@ -457,8 +457,8 @@ impl<G: Gate> Session<G> {
         self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
-    /// Returns true if a constraint violation quotes a row or key of a relation that has masked
-    /// columns (E3). A row that the client will see counts as read.
+    /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
+    /// forbidden columns (E3). A row that the client will see counts as read.
     fn check_quoted_row(&self, body: &[u8], cx: &StepContext<'_>) -> bool {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
         let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));

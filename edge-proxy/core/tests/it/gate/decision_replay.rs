@@ -80,7 +80,7 @@ fn again(
         rows_undone: inputs.rows_undone,
     };
     let limits = connect(&state.policies, &subject, &context).expect("may connect");
-    let role = role_of(&state.database, &actor).expect("a role, or none");
+    let role = role_of(&state.database, &actor, None).expect("a role, or none");
     let session = SessionRules {
         limits: &limits,
         read_only: limits.read_only,

@@ -126,7 +126,7 @@ fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
     let at_the_server = b"SELECT pg_terminate_backend(7)";
     assert!(matches!(dana.rule(at_the_server, NOW).decision.verdict, Verdict::Deny(_)));
     let by_admin = gate("user:ada").rule(at_the_server, NOW);
-    assert!(by_admin.decision.verdict == Verdict::Allow && by_admin.is_sent_as_it_came());
+    assert!(by_admin.decision.verdict == Verdict::Allow && by_admin.changed_sql().is_none());
     for (text, ends) in [
         ("SELECT pg_cancel_backend(7000000);", false),
         ("SELECT pg_terminate_backend(7000000)", true),

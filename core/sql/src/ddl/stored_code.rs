@@ -1,0 +1,333 @@
+//! Finds DDL that stores code, which needs an approval from every author (E9).
+//!
+//! Stored code runs later, inside other statements and with their rights. Its names are resolved only
+//! then, and no mask or rule applies inside it. The analysis therefore does not try to prove that code
+//! is harmless. It lists the DDL that stores none, and the few functions that an expression may call.
+
+use std::collections::BTreeSet;
+use std::mem::{replace, take};
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::HookEvent;
+use writ_model::{Catalog, Function, StatementKind};
+
+use super::catalog_changes::is_relation;
+use super::definitions::range_parts;
+use super::statement_kinds::plain;
+use crate::analyzer::Analyzer;
+use crate::builtin_functions::is_storable;
+use crate::resolve::search_path::{ResolvedRelation, schemas_of};
+use crate::routines::implicit_code::last_of;
+use crate::syntax_tree::parse;
+
+/// What a DDL statement stores.
+enum StoredContent {
+    /// Nothing that can run.
+    Nothing,
+    /// Expressions of this relation. They count as code unless they use only listed functions.
+    Expressions(String),
+    /// Code, with its description.
+    Code(String),
+}
+
+/// Runs `analyse` on a DDL statement, and records the code that the statement stores.
+pub(super) fn record<'a>(
+    walk: &mut Analyzer<'a>,
+    node: &mut Node,
+    analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
+) {
+    // The facts come from the pass without masks.
+    let Some(statement) = node.node.as_mut().filter(|_| !walk.planning && walk.masks.is_none())
+    else {
+        return analyse(walk, node);
+    };
+    let relation = match content(walk.catalog.base(), statement) {
+        StoredContent::Nothing => return analyse(walk, node),
+        StoredContent::Code(code) => {
+            walk.facts.defined.code.insert(code);
+            return analyse(walk, node);
+        }
+        StoredContent::Expressions(relation) => relation,
+    };
+    remove_own_sequences(walk, statement);
+    let copied = copied_functions(walk, statement);
+    // The analysis reports each function, type and view only once, so it starts without any.
+    let before =
+        (take(&mut walk.facts.functions), take(&mut walk.seen.types), take(&mut walk.views_seen));
+    analyse(walk, node);
+    let functions = replace(&mut walk.facts.functions, before.0);
+    let types = replace(&mut walk.seen.types, before.1);
+    walk.views_seen.extend(before.2);
+    let catalog = walk.catalog.base();
+    let unlisted = functions.iter().chain(&copied).filter(|name| !is_listed(catalog, name));
+    let unlisted = unlisted.chain(types.iter().filter(|name| type_has_code(catalog, name)));
+    walk.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
+    walk.facts.functions.extend(functions);
+    walk.seen.types.extend(types);
+}
+
+fn content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
+    use NodeEnum as N;
+    let expressions = |relation: Option<&pb::RangeVar>| {
+        StoredContent::Expressions(relation.map(|it| it.relname.clone()).unwrap_or_default())
+    };
+    match statement {
+        N::CreateStmt(it) => expressions(it.relation.as_ref()),
+        N::CreateForeignTableStmt(it) => {
+            expressions(it.base_stmt.as_ref().and_then(|base| base.relation.as_ref()))
+        }
+        N::AlterTableStmt(it) => expressions(it.relation.as_ref()),
+        N::IndexStmt(it) => expressions(it.relation.as_ref()),
+        N::ViewStmt(it) => expressions(it.view.as_ref()),
+        N::CreateTableAsStmt(it) if it.objtype() != pb::ObjectType::ObjectTable => {
+            expressions(it.into.as_ref().and_then(|into| into.rel.as_ref()))
+        }
+        N::CreateStatsStmt(it) => StoredContent::Expressions(dotted(&it.defnames)),
+        _ if stores_nothing(catalog, statement) => StoredContent::Nothing,
+        _ => StoredContent::Code(describe(statement)),
+    }
+}
+
+/// Returns true for the DDL that neither stores code nor gives it another name or owner.
+fn stores_nothing(catalog: &Catalog, statement: &NodeEnum) -> bool {
+    use NodeEnum as N;
+    use pb::ObjectType as T;
+    let has_functions = |schema: &str| catalog.functions().iter().any(|it| it.schema == schema);
+    match statement {
+        // The elements of CREATE SCHEMA are analysed one by one.
+        N::CreateSchemaStmt(_)
+        | N::CreateTableAsStmt(_)
+        | N::CreateSeqStmt(_)
+        | N::AlterSeqStmt(_)
+        | N::CompositeTypeStmt(_)
+        | N::AlterEnumStmt(_)
+        | N::AlterCollationStmt(_)
+        | N::AlterStatsStmt(_)
+        | N::CreatePublicationStmt(_)
+        | N::AlterPublicationStmt(_)
+        | N::CommentStmt(_)
+        | N::SecLabelStmt(_)
+        | N::GrantStmt(_)
+        | N::DropStmt(_) => true,
+        N::CreateEnumStmt(it) => is_new_type_name(catalog, &parse::strings(&it.type_name)),
+        N::CreateRangeStmt(it) => {
+            let name = parse::strings(&it.type_name);
+            // A range type and its multirange type come with functions of their names.
+            range_parts(&it.params).is_some_and(|multirange| {
+                let mut constructors = name.last().into_iter().chain(&multirange);
+                constructors.all(|name| catalog.functions_named(name).next().is_none())
+            }) && is_new_type_name(catalog, &name)
+        }
+        N::DefineStmt(it) => it.kind() == T::ObjectCollation,
+        N::RenameStmt(it) => match it.rename_type() {
+            T::ObjectSchema => !has_functions(&it.subname),
+            T::ObjectType => is_new_type_name(catalog, std::slice::from_ref(&it.newname)),
+            kind => is_passive(kind),
+        },
+        N::AlterObjectSchemaStmt(it) => is_passive(it.object_type()),
+        N::AlterOwnerStmt(it) => is_passive(it.object_type()),
+        // These need the permission to administer the server, which includes running any code.
+        _ => plain(statement).is_some_and(|kind| {
+            matches!(kind, StatementKind::Role | StatementKind::Grant | StatementKind::Server)
+        }),
+    }
+}
+
+/// Returns true if objects of this kind run no code under their own name or with their owner's rights.
+fn is_passive(kind: pb::ObjectType) -> bool {
+    use pb::ObjectType as T;
+    is_relation(kind)
+        || matches!(
+            kind,
+            T::ObjectAttribute
+                | T::ObjectCollation
+                | T::ObjectColumn
+                | T::ObjectDatabase
+                | T::ObjectIndex
+                | T::ObjectPublication
+                | T::ObjectRole
+                | T::ObjectSchema
+                | T::ObjectStatisticExt
+                | T::ObjectTabconstraint
+                | T::ObjectTablespace
+                | T::ObjectType
+        )
+}
+
+/// Returns false if a type with this name could take the place of one that stored code uses: it is
+/// temporary, or it is named like a built-in type.
+fn is_new_type_name(catalog: &Catalog, name: &[String]) -> bool {
+    let has_input = |function: String| {
+        catalog.functions_named(&function).any(|function| function.oid < FIRST_USER_OID)
+    };
+    match name {
+        [.., schema, _] if schema.starts_with("pg_temp") => false,
+        [.., last] => !has_input(format!("{last}in")) && !has_input(format!("{last}_in")),
+        [] => false,
+    }
+}
+
+fn dotted(name: &[Node]) -> String {
+    parse::strings(name).join(".")
+}
+
+/// Names the code that a statement stores, for policy, records and messages.
+fn describe(statement: &NodeEnum) -> String {
+    use NodeEnum as N;
+    let on = |kind: &str, name: &str, table: &Option<pb::RangeVar>| {
+        format!("{kind} {name} on {}", table.as_ref().map_or("", |it| &it.relname))
+    };
+    match statement {
+        N::CreateFunctionStmt(it) if it.is_procedure => {
+            format!("procedure {}", dotted(&it.funcname))
+        }
+        N::CreateFunctionStmt(it) => format!("function {}", dotted(&it.funcname)),
+        N::AlterFunctionStmt(it) => {
+            format!("function {}", dotted(it.func.as_ref().map_or(&[], |it| &it.objname)))
+        }
+        N::CreateTrigStmt(it) => on("trigger", &it.trigname, &it.relation),
+        N::RuleStmt(it) => on("rule", &it.rulename, &it.relation),
+        N::CreatePolicyStmt(it) => on("policy", &it.policy_name, &it.table),
+        N::AlterPolicyStmt(it) => on("policy", &it.policy_name, &it.table),
+        N::CreateDomainStmt(it) => format!("domain {}", dotted(&it.domainname)),
+        N::AlterDomainStmt(it) => format!("domain {}", dotted(&it.type_name)),
+        N::CreateCastStmt(_) => "a cast".to_owned(),
+        N::DefineStmt(it) => format!("the definition of {}", dotted(&it.defnames)),
+        N::CreateEnumStmt(it) => format!("type {}", dotted(&it.type_name)),
+        N::CreateRangeStmt(it) => format!("type {}", dotted(&it.type_name)),
+        N::RenameStmt(it) => format!("the code that is renamed to {}", it.newname),
+        _ => "the code that this statement defines or changes".to_owned(),
+    }
+}
+
+/// Returns true if an expression may call the function `schema.name` without an approval.
+///
+/// The analysis does not know types, so a call also counts as one of every overload. An extension's
+/// operators, and its overloads of listed functions, are therefore listed too.
+fn is_listed(catalog: &Catalog, function: &str) -> bool {
+    let Some((schema, name)) = function.split_once('.') else { return false };
+    let is_overload = |function: &Function| {
+        let is_operator =
+            || catalog.behind().operators.iter().any(|it| it.function == function.oid);
+        is_of_extension(catalog, function.oid) && (is_storable(name) || is_operator())
+    };
+    let mut defined = catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
+    match schema {
+        "pg_catalog" => is_storable(name),
+        _ => defined.peek().is_some() && defined.all(is_overload),
+    }
+}
+
+fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
+    catalog.body(function).is_some_and(|body| body.extension.is_some())
+}
+
+/// Returns true if making a value of a type with this name can call a user-defined function.
+fn type_has_code(catalog: &Catalog, name: &str) -> bool {
+    let code = catalog.behind();
+    let mut casts = code.casts.iter().filter(|it| it.target.contains('.'));
+    code.domains.iter().any(|it| !it.functions.is_empty() && last_of(&it.name) == name)
+        || casts.any(|it| last_of(&it.target) == name && !is_of_extension(catalog, it.function))
+}
+
+/// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new table.
+fn copied_functions(walk: &Analyzer<'_>, statement: &NodeEnum) -> BTreeSet<String> {
+    let NodeEnum::CreateStmt(create) = statement else { return BTreeSet::new() };
+    let catalog = walk.catalog;
+    let parents = create.inh_relations.iter().filter(|_| create.partbound.is_none());
+    let sources = parents.chain(&create.table_elts).filter_map(|node| match &node.node {
+        Some(NodeEnum::RangeVar(parent)) => Some(parent),
+        Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
+        _ => None,
+    });
+    let oids =
+        sources.filter_map(|it| match walk.names.resolve(catalog, &it.schemaname, &it.relname) {
+            ResolvedRelation::Relation(found) => Some(found.oid),
+            _ => None,
+        });
+    oids.flat_map(|oid| catalog.hooks(oid))
+        .filter(|hook| !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy))
+        .filter_map(|hook| catalog.function_by_oid(hook.function))
+        .map(|function| format!("{}.{}", function.schema, function.name))
+        .collect()
+}
+
+/// Removes the defaults that only call `nextval` on their column's own sequence, so that the
+/// analysis finds every other call of that function.
+fn remove_own_sequences(walk: &Analyzer<'_>, statement: &mut NodeEnum) {
+    let (table, elements) = match statement {
+        NodeEnum::CreateStmt(it) => (&it.relation, &mut it.table_elts),
+        NodeEnum::AlterTableStmt(it) => (&it.relation, &mut it.cmds),
+        _ => return,
+    };
+    let Some(table) = table else { return };
+    let remove = |column: &str, default: &mut Option<Box<Node>>| {
+        default.take_if(|default| is_own_sequence(walk, table, column, default));
+    };
+    for element in elements {
+        let definition = match element.node.as_mut() {
+            Some(NodeEnum::AlterTableCmd(command)) => {
+                if command.subtype() == pb::AlterTableType::AtColumnDefault {
+                    remove(&command.name, &mut command.def);
+                }
+                command.def.as_mut().and_then(|it| it.node.as_mut())
+            }
+            other => other,
+        };
+        let Some(NodeEnum::ColumnDef(column)) = definition else { continue };
+        for constraint in &mut column.constraints {
+            if let Some(NodeEnum::Constraint(it)) = &mut constraint.node
+                && it.contype() == pb::ConstrType::ConstrDefault
+            {
+                remove(&column.colname, &mut it.raw_expr);
+            }
+        }
+    }
+}
+
+/// Returns true if `default` is `nextval` of a sequence that the session has just created, or of the
+/// one that `serial` would create for this column.
+fn is_own_sequence(
+    walk: &Analyzer<'_>,
+    table: &pb::RangeVar,
+    column: &str,
+    default: &Node,
+) -> bool {
+    let Some(written) = nextval_argument(walk.catalog.base(), default) else { return false };
+    // A qualified name has the syntax of a search path, with a dot for the comma.
+    let parts = schemas_of(&written.replace('.', ",")).unwrap_or_default();
+    let (schema, name) = match parts.as_slice() {
+        [name] => ("", name),
+        [schema, name] => (schema.as_str(), name),
+        _ => return false,
+    };
+    let resolve = |schema, name| walk.names.resolve(walk.catalog, schema, name);
+    match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {
+        (ResolvedRelation::Relation(it), _) if walk.names.hints.new_relations.contains(&it.oid) => {
+            true
+        }
+        (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
+            sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
+        }
+        (ResolvedRelation::Temporary, _) => true,
+        (ResolvedRelation::Unknown, _) => walk.made(schema, name).is_some(),
+        (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,
+    }
+}
+
+/// Returns the name in `nextval('name')` or `nextval('name'::regclass)`.
+fn nextval_argument<'n>(catalog: &Catalog, node: &'n Node) -> Option<&'n str> {
+    let Some(NodeEnum::FuncCall(call)) = &node.node else { return None };
+    let is_built_in = matches!(dotted(&call.funcname).as_str(), "nextval" | "pg_catalog.nextval")
+        && catalog.functions_named("nextval").all(|it| it.oid < FIRST_USER_OID);
+    let [argument] = call.args.as_slice() else { return None };
+    let argument = match &argument.node {
+        Some(NodeEnum::TypeCast(cast)) if dotted(&cast.type_name.as_ref()?.names) == "regclass" => {
+            cast.arg.as_deref()?
+        }
+        _ => argument,
+    };
+    parse::constant(argument)
+        .filter(|_| is_built_in && matches!(argument.node, Some(NodeEnum::AConst(_))))
+}

@@ -1,0 +1,56 @@
+//! Checks the functions of a portal or cursor again, because the names in their bodies are resolved
+//! only when its rows are fetched.
+
+use std::collections::BTreeSet;
+
+use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason, StatementFacts};
+
+use crate::analyzer::Analyzer;
+use crate::masking::mask;
+use crate::resolve::overlay::{CatalogOverlay, RelationChangeList};
+use crate::resolve::search_path::NameContext;
+use crate::routines::plpgsql;
+use crate::syntax_tree::parse;
+
+/// Returns true if, under the current names and definitions, the user-defined functions in `facts`
+/// only compute and read unmasked data. The set of functions was fixed when the statement was
+/// planned.
+#[must_use]
+pub fn code_may_run(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+    masks: &ColumnMasks,
+) -> bool {
+    let opened: Vec<&str> = facts.opaque.iter().map(OpaqueReason::detail).collect();
+    let called =
+        |name: &&String| !name.starts_with("pg_catalog.") && !opened.contains(&name.as_str());
+    let called: BTreeSet<&String> = facts.functions.iter().filter(called).collect();
+    let judged = parse::with_stack("", 0, || {
+        let changes = RelationChangeList::default();
+        let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+        let mut known = BTreeSet::new();
+        let of_facts = |f: &&Function| called.contains(&format!("{}.{}", f.schema, f.name));
+        for function in catalog.functions().iter().filter(of_facts) {
+            let body = catalog.body(function.oid);
+            let found = match body.filter(|body| body.trigger).and_then(|b| b.body.as_deref()) {
+                Some(text) if function.language == "plpgsql" => {
+                    let vague = uses_whole_rows(text);
+                    if vague { None } else { walk.trigger_code(None, text, names) }
+                }
+                _ => walk.harmless(function.oid),
+            };
+            if found.is_none_or(|found| mask::touched(catalog.into(), masks, &found)) {
+                return Ok((!walk.too_deep).then_some(false));
+            }
+            known.insert(format!("{}.{}", function.schema, function.name));
+        }
+        Ok((!walk.too_deep).then_some(known.len() == called.len()))
+    });
+    judged.unwrap_or(false)
+}
+
+fn uses_whole_rows(trigger_body: &str) -> bool {
+    let parsed = plpgsql::parse(trigger_body, None);
+    parsed.is_none_or(|body| body.pieces.iter().any(plpgsql::uses_whole_rows))
+}

@@ -1,0 +1,233 @@
+//! Finds the stored code that names a relation.
+//!
+//! PostgreSQL resolves the names in a function body each time that it runs. DDL on a relation with
+//! such a name therefore changes what the function does, and counts as storing code (E9).
+//!
+//! The search is lexical, so it works for any body and for the constant parts of dynamic SQL. It may
+//! find too much. It cannot find a name that is computed at run time.
+
+use std::collections::BTreeSet;
+
+use pg_query::protobuf::{ScanToken, Token};
+use writ_model::Catalog;
+
+/// The length at which PostgreSQL truncates a name, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+/// The maximum depth of string constants inside string constants that is scanned.
+const STRING_DEPTH_MAX: usize = 3;
+
+/// The keywords that a relation's name, or a list of them, can follow.
+const LIST_STARTS: [&str; 12] = [
+    "from",
+    "join",
+    "using",
+    "table",
+    "truncate",
+    "lock",
+    "copy",
+    "view",
+    "sequence",
+    "references",
+    "analyze",
+    "exists",
+];
+/// The keywords that end such a list. They are reserved, so none of them can be an alias.
+const LIST_ENDS: [&str; 7] = ["select", "where", "group", "order", "having", "returning", "into"];
+
+/// Returns a description of each function, trigger and row security policy that names one of `relations`.
+pub(crate) fn code_that_names(catalog: &Catalog, relations: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    if relations.is_empty() {
+        return found;
+    }
+    let mut report = |code: String, name: &str| found.insert(format!("{code}, which names {name}"));
+    let stored = catalog.behind();
+    let folded: Vec<(String, &String)> =
+        relations.iter().map(|name| (name.to_ascii_lowercase(), name)).collect();
+    for body in &stored.functions {
+        let (Some(function), Some(text)) = (catalog.function_by_oid(body.oid), &body.body) else {
+            continue;
+        };
+        let lower = text.to_ascii_lowercase();
+        // A quote is doubled in the text, and a Unicode escape can spell any name.
+        let may_occur =
+            |name: &str| lower.contains(name) || name.contains(['"', '\'']) || lower.contains("u&");
+        let mut candidates = folded.iter().filter(|(name, _)| may_occur(name)).peekable();
+        if function.language == "internal" || candidates.peek().is_none() {
+            continue;
+        }
+        let is_sql = matches!(function.language.as_str(), "sql" | "plpgsql");
+        let named = if is_sql { names_in(text, STRING_DEPTH_MAX) } else { None };
+        for (_, name) in
+            candidates.filter(|(_, it)| named.as_ref().is_none_or(|all| all.contains(*it)))
+        {
+            report(format!("function {}.{}", function.schema, function.name), name);
+        }
+    }
+    let name_of = |oid: u32| catalog.relation_by_oid(oid).map_or("", |it| it.name.as_str());
+    for hook in &stored.hooks {
+        for name in
+            hook.arguments.iter().flat_map(|it| as_name(it)).filter(|it| relations.contains(it))
+        {
+            report(format!("a trigger on {}", name_of(hook.relation)), &name);
+        }
+    }
+    for read in stored.dependences.iter().filter(|it| it.column == 0 && it.source != it.relation) {
+        if relations.contains(name_of(read.source)) {
+            report(format!("a policy on {}", name_of(read.relation)), name_of(read.source));
+        }
+    }
+    found
+}
+
+/// Returns the names that a whole string can stand for, as in `nextval('app.ids')` or `format('%I', 'Log')`.
+fn as_name(value: &str) -> [String; 2] {
+    let last = value.rsplit('.').next().unwrap_or_default().trim();
+    [identifier(last), value.to_owned()]
+}
+
+/// Returns the name that an identifier stands for.
+fn identifier(written: &str) -> String {
+    let mut name = match written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None => written.to_ascii_lowercase(),
+    };
+    name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+    name
+}
+
+/// Returns the value of a string constant, apart from backslash escapes.
+fn string_value(written: &str) -> String {
+    match written.strip_prefix('$').and_then(|rest| rest.split_once('$')) {
+        Some((tag, rest)) => {
+            rest.get(..rest.len().saturating_sub(tag.len() + 2)).unwrap_or(rest).to_owned()
+        }
+        None => {
+            let inner = written.split_once('\'').map_or(written, |(_, rest)| rest);
+            inner.strip_suffix('\'').unwrap_or(inner).replace("''", "'")
+        }
+    }
+}
+
+/// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
+fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
+    let mut tokens = pg_query::scan_tokens(text).ok()?;
+    tokens.retain(|it| !matches!(it.token(), Token::SqlComment | Token::CComment));
+    let written = |token: &ScanToken| {
+        text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
+    };
+    let words: Vec<&str> = tokens.iter().map(written).collect::<Option<_>>()?;
+    let (mut found, mut position) = (BTreeSet::new(), ListPosition::default());
+    for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
+        let rest = words.get(at + 1..).unwrap_or_default();
+        match token.token() {
+            Token::Uident | Token::Usconst => return None,
+            Token::Sconst => {
+                let value = string_value(word);
+                // A part of a statement may end inside quotes.
+                let inner = string_depth.checked_sub(1).and_then(|depth| names_in(&value, depth));
+                let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
+                found.extend(
+                    inner.unwrap_or_else(|| value.split(is_separator).flat_map(as_name).collect()),
+                );
+                found.extend(as_name(&value));
+            }
+            // `orders%ROWTYPE` and `orders.id%TYPE`.
+            _ if position.expects_name || matches!(rest, ["%", ..] | [".", _, "%", ..]) => {
+                found.insert(identifier(word));
+            }
+            _ => {}
+        }
+        let previous = at.checked_sub(1).and_then(|at| words.get(at)).copied().unwrap_or_default();
+        position.advance(&previous.to_ascii_lowercase(), &word.to_ascii_lowercase(), rest.first());
+    }
+    Some(found)
+}
+
+/// Tracks whether a token is at a place where a relation's name can be.
+#[derive(Default)]
+struct ListPosition {
+    expects_name: bool,
+    /// True inside a list of relations, where a comma starts another.
+    in_list: bool,
+    /// The values of `in_list` outside each open parenthesis.
+    outer: Vec<bool>,
+}
+
+impl ListPosition {
+    /// Moves past `word`, which is in lower case.
+    fn advance(&mut self, previous: &str, word: &str, next: Option<&&str>) {
+        let expected = std::mem::take(&mut self.expects_name);
+        match word {
+            "." | "only" => self.expects_name = expected,
+            _ if expected && next == Some(&".") => self.expects_name = true,
+            // After a dot or AS, a keyword is a name.
+            _ if matches!(previous, "." | "as") && !matches!(word, "(" | "select" | "table") => {}
+            "(" => {
+                self.outer.push(self.in_list);
+                (self.in_list, self.expects_name) = (expected, expected);
+            }
+            ")" => self.in_list = self.outer.pop().unwrap_or_default(),
+            "," => self.expects_name = self.in_list,
+            ";" => *self = Self::default(),
+            // Any other INTO assigns variables.
+            "into" if matches!(previous, "insert" | "merge") => self.expects_name = true,
+            "update" => self.expects_name = true,
+            _ if LIST_STARTS.contains(&word) => (self.in_list, self.expects_name) = (true, true),
+            _ if LIST_ENDS.contains(&word) => self.in_list = false,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names_t(text: &str) -> bool {
+        names_in(text, STRING_DEPTH_MAX).is_none_or(|names| names.contains("t"))
+    }
+
+    #[test]
+    fn a_relation_is_found_wherever_a_body_can_name_one() {
+        for text in [
+            "SELECT 1 FROM T",
+            "SELECT 1 FROM /* a */ ONLY (app.\"t\")",
+            "SELECT 1 FROM a NATURAL JOIN t",
+            "SELECT 1 FROM a JOIN b ON a.x = b.where, t",
+            "SELECT 1 FROM (SELECT 1 WHERE true) AS set, t",
+            "SELECT 1 FROM a set, t",
+            "SELECT 1 FROM ((t JOIN a USING (id)))",
+            "SELECT x INTO r FROM a, t",
+            "WITH q AS (TABLE t) SELECT 1",
+            "INSERT INTO app.t (a) VALUES (1)",
+            "UPDATE t SET a = 1",
+            "DELETE FROM a USING b, t",
+            "MERGE INTO t USING a ON true WHEN MATCHED THEN DELETE",
+            "TRUNCATE a, t",
+            "DECLARE r t%ROWTYPE; BEGIN END",
+            "DECLARE r t.id%TYPE; BEGIN END",
+            "PERFORM nextval('app.t')",
+            "EXECUTE 'SELECT 1 FROM t WHERE a = ''' || x",
+            "EXECUTE $q$DELETE FROM t$q$",
+            "EXECUTE format('DELETE FROM %I', 't')",
+            "SELECT 1 FROM U&\"\\0074\"",
+        ] {
+            assert!(names_t(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn variables_columns_and_aliases_are_not_relations() {
+        for text in [
+            "SELECT t, a.t, t.a FROM orders t WHERE t.id = 1 ORDER BY a, t",
+            "DECLARE t int; BEGIN SELECT count(*) INTO t FROM orders; t := t + 1; RETURN t; END",
+            "INSERT INTO log (a, t) VALUES (1, t)",
+            "UPDATE log SET a = 1, t = 2",
+            "SELECT 1 FROM f(a, t) -- FROM t",
+            "RAISE EXCEPTION 'the value t is wrong'",
+        ] {
+            assert!(!names_t(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Makes string constants independent of `standard_conforming_strings` (E9).
+//!
+//! With that setting off, a backslash in `'…'` escapes the next character, so the server would find
+//! the end of the string elsewhere. Stored code can change the setting without the edge noticing.
+//! `E'…'` has the same rules under both values.
+
+use pg_query::protobuf::Token;
+
+/// Returns `text` with every plain string that has a backslash written as `E'…'`, or `None` if it has
+/// no such string. `text` is read with `standard_conforming_strings` on.
+#[must_use]
+pub fn with_escape_strings(text: &str) -> Option<String> {
+    if !text.contains('\\') {
+        return None;
+    }
+    let (mut out, mut copied, mut national_end) = (String::new(), 0, None);
+    for token in pg_query::scan_tokens(text).ok()? {
+        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let written = text.get(start..end)?;
+        if token.token() == Token::Sconst && written.starts_with('\'') && written.contains('\\') {
+            out.push_str(text.get(copied..start)?);
+            // The letter of `N'…'` stands for a type name.
+            if national_end == Some(start) {
+                out.push_str("char");
+            }
+            if out.ends_with(|last: char| {
+                last.is_alphanumeric() || !last.is_ascii() || "_$.".contains(last)
+            }) {
+                out.push(' ');
+            }
+            out.push('E');
+            out.push_str(&written.replace('\\', "\\\\"));
+            copied = end;
+        }
+        national_end = (token.token() == Token::Nchar && written.len() == 1).then_some(end);
+    }
+    (copied > 0).then(|| out + text.get(copied..).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::syntax_tree::parse;
+
+    #[test]
+    fn a_string_with_a_backslash_keeps_its_value() {
+        for (text, expected) in [
+            (r"SELECT '\''; DROP TABLE t; --'", r"SELECT E'\\''; DROP TABLE t; --'"),
+            (r"SELECT 'a', 'é\d'||text'\'", r"SELECT 'a', E'é\\d'||text E'\\'"),
+            (r"SELECT n'\', nchar'\'", r"SELECT nchar E'\\', nchar E'\\'"),
+            ("SELECT 'a'\n'\\'", "SELECT E'a'\n'\\\\'"),
+            (r"SELECT a LIKE 'b' ESCAPE'\'", r"SELECT a LIKE 'b' ESCAPE E'\\'"),
+        ] {
+            assert_eq!(with_escape_strings(text).as_deref(), Some(expected));
+            let [before, after] = [text, expected].map(|it| parse::parse(it).expect("parses"));
+            assert!(parse::same_statements(before, after), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_backslashes_stay() {
+        for text in [r"SELECT E'\'', $$\$$, U&'\0061'", r#"SELECT 'a' AS "\" -- '\'"#] {
+            assert_eq!(with_escape_strings(text), None, "{text}");
+        }
+    }
+}
