@@ -33,7 +33,7 @@ use crate::drain::DrainController;
 use crate::limits::{LimitsConfig, ResourceLimiter};
 use crate::mask_key::MaskKey;
 use crate::mcp::{McpConfig, McpListener};
-use crate::session::registry::SessionRegistry;
+use crate::session::registry::{SessionEvent, SessionRegistry};
 use crate::session::task::SessionServices;
 use crate::session::workers::SessionWorkers;
 use crate::spool::directories::SpoolDirectories;
@@ -531,6 +531,7 @@ fn follow_ports(
         apply: Arc::new(move |config| {
             databases.apply(&config)?;
             swept.sweep(&config);
+            swept.tell_all(|| SessionEvent::Recheck);
             Ok(())
         }),
         heartbeat: Arc::new(move || {

@@ -97,7 +97,8 @@ impl EncodedStatement {
     }
 
     /// Decodes the complete profile.
-    fn profile(&self) -> Option<StatementProfile> {
+    #[must_use]
+    pub fn profile(&self) -> Option<StatementProfile> {
         let bare = CanonicalReader::new(&self.bare).blob("statement").ok()?;
         let mut profile = StatementProfile::take(&mut CanonicalReader::new(bare)).ok()?;
         let mut quotes = CanonicalReader::new(&self.quotes);

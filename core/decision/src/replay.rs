@@ -18,6 +18,9 @@ use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_near};
 use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
 use crate::simulation::SimulatedSession;
 
+/// The rule that the record of a statement names if policy allowed it, and a budget was used up.
+pub const EXHAUSTED_RULE: &str = "budget.exhausted";
+
 /// The prefix of the rule that the record of a template's run names.
 const TEMPLATE_RULE: &str = "template.";
 /// A count that exceeds the thresholds in rules.
@@ -303,6 +306,9 @@ impl RecordedDecision<'_> {
         let verdict = match self.decision {
             _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL) => {
                 return matches!(decision.verdict, Verdict::Deny(_));
+            }
+            _ if self.rule_ids().any(|it| it == EXHAUSTED_RULE) => {
+                return !matches!(decision.verdict, Verdict::Deny(_));
             }
             _ if self.is_template_run() || self.rule_ids().any(|it| it == OBSERVED_HOLD) => "hold",
             "mask" => "allow",

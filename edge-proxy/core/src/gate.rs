@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use writ_audit::record::DecisionKind;
 use writ_audit::{EncodedInputs, EncodedStatement};
 pub use writ_decision::MaskingEffect;
 use writ_decision::is_label_only;
@@ -17,6 +16,7 @@ use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, position_before_q
 
 use crate::approval_support::ApprovalSupport;
 use crate::catalog::NameResolutionRow;
+use crate::policy_gate::statement_profile::describe;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::{ScreeningRules, ValueDetector};
 use crate::stop_session::StopRequest;
@@ -144,15 +144,11 @@ impl StatementDecision {
         Some(self.copy(text.as_bytes(), sent, profile))
     }
 
-    /// Returns the decision to record for a run of a template: allowed, with `rule` among the rules.
-    pub(crate) fn allowed_by(&self, rule: RuleId) -> Option<Self> {
-        let mut decision = Decision { verdict: Verdict::Allow, ..Decision::clone(&self.decision) };
+    /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.
+    pub(crate) fn overridden(&self, rule: RuleId, verdict: Verdict) -> Option<Self> {
+        let mut decision = Decision { verdict, ..Decision::clone(&self.decision) };
         decision.rules.push(rule);
-        let profile = self.profile.changed(|profile| {
-            profile.decision =
-                if self.reads_masks() { DecisionKind::Mask } else { DecisionKind::Allow };
-            (profile.rules, profile.reason) = (decision.rules.clone(), String::new());
-        })?;
+        let profile = self.profile.changed(|profile| describe(&decision, profile))?;
         Some(Self {
             decision: Arc::new(decision),
             ..self.copy(&self.text, self.changed_sql().map(Box::from), profile)

@@ -29,6 +29,6 @@ pub use outbox::{
 };
 pub use session::{
     ActivitySnapshot, BackendStatements, Session, SessionState, StepContext,
-    client_message_bytes_max, is_meaningful,
+    client_message_bytes_max, is_meaningful, lost_access,
 };
 pub use stop_session::{FIRST_PROCESS_ID, StopRequest};

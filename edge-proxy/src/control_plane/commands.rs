@@ -1,18 +1,31 @@
 //! Handles the control plane's commands and updates while the edge runs, and sends the edge's
 //! replies.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use writ_model::Timestamp;
+use writ_model::config::EdgeConfig;
 use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
 
 use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::session::listing;
-use crate::session::registry::SessionRegistry;
+use crate::session::registry::{SessionEvent, SessionRegistry};
+
+/// The interval at which the edge looks for temporary access that has expired.
+const EXPIRY_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Returns true if somebody's temporary membership of a group ends during `period`.
+fn access_ends_in(config: &EdgeConfig, period: &RangeInclusive<Timestamp>) -> bool {
+    let mut memberships = config.principals.values().flat_map(|principal| &principal.temporary);
+    memberships.any(|membership| period.contains(&membership.until))
+}
 
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
@@ -27,6 +40,8 @@ pub(crate) async fn keep_following(
 ) {
     let mut asked = JoinSet::new();
     let mut tell = tokio::time::interval(TELL_EVERY);
+    let mut expiry = tokio::time::interval(EXPIRY_CHECK_EVERY);
+    let mut checked_at = databases.now();
     loop {
         while asked.try_join_next().is_some() {}
         tokio::select! {
@@ -34,6 +49,12 @@ pub(crate) async fn keep_following(
             _ = tell.tick() => {
                 if let Some(report) = usage.report() {
                     followed.answers.usage(report);
+                }
+            }
+            _ = expiry.tick() => {
+                let period = std::mem::replace(&mut checked_at, databases.now())..=checked_at;
+                if databases.config().is_some_and(|config| access_ends_in(&config, &period)) {
+                    sessions.tell_all(|| SessionEvent::Recheck);
                 }
             }
             changed = followed.last_heard.changed() => {

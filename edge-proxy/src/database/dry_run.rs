@@ -87,7 +87,7 @@ impl DryRuns {
         let began = Instant::now();
         let work = async {
             let mut upstream = open(target, &CONNECT, TIME_MAX).await?;
-            let result = measure(&mut upstream, catalog, request).await;
+            let result = measure(&mut upstream, (principal, catalog), request).await;
             // Closing would roll back too, but the locks must be gone before anybody is asked.
             let _ = ask(&mut upstream, "ROLLBACK").await;
             upstream.close().await;
@@ -119,7 +119,7 @@ fn reason(error: &DatabaseReadError) -> String {
 
 async fn measure(
     upstream: &mut UpstreamConnection,
-    catalog: &Catalog,
+    (principal, catalog): (&PrincipalId, &Catalog),
     request: &DryRunRequest,
 ) -> Result<DryRunResult, DatabaseReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
@@ -136,6 +136,7 @@ async fn measure(
     let session = EstimateRequest {
         search_path: &names.search_path,
         role: Some(&names.role),
+        principal,
         sql,
         parameters,
     };

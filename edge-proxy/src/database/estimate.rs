@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::Deserialize;
+use writ_model::PrincipalId;
 
 use super::{DatabaseReadError, ask, only_text, open, quoted};
 use crate::upstream::{ConnectLimits, ConnectTarget, QueryParameters, ResultRow};
@@ -22,23 +23,12 @@ pub struct EstimateRequest<'a> {
     pub search_path: &'a [String],
     /// The role to plan as, since planning may run functions. `None` means the edge's login role.
     pub role: Option<&'a str>,
+    /// The session's principal, which row security policies can read as `writ.principal`.
+    pub principal: &'a PrincipalId,
     /// The SQL of exactly one statement.
     pub sql: &'a str,
     /// The statement's parameters, or the default value if it has none.
     pub parameters: QueryParameters<'a>,
-}
-
-/// Returns the number of rows that the planner expects `sql` to touch. For `bind_tail`, see
-/// [`QueryParameters::bind_tail`].
-pub async fn estimate_rows(
-    target: impl Into<ConnectTarget<'_>>,
-    role: Option<&str>,
-    search_path: &[String],
-    sql: &str,
-    bind_tail: Option<&[u8]>,
-) -> Option<f64> {
-    let parameters = QueryParameters { types: &[], bind_tail: bind_tail.unwrap_or_default() };
-    estimate(target, EstimateRequest { search_path, role, sql, parameters }).await
 }
 
 /// Returns the number of rows that the planner expects a statement to modify, or to return if it
@@ -62,18 +52,14 @@ pub async fn estimate(
     }
 }
 
-/// Returns the planner's row estimate for `sql`. Uses a generic plan if the statement has
+/// Returns the planner's row estimate for a statement. Uses a generic plan if the statement has
 /// parameters, because their values are unknown.
 pub async fn expected_rows(
     target: impl Into<ConnectTarget<'_>>,
-    role: Option<&str>,
-    search_path: &[String],
-    sql: &str,
+    request: EstimateRequest<'_>,
     parameters: u32,
 ) -> Option<u64> {
     let target = target.into();
-    let request =
-        EstimateRequest { search_path, role, sql, parameters: QueryParameters::default() };
     let rows = match parameters {
         0 => estimate(target, request).await,
         // More than a Bind message has room for: nobody will ever execute it.
@@ -130,13 +116,15 @@ pub(super) fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadErro
     Ok(plan.changed_rows().unwrap_or(plan.rows))
 }
 
-/// Returns SQL that sets the session's search path and role, so that names resolve as in the
-/// session and planning runs no code as another role.
+/// Returns SQL that sets the session's search path, principal and role. Names then resolve as in the
+/// session, row security shows the same rows, and planning runs no code as another role.
 pub(super) fn begin_as(request: EstimateRequest<'_>) -> String {
+    let principal = request.principal.to_string().replace('\\', "\\\\").replace('\'', "''");
     let path = set_search_path(request.search_path);
+    let session = format!("{path}; SET LOCAL writ.principal = E'{principal}'");
     match request.role {
-        Some(role) => format!("{path}; SET LOCAL ROLE {}", quoted(role)),
-        None => path,
+        Some(role) => format!("{session}; SET LOCAL ROLE {}", quoted(role)),
+        None => session,
     }
 }
 

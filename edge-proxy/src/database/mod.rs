@@ -22,7 +22,7 @@ use std::time::Duration;
 
 pub(crate) use census::end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
-pub use estimate::{EstimateRequest, estimate, estimate_rows, expected_rows};
+pub use estimate::{EstimateRequest, estimate, expected_rows};
 pub use watch::DatabaseWatch;
 use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::Catalog;

@@ -281,6 +281,11 @@ impl DatabaseRegistry {
         self.templates.load_full()
     }
 
+    /// Returns the time on the edge's clock.
+    pub(crate) fn now(&self) -> Timestamp {
+        (self.clock)()
+    }
+
     /// Returns the current configuration.
     #[must_use]
     pub fn config(&self) -> Option<Arc<EdgeConfig>> {

@@ -9,9 +9,10 @@ use writ_model::approval::impact::{DryRunResult, WriteCause};
 use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch, sqlstate};
 
 use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
-use crate::database::estimate_rows;
+use crate::database::{EstimateRequest, estimate};
 use crate::session::registry::SessionEvent;
 use crate::session::task::SessionTask;
+use crate::upstream::QueryParameters;
 
 /// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
@@ -43,7 +44,7 @@ impl SessionTask {
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let is_restricted = self.session.gate_mut().is_restricted();
-        let path = ask.binding.search_path.clone();
+        let (path, principal) = (ask.binding.search_path.clone(), ask.binding.principal.clone());
         let text = String::from_utf8_lossy(&ask.sent).into_owned();
         let bind = ask.binding.bind.clone();
         let runs_now = ask.purpose == ApprovalPurpose::Waits;
@@ -51,15 +52,14 @@ impl SessionTask {
             if !runs_now {
                 return None;
             }
-            let tail = (!bind.is_empty()).then_some(bind.as_slice());
-            estimate_rows(
-                served.session_target(is_restricted)?,
-                role.as_deref(),
-                &path,
-                &text,
-                tail,
-            )
-            .await
+            let request = EstimateRequest {
+                search_path: &path,
+                role: role.as_deref(),
+                principal: &principal,
+                sql: &text,
+                parameters: QueryParameters { types: &[], bind_tail: &bind },
+            };
+            estimate(served.session_target(is_restricted)?, request).await
         };
         let news = self.news_of(ask.number);
         self.asking = Some(self.shared.approvals.ask(ask, requester, rows, news));

@@ -45,6 +45,8 @@ pub enum SessionEvent {
     Describe(mpsc::UnboundedSender<ActivityReport>),
     /// The session's principal or credential was revoked.
     Revoked,
+    /// The configuration has changed or temporary access has ended, so a running statement may have lost its access.
+    Recheck,
     /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<TerminationNotice>),
     /// The edge is draining or shutting down. The session should end as soon as it is idle.

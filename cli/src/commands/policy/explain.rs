@@ -35,7 +35,7 @@ pub(super) struct ExplainedStatement {
 }
 
 impl ExplainedStatement {
-    /// Returns `allow`, `mask`, `hold` or `deny`, as the audit record would.
+    /// Returns `allow`, `mask`, `hold` or `deny`.
     pub(super) fn decision(&self) -> &'static str {
         match self.outcome.decision.verdict.as_str() {
             "allow" if self.outcome.reads_masks() => "mask",

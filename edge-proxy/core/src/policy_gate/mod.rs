@@ -22,7 +22,7 @@ mod session_hints;
 mod staleness;
 pub mod state;
 mod state_source;
-mod statement_profile;
+pub(crate) mod statement_profile;
 
 use std::sync::Arc;
 

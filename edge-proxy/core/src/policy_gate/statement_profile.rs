@@ -35,9 +35,9 @@ pub(super) fn ruling(
         writes: uses(&facts.writes, masks, sensitive),
         functions: facts.functions.iter().cloned().collect(),
         opaque: facts.opaque.iter().map(opaque_part).collect(),
-        decision: kind(&decision, masked),
-        rules: decision.rules.clone(),
-        reason: reason(&decision),
+        decision: DecisionKind::Deny,
+        rules: Vec::new(),
+        reason: String::new(),
         epoch: decision.epoch,
         masked_columns: vec![],
         rewritten: rewritten.is_some(),
@@ -45,6 +45,7 @@ pub(super) fn ruling(
     if masked {
         profile.masked_columns = masked_columns(&profile.reads);
     }
+    describe(&decision, &mut profile);
     let touched = touched(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
     let redact_binds =
@@ -224,21 +225,20 @@ fn opaque_part(reason: &writ_model::OpaqueReason) -> OpaquePart {
     OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
 }
 
-fn kind(decision: &Decision, rewritten: bool) -> DecisionKind {
-    match decision.verdict {
-        Verdict::Allow if rewritten => DecisionKind::Mask,
-        Verdict::Allow => DecisionKind::Allow,
-        Verdict::Hold(_) => DecisionKind::Hold,
-        Verdict::Deny(_) => DecisionKind::Deny,
-    }
-}
-
-fn reason(decision: &Decision) -> String {
-    match &decision.verdict {
-        Verdict::Allow => String::new(),
-        Verdict::Hold(terms) => terms.reason.clone(),
-        Verdict::Deny(denial) => denial.reason.clone(),
-    }
+/// Writes a decision into a profile whose columns are complete. A statement is recorded as masked only if it
+/// read no sensitive column unmasked.
+pub(crate) fn describe(decision: &Decision, profile: &mut StatementProfile) {
+    let mut columns = profile.reads.iter().flat_map(|relation| &relation.columns);
+    let reveals = columns.any(|column| column.tag.is_some() && !column.masked);
+    (profile.decision, profile.reason) = match &decision.verdict {
+        Verdict::Allow if reveals || profile.masked_columns.is_empty() => {
+            (DecisionKind::Allow, String::new())
+        }
+        Verdict::Allow => (DecisionKind::Mask, String::new()),
+        Verdict::Hold(terms) => (DecisionKind::Hold, terms.reason.clone()),
+        Verdict::Deny(denial) => (DecisionKind::Deny, denial.reason.clone()),
+    };
+    profile.rules.clone_from(&decision.rules);
 }
 
 fn touched(profile: &StatementProfile) -> Vec<TouchedColumn> {

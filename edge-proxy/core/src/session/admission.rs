@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect as RecordEffect};
+use writ_decision::replay::EXHAUSTED_RULE;
 use writ_model::approval::BASIS_CHANGED;
 use writ_model::facts::SessionEffect;
-use writ_model::{ApprovalId, Verdict, sqlstate};
+use writ_model::{ApprovalId, Denial, Verdict, sqlstate};
 
 use super::approval::approval_recheck::RecheckState;
 use super::approval::hold::{CHANGED, HeldStatement, HoldKind, HoldStage, approval_ended};
@@ -100,7 +101,8 @@ impl<G: Gate> Session<G> {
                     self.guessed_enough(ruling, cx).or_else(|| self.took_enough(ruling, cx));
                 match (&ruling.decision.verdict, enough) {
                     (Verdict::Allow | Verdict::Hold(_), Some(message)) => {
-                        self.withhold(number, ruling, protocol, bind, None, message, cx)
+                        let denied = denied_by_budget(ruling, &message);
+                        self.withhold(number, &denied, protocol, bind, None, message, cx)
                     }
                     (Verdict::Allow, None) => {
                         self.charge_offered(ruling, cx);
@@ -407,6 +409,18 @@ impl<G: Gate> Session<G> {
             }
         }
     }
+}
+
+/// Returns the decision to record for a statement that an exhausted budget stops.
+#[cold]
+fn denied_by_budget(
+    ruling: &Arc<StatementDecision>,
+    error: &DiagnosticMessage,
+) -> Arc<StatementDecision> {
+    let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
+    let denied =
+        EXHAUSTED_RULE.parse().ok().and_then(|rule| ruling.overridden(rule, Verdict::Deny(denial)));
+    denied.map_or_else(|| Arc::clone(ruling), Arc::new)
 }
 
 /// Returns the error for an approved statement that cannot be forwarded. Its grant is already

@@ -411,8 +411,17 @@ async fn the_planner_says_how_many_rows() {
         .expect("the shop");
     let database = server.database();
     let path = ["pg_temp_9".to_owned(), "pg_catalog".to_owned(), "shop".to_owned()];
+    let principal = &"user:dana".parse().expect("an id");
+    let session = EstimateRequest {
+        search_path: &path,
+        role: None,
+        principal,
+        sql: "",
+        parameters: QueryParameters::default(),
+    };
     let rows = async |sql: &str, tail: Option<&[u8]>| {
-        estimate_rows(&database, None, &path, sql, tail).await.map(f64::round)
+        let parameters = QueryParameters { types: &[], bind_tail: tail.unwrap_or_default() };
+        estimate(&database, EstimateRequest { sql, parameters, ..session }).await.map(f64::round)
     };
     assert_eq!(rows("DELETE FROM people", None).await, Some(1000.0));
     assert_eq!(rows("SELECT * FROM people WHERE id <= 100", None).await, Some(100.0));
@@ -425,7 +434,7 @@ async fn the_planner_says_how_many_rows() {
         bind_tail: b"\0\x01\0\x01\0\x01\0\0\0\x08\0\0\0\0\0\0\0\x01",
     };
     let sql = "DELETE FROM people WHERE id = $1";
-    let request = EstimateRequest { search_path: &path, role: None, sql, parameters: binary };
+    let request = EstimateRequest { sql, parameters: binary, ..session };
     assert_eq!(estimate(&database, request).await, Some(1.0));
 
     // What follows is not explained but would run: it must not.

@@ -8,7 +8,7 @@ use writ_edge_core::{Effect, EndReason, StepContext};
 use writ_model::{Timestamp, sqlstate};
 
 use super::{PooledLink, SessionTask, UpstreamLink};
-use crate::database::expected_rows;
+use crate::database::{EstimateRequest, expected_rows};
 use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::session::registry::{ActivityReport, SessionEvent};
 use crate::upstream::pool::CancelInFlight;
@@ -21,10 +21,24 @@ impl SessionTask {
         }
     }
 
+    /// Ends the session, and cancels its running statement, if that statement has lost its access.
+    fn recheck(&mut self) {
+        let now = (self.shared.clock)();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        if let Some(reason) = writ_edge_core::lost_access(&mut self.session, &mut cx) {
+            self.cancel_running();
+            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+            self.session.end_with(sqlstate::ADMIN_SHUTDOWN, &reason, EndReason::Revoked, &mut cx);
+        }
+    }
+
     /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
         if let SessionEvent::Describe(answers) = event {
             return self.describe(&answers);
+        }
+        if matches!(event, SessionEvent::Recheck) {
+            return self.recheck();
         }
         if matches!(event, SessionEvent::Revoked | SessionEvent::Killed(_) | SessionEvent::Kill) {
             // C4: cancel the running statement, so that it does not continue after the connection
@@ -63,8 +77,8 @@ impl SessionTask {
                 self.session.end_saying(&message, EndReason::Killed, &mut cx);
                 self.killed = Some(killed);
             }
-            // Answered above.
-            SessionEvent::Describe(_) => {}
+            // Handled above.
+            SessionEvent::Describe(_) | SessionEvent::Recheck => {}
             SessionEvent::Drain => self.draining = true,
             SessionEvent::Resume => self.draining = false,
             SessionEvent::Kill => {
@@ -147,11 +161,17 @@ impl SessionTask {
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let is_restricted = self.session.gate_mut().is_restricted();
-        let events = self.events.clone();
+        let (events, principal) = (self.events.clone(), self.session.profile().principal.clone());
         self.shared.background.spawn(async move {
             let rows = async {
-                let (target, role) = (served.session_target(is_restricted)?, role.as_deref());
-                expected_rows(target, role, &search_path, &text, parameters).await
+                let request = EstimateRequest {
+                    search_path: &search_path,
+                    role: role.as_deref(),
+                    principal: &principal,
+                    sql: &text,
+                    parameters: Default::default(),
+                };
+                expected_rows(served.session_target(is_restricted)?, request, parameters).await
             };
             let _ = events.send(SessionEvent::Estimate(rows.await));
         });

@@ -198,7 +198,7 @@ pub(in crate::session) fn record_approved<G: Gate>(
     approved_rows::set_limit(session, ruling, bind, held.limit.clone());
     let rule =
         held.template().and_then(|it| format!("{RULE_PREFIX}{}", it.terms.name).parse().ok());
-    let allowed = rule.and_then(|rule| ruling.allowed_by(rule));
+    let allowed = rule.and_then(|rule| ruling.overridden(rule, Verdict::Allow));
     let rulings = (ruling, allowed.as_ref().unwrap_or(ruling));
     session.record(held.number, rulings, protocol, bind, held.id.as_ref(), cx)
 }

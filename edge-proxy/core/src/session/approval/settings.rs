@@ -212,6 +212,15 @@ impl MeaningfulSettings {
         }
     }
 
+    /// Adds the bind values to the statement `text`, if that was recorded last.
+    pub(crate) fn note_values(&mut self, text: &[u8], values: &str) {
+        let text = String::from_utf8_lossy(text);
+        let text = text.trim_end_matches([';', ' ', '\n']);
+        if !values.is_empty() && self.texts.pop_back_if(|(last, _)| **last == *text).is_some() {
+            self.note(&format!("{text} -- with {values}"), false);
+        }
+    }
+
     /// Records a startup parameter. `text` is the SET statement with the same effect. Approvers do not
     /// see a setting that drivers send by themselves.
     pub(crate) fn note_startup(&mut self, name: &str, text: &str, is_of_drivers: bool) {

@@ -280,16 +280,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if a statement in flight would now be sent with the same SQL and the same
     /// screening.
     fn would_go_on(&mut self, ruling: &Arc<StatementDecision>, cx: &StepContext<'_>) -> bool {
-        // For an EXECUTE, check the statements that it runs.
-        let mut texts = Vec::new();
-        for name in &ruling.facts.executes {
-            let name = name.as_bytes();
-            texts.extend(self.prepared.by_sql.get(name).into_iter().flatten().cloned());
-            texts.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.ruling)));
-        }
-        if texts.is_empty() {
-            texts.push(Arc::clone(ruling));
-        }
+        let texts = statements_run_by(self, ruling);
         let names = Arc::clone(self.gate.names());
         texts.iter().all(|before| {
             let now = self.gate.rule_as(before, &names, cx.now);
@@ -462,6 +453,19 @@ impl<G: Gate> Session<G> {
         }
         false
     }
+}
+
+/// Returns the prepared statements that an EXECUTE runs, or else the statement itself.
+pub(in crate::session) fn statements_run_by<G: Gate>(
+    session: &Session<G>,
+    ruling: &Arc<StatementDecision>,
+) -> Vec<Arc<StatementDecision>> {
+    let mut all = Vec::new();
+    for name in ruling.facts.executes.iter().map(String::as_bytes) {
+        all.extend(session.prepared.by_sql.get(name).into_iter().flatten().cloned());
+        all.extend(session.prepared.statements.get(name).map(|it| Arc::clone(&it.ruling)));
+    }
+    if all.is_empty() { vec![Arc::clone(ruling)] } else { all }
 }
 
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.

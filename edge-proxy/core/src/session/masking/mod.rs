@@ -4,5 +4,6 @@ pub(super) mod mask_notices;
 mod plan_costs;
 pub(super) mod retained_access;
 pub(super) mod rollback_oracle;
-pub(super) mod screening;
+pub(super) mod running_access;
+mod screening;
 pub(super) mod server_messages;

@@ -8,8 +8,11 @@ use std::sync::Arc;
 use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
 use writ_sql::{ParameterValues, StatementHints, UNBOUND_SETTING};
 
+use crate::approver_view::ApproverView;
 use crate::gate::{Gate, StatementDecision};
+use crate::session::Session;
 use crate::wire::frame;
+use crate::wire::frame::BindParameters;
 
 /// Returns true for a query that calls `set_config` and uses no relation. One that does might need a row estimate.
 fn only_sets(facts: &StatementFacts) -> bool {
@@ -72,4 +75,19 @@ pub(crate) fn bound(
     }
     let what = "the statement must be rewritten for this setting, but is already prepared";
     Some(gate.refuse(writ_model::sqlstate::REFUSED, what, "write the setting's name as a constant"))
+}
+
+/// Keeps the bind values of a statement that changed a setting. Without them, an approver would see
+/// neither the setting's name nor its value (C4).
+#[cold]
+pub(crate) fn note_values<G: Gate>(
+    session: &mut Session<G>,
+    portal: &[u8],
+    ruling: &StatementDecision,
+) {
+    let Some(portal) = session.prepared.portals.get(portal) else { return };
+    let bind =
+        BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
+    let values = ApproverView::new(b"", &[], bind, ruling.redact_binds).values;
+    session.apart.changes.otherwise.note_values(&ruling.text, &values);
 }

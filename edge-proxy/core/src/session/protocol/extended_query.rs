@@ -369,6 +369,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         session.vacate_for(&ruling.facts, cx);
         session.forward(permit, whole, cx);
         session.note_effects(&ruling, cx);
+        if !ruling.facts.settings.is_empty() {
+            bound_settings::note_values(session, self.portal, &ruling);
+        }
         session.replies.pending.push_back(PendingReply::Execute(run));
     }
 }

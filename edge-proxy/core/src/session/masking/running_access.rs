@@ -1,0 +1,61 @@
+//! Decides running statements again when access may have been reduced. A long COPY would otherwise keep
+//! delivering values that its principal may no longer see.
+
+use std::sync::Arc;
+
+use writ_model::{OpaqueReason, Verdict, sqlstate};
+
+use crate::gate::{Gate, StatementDecision};
+use crate::session::freshness::ddl_race::statements_run_by;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::{Session, StepContext};
+
+const ENDED: &str = "the access that the running statement depends on has ended";
+
+/// Returns the reason why the session must end, if a statement in flight may no longer run as it was
+/// forwarded. The caller cancels the statement, and ends the session.
+pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Option<String> {
+    let running = session.replies.pending.iter().filter_map(PendingReply::run);
+    let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.ruling));
+    let running: Vec<Arc<StatementDecision>> = running.collect();
+    if running.is_empty() {
+        return None;
+    }
+    let stamp = session.gate.stamp();
+    if let Err(reason) = session.gate.refresh(cx.now) {
+        return Some(reason);
+    }
+    if session.gate.stamp() != stamp {
+        session.note_refreshed();
+    }
+    let names = Arc::clone(session.gate.names());
+    let is_lost = |before: &Arc<StatementDecision>| {
+        // The same facts are decided, because the statement itself may have changed what its names mean.
+        let now = session.gate.rule_execute(before, &[], cx.now);
+        let is_denied = matches!(now.decision.verdict, Verdict::Deny(_));
+        (is_denied && now.sqlstate != sqlstate::UNAVAILABLE)
+            || (!before.facts.cursors.is_empty() && session.fetches_outdated(before, cx).is_some())
+            || statements_run_by(session, before)
+                .iter()
+                .any(|before| masks_more(before, &session.gate.rule_as(before, &names, cx.now)))
+    };
+    running.iter().any(is_lost).then(|| ENDED.to_owned())
+}
+
+/// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.
+fn masks_more(before: &StatementDecision, now: &StatementDecision) -> bool {
+    if now.facts.reads != before.facts.reads {
+        // Other definitions are a matter for `ddl_race`.
+        return false;
+    }
+    if now.facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Rewrite(_))) {
+        return true;
+    }
+    let masked = |it: &StatementDecision| {
+        it.profile.profile().map(|it| it.masked_columns).unwrap_or_default()
+    };
+    let (masked_before, masked_now) = (masked(before), masked(now));
+    let has_fewer_masks = masked_now.len() < masked_before.len()
+        && masked_now.iter().all(|column| masked_before.contains(column));
+    now.reads_masks() && now.sent() != before.sent() && !has_fewer_masks
+}
