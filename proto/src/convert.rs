@@ -342,8 +342,9 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
 impl TryFrom<v1::Environment> for Environment {
     type Error = ConvertError;
     fn try_from(wire: v1::Environment) -> Result<Self, ConvertError> {
-        let v1::Environment { name, staleness_max_ms, when_stale, logins } = wire;
+        let v1::Environment { name, staleness_max_ms, when_stale, logins, protected } = wire;
         Ok(Self {
+            protected,
             name: id("environment.name", &name)?,
             staleness_max: DurationMs(staleness_max_ms),
             logins: logins.unwrap_or_default().try_into()?,
@@ -364,8 +365,9 @@ impl TryFrom<v1::Environment> for Environment {
 
 impl From<&Environment> for v1::Environment {
     fn from(model: &Environment) -> Self {
-        let Environment { name, staleness_max, when_stale, logins } = model;
+        let Environment { name, staleness_max, when_stale, logins, protected } = model;
         Self {
+            protected: *protected,
             name: name.to_string(),
             staleness_max_ms: staleness_max.0,
             logins: (*logins != LoginOptions::default()).then(|| logins.into()),

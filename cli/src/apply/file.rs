@@ -31,6 +31,7 @@ pub(super) struct Manifest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EnvironmentSpec {
+    pub(super) protected: Option<bool>,
     pub(super) staleness_max: Option<String>,
     pub(super) when_stale: Option<StaleBehavior>,
     #[serde(default)]

@@ -132,8 +132,11 @@ fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Re
     let label = format!("environment {name}");
     let old = current.environments.iter().find(|it| it.name == name);
     let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), duration_ms);
+    // An environment that is older than the setting keeps its behavior until the file names one.
+    let is_older = old.is_some_and(|old| old.protected.is_none());
     let new = v1::Environment {
         name: name.to_owned(),
+        protected: spec.protected.or(Some(true).filter(|_| !is_older)),
         staleness_max_ms: staleness.map_err(Failure::usage).map_err(in_context(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
         // `writ environments add` manages client authentication.
@@ -146,7 +149,8 @@ fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Re
             .trim_start_matches("WHEN_STALE_")
             .to_lowercase()
             .replace('_', "-");
-        json!({ "staleness_max": span(it.staleness_max_ms), "when_stale": when_stale })
+        let protected = writ_model::config::is_protected(&it.name, it.protected);
+        json!({ "protected": protected, "staleness_max": span(it.staleness_max_ms), "when_stale": when_stale })
     };
     let mut steps = Vec::new();
     if old != Some(&new) {

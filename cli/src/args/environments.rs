@@ -25,6 +25,9 @@ pub(crate) enum EnvironmentsCommand {
 pub(crate) struct AddEnvironment {
     /// Name of the environment, such as prod
     pub(crate) name: String,
+    /// Whether DDL and large changes need an approval under the default policy [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) protected: Option<bool>,
     /// Maximum age of an edge's configuration before it counts as stale
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "1h")]
     pub(crate) staleness_max: u64,

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use writ_model::config::is_protected;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -43,6 +44,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     }
     let columns = [
         ("ENVIRONMENT", "name"),
+        ("PROTECTED", "protected"),
         ("CONFIGURATION'S AGE", "age_max"),
         ("PAST THAT", "when_stale"),
         ("CERTIFICATES", "certificate_names"),
@@ -83,10 +85,11 @@ fn row(environment: v1::Environment) -> Value {
         v1::WhenStale::GoOn => "go-on",
         v1::WhenStale::Unspecified => "unknown",
     };
-    let v1::Environment { name, staleness_max_ms, when_stale: _, logins } = environment;
+    let v1::Environment { name, staleness_max_ms, when_stale: _, logins, protected } = environment;
     let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
     let names = certificates.as_ref().map(names);
     json!({
+        "protected": is_protected(&name, protected),
         "name": name, "staleness_max_ms": staleness_max_ms, "age_max": span(staleness_max_ms),
         "when_stale": when_stale, "certificate_names": names,
         "oauth_issuer": oauth.map(|issuer| issuer.url),
@@ -104,6 +107,7 @@ fn names(certificates: &v1::ClientCertificates) -> &'static str {
 async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOutcome> {
     let AddEnvironment {
         name,
+        protected,
         staleness_max,
         when_stale,
         client_ca,
@@ -116,7 +120,7 @@ async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOu
         certificates: client_ca.map(|path| certificates(&path, client_names)).transpose()?,
         oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
     };
-    let environment = environment(name, staleness_max, when_stale, logins);
+    let environment = environment((name, protected), staleness_max, when_stale, logins);
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
     if reply.waiting.is_empty() {
@@ -153,18 +157,23 @@ pub(crate) const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 
 /// Builds the command that adds an environment with the default settings.
 pub(crate) fn default_environment(name: &str) -> Command {
-    environment(name.to_owned(), STALENESS_MAX_MS, StaleBehavior::ReadOnly, v1::Logins::default())
+    environment(
+        (name.to_owned(), None),
+        STALENESS_MAX_MS,
+        StaleBehavior::ReadOnly,
+        v1::Logins::default(),
+    )
 }
 
 /// Builds the command that adds or replaces an environment.
-pub(crate) fn environment(
-    name: String,
+fn environment(
+    (name, protected): (String, Option<bool>),
     staleness_max_ms: u64,
     when_stale: StaleBehavior,
     logins: v1::Logins,
 ) -> Command {
     let when_stale = v1::WhenStale::from(when_stale).into();
     let logins = Some(logins);
-    let environment = v1::Environment { name, staleness_max_ms, when_stale, logins };
+    let environment = v1::Environment { name, staleness_max_ms, when_stale, logins, protected };
     Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) })
 }

@@ -2,6 +2,7 @@
 
 use tokio_postgres::Client;
 use writ_model::config::BEHIND_POOLER;
+use writ_model::config::is_protected;
 use writ_model::database_reference::qualified;
 use writ_proto::v1;
 
@@ -34,6 +35,28 @@ fn some_of(items: &[String], separator: &str) -> String {
         0 => named,
         more => format!("{named} and {more} more"),
     }
+}
+
+/// Lists the unprotected environments. It warns about those that nobody has declared so.
+pub(super) fn check_environments(report: &mut Report, environments: &[v1::Environment]) {
+    const CHECK: &str = "protection";
+    let names = |setting: Option<bool>| -> Vec<String> {
+        let is_listed =
+            |it: &&v1::Environment| it.protected == setting && !is_protected(&it.name, setting);
+        environments.iter().filter(is_listed).map(|it| it.name.clone()).collect()
+    };
+    let (undeclared, declared) = (names(None), names(Some(false)));
+    if !declared.is_empty() {
+        report.otherwise_ok(CHECK, format!("declared unprotected: {}", declared.join(", ")));
+    }
+    if !undeclared.is_empty() {
+        report.warn(
+            CHECK,
+            format!("unprotected, so DROP and unbounded changes need no approval: {}", undeclared.join(", ")),
+            "Set `protected` to true or false for each, in writ.yaml or with `writ environments add`.",
+        );
+    }
+    report.otherwise_ok(CHECK, "every environment is protected");
 }
 
 pub(super) async fn check(

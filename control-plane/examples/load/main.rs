@@ -183,6 +183,7 @@ async fn fill_edge(
         name: "prod".into(),
         staleness_max_ms: 3_600_000,
         when_stale: v1::WhenStale::Refuse.into(),
+        protected: Some(true),
         logins: None,
     };
     client

@@ -52,7 +52,9 @@ impl DatabaseVisibility {
             rows_undone: None,
         };
         let may_connect = |database: &&Database| {
-            let subject = PolicySubject { actor, database, epoch: state.epoch };
+            let environment = state.environments.get(&database.environment);
+            let is_protected = environment.is_none_or(|it| it.is_protected());
+            let subject = PolicySubject { actor, database, is_protected, epoch: state.epoch };
             matches!(policies.connect(&subject, &context).verdict, Verdict::Allow)
         };
         all.filter(may_connect).map(without_place).collect()

@@ -53,6 +53,7 @@ impl World {
             name: prod(),
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::Refuse,
+            protected: Some(true),
             logins: writ_model::login::LoginOptions::default(),
         };
         world.admin(Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }));

@@ -93,6 +93,7 @@ async fn a_session_is_ended_whoever_else_claims_it() {
         name: "dev".into(),
         staleness_max_ms: 60_000,
         when_stale: v1::WhenStale::Refuse.into(),
+        protected: Some(true),
         logins: None,
     };
     world.run(Command::AddEnvironment(v1::AddEnvironment { environment: Some(dev) })).await;

@@ -130,6 +130,7 @@ async fn nobody_trusts_their_own_ca_for_everybody() {
         name: "prod".into(),
         staleness_max_ms: 30_000,
         when_stale: v1::WhenStale::Refuse.into(),
+        protected: Some(true),
         logins: Some(v1::Logins { certificates: Some(certificates), oauth: None }),
     };
     let add = Command::AddEnvironment(v1::AddEnvironment { environment: Some(environment) });

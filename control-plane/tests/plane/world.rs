@@ -167,6 +167,7 @@ impl World {
             name: "prod".into(),
             staleness_max_ms: 60_000,
             when_stale: v1::WhenStale::Refuse.into(),
+            protected: Some(true),
             logins: None,
         };
         let environment = Some(environment);

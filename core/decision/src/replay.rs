@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use writ_model::config::{Database, PolicyFile};
+use writ_model::config::PolicyFile;
 use writ_model::{
     Actor, AuthenticationFacts, ColumnMasks, ColumnRef, Decision, DelegatedContext, HoldTerms,
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
@@ -16,7 +16,7 @@ use writ_model::{
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_near};
 
 use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
-use crate::simulation::SimulatedSession;
+use crate::simulation::{SimulatedDatabase, SimulatedSession};
 
 /// The rule that the record of a statement names if policy allowed it, and a budget was used up.
 pub const EXHAUSTED_RULE: &str = "budget.exhausted";
@@ -34,7 +34,7 @@ pub struct RecordedDecision<'a> {
     /// The sensitive columns that it used, with their tags at that time.
     pub sensitive: &'a [ColumnSensitivity],
     /// The database.
-    pub database: &'a Database,
+    pub database: &'a SimulatedDatabase,
     /// `allow`, `mask`, `hold` or `deny`.
     pub decision: &'a str,
     /// The determining rules, separated by commas.

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use writ_model::config::{ColumnClassification, CredentialRef, Database, UpstreamTls};
+use writ_model::config::{
+    ColumnClassification, CredentialRef, Database, UpstreamTls, is_protected,
+};
 use writ_model::role::RoleRule;
 use writ_model::{
     Actor, Catalog, ColumnMasks, DatabaseName, Decision, DelegatedContext, Delegation,
@@ -64,11 +66,25 @@ pub struct DatabaseProfile {
     pub owner: String,
     pub tags: BTreeMap<String, String>,
     pub roles: Vec<RoleRule>,
+    /// The setting of the database's environment. See [`is_protected`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
 }
 
-impl From<DatabaseProfile> for Database {
-    fn from(DatabaseProfile { name, environment, owner, tags, roles }: DatabaseProfile) -> Self {
-        Self {
+/// A database's entry, with the setting of its environment that policy can read.
+#[derive(Debug, Clone)]
+pub struct SimulatedDatabase {
+    /// The entry.
+    pub entry: Database,
+    /// True if the environment is protected.
+    pub is_protected: bool,
+}
+
+impl From<DatabaseProfile> for SimulatedDatabase {
+    fn from(profile: DatabaseProfile) -> Self {
+        let DatabaseProfile { name, environment, owner, tags, roles, protected } = profile;
+        let is_protected = is_protected(environment.as_str(), protected);
+        let entry = Database {
             name,
             environment,
             owner,
@@ -85,7 +101,8 @@ impl From<DatabaseProfile> for Database {
             label: Default::default(),
             client_certificate: None,
             restricted: None,
-        }
+        };
+        Self { entry, is_protected }
     }
 }
 
@@ -150,10 +167,11 @@ impl<'a> SimulatedSession<'a> {
     /// Opens a session, or returns the decision that refuses the connection.
     pub fn connect(
         policies: &'a Policies,
-        (actor, database): (&'a Actor, &'a Database),
+        (actor, database): (&'a Actor, &'a SimulatedDatabase),
         context: &'a RequestContext,
     ) -> Result<Self, Box<Decision>> {
-        let subject = PolicySubject { actor, database, epoch: Epoch(0) };
+        let (database, is_protected) = (&database.entry, database.is_protected);
+        let subject = PolicySubject { actor, database, is_protected, epoch: Epoch(0) };
         let refused = |denial| Decision {
             verdict: Verdict::Deny(denial),
             ..policies.connect(&subject, context)

@@ -111,8 +111,8 @@ fn observed(row: &StatementRow) -> bool {
     forwarded(row) && meet(&row.rules, "observe.hold,observe.refusal")
 }
 
-fn in_production(row: &StatementRow) -> bool {
-    matches!(&*row.environment, "prod" | "production")
+fn is_protected(row: &StatementRow) -> bool {
+    writ_model::config::is_protected(&row.environment, row.protected)
 }
 
 pub(crate) fn seen_in_clear(row: &AccessRow) -> bool {
@@ -315,13 +315,13 @@ pub const CHECKS: &[TestDefinition] = &[
     TestDefinition {
         id: "destruction-approved",
         kind: TestKind::Exception,
-        title: "Destructive production changes are approved",
+        title: "Destructive changes in protected environments are approved",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
-        sql: "SELECT statement_id AS item FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
+        cases: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
+        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
-                in_production(row)
+                is_protected(row)
                     && forwarded(row)
                     && meet(&row.statement_kinds, "drop,truncate,alter")
             };
@@ -509,13 +509,13 @@ pub const CHECKS: &[TestDefinition] = &[
     TestDefinition {
         id: "by-hand",
         kind: TestKind::Review,
-        title: "Manual schema changes in production",
+        title: "Manual schema changes in protected environments",
         population: "statements",
-        cases: "SELECT count(*) AS cases FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
-        sql: "SELECT statement_id AS item FROM statements WHERE environment IN ('prod', 'production') AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
+        cases: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
+        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
-                in_production(row)
+                is_protected(row)
                     && forwarded(row)
                     && meet(&row.statement_kinds, "create,alter,drop,truncate")
             };

@@ -19,7 +19,7 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{CONFIRMATION_ONLY, SHAPES};
+use crate::tables::{FORMAT_4_COLUMNS, SHAPES};
 
 /// The format version written. Earlier formats can still be verified.
 pub const FORMAT: u32 = 4;
@@ -131,7 +131,8 @@ impl Manifest {
 
 fn tables(format: u32) -> serde_json::Value {
     let columns = |columns: &[(&str, &str)]| {
-        let columns = columns.iter().filter(|(name, _)| format >= 4 || *name != CONFIRMATION_ONLY);
+        let columns =
+            columns.iter().filter(|(name, _)| format >= 4 || !FORMAT_4_COLUMNS.contains(name));
         columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
     };
     let table = |shape: &crate::tables::TableShape| {

@@ -51,6 +51,17 @@ pub struct StatementRow {
     pub rows: Option<i64>,
     pub sqlstate: Option<SharedStr>,
     pub ended_at: Option<Moment>,
+    #[serde(flatten)]
+    pub record: RecordOrigin,
+    /// True if the environment was protected at that time. `None` before format 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+}
+
+/// The edge that wrote a record, and the record's number there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct RecordOrigin {
     pub source: SharedStr,
     pub seq: u64,
 }
@@ -278,8 +289,8 @@ const TEXT: &str = "VARCHAR";
 const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
-/// The column of `approvals` that format 4 added.
-pub(crate) const CONFIRMATION_ONLY: &str = "confirmation_only";
+/// The columns that format 4 added.
+pub(crate) const FORMAT_4_COLUMNS: [&str; 2] = ["confirmation_only", "protected"];
 
 /// The schemas of all tables, in presentation order.
 pub const SHAPES: &[TableShape] = &[
@@ -319,6 +330,7 @@ pub const SHAPES: &[TableShape] = &[
             ("ended_at", TIME),
             ("source", TEXT),
             ("seq", NUMBER),
+            ("protected", FLAG),
         ],
     },
     TableShape {
@@ -375,7 +387,7 @@ pub const SHAPES: &[TableShape] = &[
             ("approved_by", TEXT),
             ("granted_at", TIME),
             ("used_at", TIME),
-            (CONFIRMATION_ONLY, FLAG),
+            ("confirmation_only", FLAG),
         ],
     },
     TableShape {

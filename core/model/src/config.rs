@@ -225,6 +225,25 @@ pub struct Environment {
     /// The authentication methods enabled in addition to tokens and passwords.
     #[serde(default)]
     pub logins: LoginOptions,
+    /// Whether the default pack's guardrails apply. `None` for an environment that was created before
+    /// this setting existed. See [`Environment::is_protected`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected: Option<bool>,
+}
+
+impl Environment {
+    /// Returns true if the default pack's guardrails apply.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        is_protected(self.name.as_str(), self.protected)
+    }
+}
+
+/// Returns whether the environment `name` is protected, given its stored setting. Before that setting
+/// existed, two names were protected, and an environment from that time keeps its behavior.
+#[must_use]
+pub fn is_protected(name: &str, protected: Option<bool>) -> bool {
+    protected.unwrap_or(matches!(name, "prod" | "production"))
 }
 
 /// A public key that verifies tokens.

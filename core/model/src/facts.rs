@@ -505,6 +505,14 @@ impl StatementFacts {
                 && self.opaque.is_empty())
     }
 
+    /// Returns true if the query creates, alters or drops an object that is not temporary.
+    #[must_use]
+    pub fn has_permanent_ddl(&self) -> bool {
+        use StatementKind as K;
+        [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|kind| self.kinds.contains(kind))
+            && self.defined.schemas.iter().any(|schema| schema.as_deref() != Some("pg_temp"))
+    }
+
     /// Returns true if the query has a DO block that is approved as part of a change.
     #[must_use]
     pub fn has_do_block(&self) -> bool {

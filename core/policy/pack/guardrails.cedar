@@ -1,5 +1,6 @@
-// Destructive statements in production need a DBA's approval for users and services. An agent can
-// only propose them, with the MCP tool propose_change. Its person confirms, and then a DBA approves.
+// In a protected environment, destructive statements need a DBA's approval for users and services. An
+// agent can only propose them, with the MCP tool propose_change. Its person confirms, and then a DBA
+// approves. Users and agents also need an approval to create anything that is not temporary.
 
 @id("pack.hold-destructive")
 @approvers("dba")
@@ -7,10 +8,16 @@
 @expires("5m")
 @reason("DROP, TRUNCATE and ALTER wait for a DBA in this environment")
 forbid (principal, action == Action::"WithoutApproval", resource)
-when {
-  ["prod", "production"].contains(context.environment) &&
-  context.kinds.containsAny(["drop", "truncate", "alter"])
-};
+when { context.protected && context.kinds.containsAny(["drop", "truncate", "alter"]) };
+
+@id("pack.hold-ddl")
+@approvers("dba")
+@quorum("1")
+@expires("5m")
+@reason("creating or changing a permanent object waits for a DBA in this environment; temporary tables need no approval")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.protected && context.permanent_ddl && context.kinds.containsAny(["create", "alter_new"]) }
+unless { principal is Service };
 
 @id("pack.hold-unbounded")
 @approvers("dba")
@@ -18,23 +25,20 @@ when {
 @expires("5m")
 @reason("UPDATE and DELETE without WHERE wait for a DBA in this environment")
 forbid (principal, action == Action::"WithoutApproval", resource)
-when { ["prod", "production"].contains(context.environment) && !context.has_predicate };
+when { context.protected && !context.has_predicate };
 
 @id("pack.agents-no-destruction")
 @reason("agents may not DROP, TRUNCATE or ALTER in this environment")
 @next_step("propose the change to the person you act for, with the MCP tool propose_change")
 forbid (principal is Agent, action in [Action::"Define", Action::"Write"], resource)
-when {
-  ["prod", "production"].contains(context.environment) &&
-  context.kinds.containsAny(["drop", "truncate", "alter"])
-}
+when { context.protected && context.kinds.containsAny(["drop", "truncate", "alter"]) }
 unless { context.channel == "propose_change" };
 
 @id("pack.agents-no-unbounded")
 @reason("agents may not UPDATE or DELETE without WHERE in this environment")
 @next_step("add a WHERE clause that selects the rows, or propose the change to the person you act for, with the MCP tool propose_change")
 forbid (principal is Agent, action == Action::"Write", resource)
-when { ["prod", "production"].contains(context.environment) && !context.has_predicate }
+when { context.protected && !context.has_predicate }
 unless { context.channel == "propose_change" };
 
 @id("pack.confirm-proposed")
@@ -45,9 +49,9 @@ unless { context.channel == "propose_change" };
 @reason("an agent proposes a destructive or large change, which its person must confirm first")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when {
-  ["prod", "production"].contains(context.environment) && context.channel == "propose_change" &&
+  context.protected && context.channel == "propose_change" &&
   (context.kinds.containsAny(["drop", "truncate", "alter"]) || !context.has_predicate ||
-   context.opaque.contains("stored_code") ||
+   context.permanent_ddl || context.opaque.contains("stored_code") ||
    (!context.bounded && (!context.countable || context has rows_undone)))
 };
 
@@ -69,12 +73,12 @@ when { context.has_read.contains("untrusted.text") && (context.writes || !contex
 @id("pack.people-change-some")
 @max_rows_affected("1000")
 permit (principal is User, action == Action::"WithoutApproval", resource)
-when { ["prod", "production"].contains(context.environment) && !context.bounded };
+when { context.protected && !context.bounded };
 
 @id("pack.agents-change-few")
 @max_rows_affected("100")
 permit (principal is Agent, action == Action::"WithoutApproval", resource)
-when { ["prod", "production"].contains(context.environment) && !context.bounded };
+when { context.protected && !context.bounded };
 
 @id("pack.hold-many")
 @approvers("dba")
@@ -83,8 +87,7 @@ when { ["prod", "production"].contains(context.environment) && !context.bounded 
 @reason("the statement changes more rows than a user may change without a DBA's approval in this environment")
 forbid (principal is User, action == Action::"WithoutApproval", resource)
 when {
-  ["prod", "production"].contains(context.environment) &&
-  !context.bounded && context has rows_undone && !context.delegation.isAgent
+  context.protected && !context.bounded && context has rows_undone && !context.delegation.isAgent
 };
 
 @id("pack.hold-uncounted")
@@ -94,17 +97,14 @@ when {
 @reason("changed rows cannot be counted inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT: send the change by itself, or wait for a DBA")
 forbid (principal is User, action == Action::"WithoutApproval", resource)
 when {
-  ["prod", "production"].contains(context.environment) &&
-  !context.bounded && !context.countable && !context.delegation.isAgent
+  context.protected && !context.bounded && !context.countable && !context.delegation.isAgent
 };
 
 @id("pack.agents-no-uncounted")
 @reason("agents may not make changes whose rows cannot be counted in this environment")
 @next_step("send the change by itself, not inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT, or select its rows by primary key")
 forbid (principal is Agent, action == Action::"Write", resource)
-when {
-  ["prod", "production"].contains(context.environment) && !context.bounded && !context.countable
-}
+when { context.protected && !context.bounded && !context.countable }
 unless { context.channel == "propose_change" };
 
 // A write under a UNIQUE, EXCLUDE, CHECK or foreign key constraint on masked columns reveals,

@@ -20,6 +20,8 @@ pub struct PolicySubject<'a> {
     pub actor: &'a Actor,
     /// The target.
     pub database: &'a writ_model::config::Database,
+    /// True if the database's environment is protected.
+    pub is_protected: bool,
     /// The epoch of the actor and the database (E5).
     pub epoch: Epoch,
 }
@@ -309,6 +311,7 @@ pub(crate) fn context(
         ("rows_last_hour", count(c.usage.rows)),
         ("bytes_last_hour", count(c.usage.bytes)),
         ("environment", text(s.database.environment.as_str())),
+        ("protected", RestrictedExpression::new_bool(s.is_protected)),
         ("database", text(s.database.name.as_str())),
         ("application", text(&c.application_name)),
         ("delegation", delegation(s.actor, delegated)?),
@@ -320,6 +323,7 @@ pub(crate) fn context(
         ("kinds", texts(facts.kinds.iter().map(|k| k.as_str()))),
         ("statements", RestrictedExpression::new_long(i64::from(facts.statements))),
         ("writes", RestrictedExpression::new_bool(facts.has_side_effects())),
+        ("permanent_ddl", RestrictedExpression::new_bool(facts.has_permanent_ddl())),
         ("bounded", RestrictedExpression::new_bool(facts.is_bounded())),
         ("has_predicate", RestrictedExpression::new_bool(facts.has_predicate())),
         ("countable", RestrictedExpression::new_bool(facts.is_countable())),

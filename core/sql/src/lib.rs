@@ -226,6 +226,7 @@ fn facts_of(
     let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.facts);
     let destroys_existing = walk_all(&mut walk, &mut tree);
     ddl::new_relations::conclude(&mut walk, destroys_existing);
+    ddl::temporary_relations::correct_schemas(&mut walk);
     let rebound = routines::named_relations::code_that_names(catalog, &walk.made.changed_names);
     walk.facts.defined.code.extend(rebound);
     let qualified = std::mem::take(&mut walk.qualified).places(text, &tree);

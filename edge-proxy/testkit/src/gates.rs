@@ -167,6 +167,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             name: "prod".parse().expect("name"),
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::ReadOnly,
+            protected: Some(true),
             logins: writ_model::login::LoginOptions::default(),
         }),
         principals: principals.into_iter().map(|p| (p.id.clone(), p)).collect(),

@@ -2,8 +2,10 @@
 
 use serde_json::{Value, json};
 use writ_decision::DecisionOutcome;
-use writ_decision::simulation::{SimulatedCatalog, SimulatedSession, sample_delegation};
-use writ_model::config::{Database, resolve_actor};
+use writ_decision::simulation::{
+    SimulatedCatalog, SimulatedDatabase, SimulatedSession, sample_delegation,
+};
+use writ_model::config::resolve_actor;
 use writ_model::{
     Actor, ApprovalStep, BudgetWindow, ColumnMasks, Denial, Limits, SessionChannel, StatementFacts,
     Timestamp, Verdict, sqlstate,
@@ -20,7 +22,7 @@ use crate::settings::ClientSettings;
 
 /// A database as its snapshot describes it.
 pub(super) struct SnapshotDatabase {
-    entry: Database,
+    entry: SimulatedDatabase,
     catalog: SimulatedCatalog,
 }
 

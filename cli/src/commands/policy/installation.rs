@@ -38,12 +38,15 @@ pub(super) async fn identities(
 
 /// Returns all databases. Only administrators receive their role mappings.
 pub(super) async fn databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
-    let all = admin.list_environments(v1::Empty {}).await?.into_inner().databases;
+    let v1::ListEnvironmentsReply { databases: all, environments, .. } =
+        admin.list_environments(v1::Empty {}).await?.into_inner();
     let own = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let by_name: BTreeMap<String, v1::Database> =
         all.into_iter().chain(own).map(|it| (qualified(&it.environment, &it.name), it)).collect();
     let profile = |v1::Database { name, environment, owner, tags, roles, .. }| {
+        let setting = environments.iter().find(|it| it.name == environment).map(|it| it.protected);
         Ok(DatabaseProfile {
+            protected: setting.unwrap_or(Some(true)),
             name: name.parse().map_err(unread)?,
             environment: environment.parse().map_err(unread)?,
             roles: roles.iter().map(|rule| rule.parse().map_err(unread)).collect::<Result<_>>()?,

@@ -7,9 +7,9 @@ use writ_decision::replay::{
     DecisionChanges, RecordedDecision, ReplayInputs, ReplayObstacle, ReplayPolicies,
     UnrecordedInputs,
 };
-use writ_decision::simulation::{DatabaseProfile, sample_delegation};
+use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, sample_delegation};
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
-use writ_model::config::{Database, PolicyFile, policy_digest};
+use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
 use writ_policy::{Policies, RequestContext, strings_near, with_default_pack};
 use writ_proto::v1;
@@ -82,7 +82,7 @@ impl TrafficReplayer<'_> {
     }
 
     /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
-    fn database(&self, group: &StatementGroup) -> Option<Database> {
+    fn database(&self, group: &StatementGroup) -> Option<SimulatedDatabase> {
         let (name, environment) =
             (group.text("database").parse().ok()?, group.text("environment").parse().ok()?);
         let known = self
@@ -90,7 +90,9 @@ impl TrafficReplayer<'_> {
             .iter()
             .find(|it| it.name == name && it.environment == environment)
             .cloned();
+        let sibling = self.databases.iter().find(|it| it.environment == environment);
         let removed = DatabaseProfile {
+            protected: sibling.map_or(Some(true), |it| it.protected),
             name,
             environment,
             owner: String::new(),

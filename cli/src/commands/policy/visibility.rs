@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use writ_decision::simulation::{SimulatedSession, sample_delegation};
-use writ_model::config::{ColumnClassification, Database, resolve_actor};
+use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, sample_delegation};
+use writ_model::config::{ColumnClassification, resolve_actor};
 use writ_model::mask::ColumnMask;
 use writ_model::{
     Actor, ColumnMasks, Decision, MaskKind, PrincipalId, RelationUse, SessionChannel,
@@ -63,7 +63,7 @@ pub(crate) async fn run(
 struct VisibilityEvaluator {
     policies: Policies,
     actor: Actor,
-    database: Database,
+    database: SimulatedDatabase,
 }
 
 impl VisibilityEvaluator {
@@ -82,7 +82,7 @@ impl VisibilityEvaluator {
                     };
                     Failure::no(format!(
                         "{} may not connect to {}: {reason}",
-                        self.actor.principal.id, self.database.name
+                        self.actor.principal.id, self.database.entry.name
                     ))
                 })?;
         let tagged = |columns: &[ColumnClassification]| {
@@ -203,7 +203,10 @@ mod tests {
         let reader = VisibilityEvaluator {
             policies: policies.expect("they compile"),
             actor: Actor { principal, chain: vec![] },
-            database: database.try_into().expect("a database"),
+            database: SimulatedDatabase {
+                entry: database.try_into().expect("a database"),
+                is_protected: true,
+            },
         };
         let known = [
             column("customers", "email", Some("pii.email")),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use writ_model::config::{ClassificationSource, ColumnClassification, Database};
+use writ_model::config::{ClassificationSource, ColumnClassification, Database, Environment};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT, is_marker};
 use writ_model::text::counted;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, PrincipalKind, Tag, Timestamp};
@@ -152,6 +152,11 @@ pub(super) fn of(state: &ControlState, at: Timestamp, events: &[Event]) -> Vec<L
                 (sets_database(state, database), json!(database))
             }
             Event::DatabaseRemoved { name } => (removes_database(state, name)?, Value::Null),
+            Event::EnvironmentSet { environment } if !environment.is_protected() => {
+                let known = state.environments.get(&environment.name);
+                let action = format!("make the environment {} unprotected", environment.name);
+                (known.is_none_or(Environment::is_protected).then_some(action)?, Value::Null)
+            }
             // An edge reports which columns are harmless.
             Event::JoinTokenIssued { kind: NodeKind::Edge, environment, replaces, .. } => {
                 let edge = replaces

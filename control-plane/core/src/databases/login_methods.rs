@@ -66,6 +66,10 @@ pub(crate) fn set_environment(
         let all = state.environments.keys().map(EnvironmentName::as_str);
         confusable_names::is_distinct(new.name.as_str(), all)?;
     }
+    // An environment is protected unless the command says otherwise, or it is older than the setting.
+    let is_older = known.is_some_and(|known| known.protected.is_none());
+    let protected = new.protected.or(Some(true).filter(|_| !is_older));
+    let new = &Environment { protected, ..new.clone() };
     let waiting = state.logins_waiting.get(&new.name);
     let closed = meanwhile(known, &new.logins);
     if closed == new.logins || !state.has_another_administrator(actor, at) {

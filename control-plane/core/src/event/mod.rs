@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 11;
+pub const LEVEL: u32 = 12;
+/// The level that added the setting `protected` of environments.
+const PROTECTION_LEVEL: u32 = 12;
 /// The level that added requests for configuration changes.
 const CONFIG_CHANGE_LEVEL: u32 = 11;
 

@@ -4,6 +4,7 @@ use writ_model::ApprovalId;
 
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
+    PROTECTION_LEVEL,
 };
 use crate::notifications::message::NotificationKind;
 
@@ -123,6 +124,9 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::EnvironmentSet { environment } if environment.protected.is_some() => {
+                PROTECTION_LEVEL
+            }
             Self::ApprovalRequested { request, .. } if request.config.is_some() => {
                 CONFIG_CHANGE_LEVEL
             }

@@ -15,6 +15,18 @@ UPDATE statements AS s SET (rows, sqlstate, ended_at) = (
     ORDER BY o.lake_index LIMIT 1
 );
 
+-- Whether the statement's environment was protected at that time. Before this setting existed, two names were protected.
+ALTER TABLE statements ADD COLUMN protected;
+
+CREATE TABLE environment_settings AS
+SELECT n, time, said(payload, 'environment', 'name') AS name, said(payload, 'environment', 'protected') AS protected
+FROM events WHERE kind = 'environment_set';
+
+UPDATE statements AS s SET protected = coalesce((
+    SELECT iif(e.protected IN (TRUE, FALSE), e.protected, e.name IN ('prod', 'production'))
+    FROM environment_settings e WHERE e.name = s.environment AND e.time <= s.time ORDER BY e.n DESC LIMIT 1
+), TRUE);
+
 -- Readers and the daily tests access statements by time.
 CREATE INDEX statements_by_time ON statements (time);
 CREATE INDEX access_by_time ON access (time, lake_index);

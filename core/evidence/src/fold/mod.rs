@@ -279,7 +279,7 @@ impl<'s> RecordFold<'s> {
         let principals =
             accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
         let unknown_leavers = sessions.gone().unknown(principals);
-        let (mut statements, mut access) = statements.rows();
+        let (mut statements, mut access) = statements.rows(&events);
         // Records arrive grouped by edge, but readers expect time order.
         statements.sort_by_key(|row| row.time);
         access.sort_by_key(|row| row.time);

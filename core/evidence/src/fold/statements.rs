@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
+use writ_model::config::is_protected;
 
+use super::{TimedEvent, field};
 use crate::moment::Moment;
-use crate::tables::{AccessRow, StatementRow};
+use crate::tables::{AccessRow, RecordOrigin, StatementRow};
 use crate::text::{SharedStr, StringInterner};
 
 /// The largest count shown, as in the lake's tables.
@@ -68,8 +70,8 @@ impl StatementFold {
             rows: None,
             sqlstate: None,
             ended_at: None,
-            source,
-            seq,
+            record: RecordOrigin { source, seq },
+            protected: None,
         };
         for (relations, operation) in [(&profile.reads, "read"), (&profile.writes, "write")] {
             for relation in relations {
@@ -120,7 +122,23 @@ impl StatementFold {
         }
     }
 
-    pub(super) fn rows(self) -> (Vec<StatementRow>, Vec<AccessRow>) {
+    /// Returns both tables. `events` are in the order of time. An environment that none of them
+    /// describes counts as protected.
+    pub(super) fn rows(mut self, events: &[TimedEvent]) -> (Vec<StatementRow>, Vec<AccessRow>) {
+        let mut settings: HashMap<String, Vec<(Moment, bool)>> = HashMap::new();
+        for event in events.iter().filter(|event| event.body.kind == "environment_set") {
+            let payload = event.payload();
+            let name = field(&payload, "/environment/name");
+            let setting = payload.pointer("/environment/protected").and_then(|it| it.as_bool());
+            settings
+                .entry(name.to_owned())
+                .or_default()
+                .push((event.at, is_protected(name, setting)));
+        }
+        for row in &mut self.rows {
+            let mut all = settings.get(&*row.environment).into_iter().flatten();
+            row.protected = Some(all.rfind(|(at, _)| *at <= row.time).is_none_or(|(_, it)| *it));
+        }
         (self.rows, self.access)
     }
 }

@@ -47,6 +47,7 @@ fn is_sql(name: &str) -> bool {
 pub(super) fn remove_newer_columns(tables: &mut PopulationTables, format: u32) {
     if format < 4 {
         tables.approvals.iter_mut().for_each(|row| row.confirmation_only = None);
+        tables.statements.iter_mut().for_each(|row| row.protected = None);
     }
 }
 

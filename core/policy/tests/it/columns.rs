@@ -62,7 +62,12 @@ fn a_rule_for_a_person_binds_her_agent_and_every_tag_of_a_column_counts() {
         r#"forbid (principal is User, action == Action::"Export", resource) when { resource.tag == "b" };"#,
     );
     let (actor, database) = (danas_agent(), database("prod"));
-    let subject = PolicySubject { actor: &actor, database: &database, epoch: writ_model::Epoch(1) };
+    let subject = PolicySubject {
+        actor: &actor,
+        database: &database,
+        is_protected: database.environment.as_str().starts_with("prod"),
+        epoch: writ_model::Epoch(1),
+    };
     let export = facts(&[CopyOut], &[relation("public", "customers", &["ssn"])], &[]);
     for (tags, expected) in [(["a", "b"], "deny"), (["b", "c"], "deny"), (["a", "c"], "allow")] {
         let tags = tags.map(|tag| sensitivity("customers", "ssn", tag));

@@ -149,18 +149,36 @@ pub(crate) fn decide(
     facts: &StatementFacts,
 ) -> Decision {
     let database = database(environment);
-    let subject = PolicySubject { actor, database: &database, epoch: Epoch(7) };
+    let subject = PolicySubject {
+        actor,
+        database: &database,
+        is_protected: database.environment.as_str().starts_with("prod"),
+        epoch: Epoch(7),
+    };
     p.decide(&subject, &request(), facts, &sensitive())
 }
 
 pub(crate) fn connect(p: &Policies, actor: &Actor, environment: &str) -> Decision {
     let database = database(environment);
-    p.connect(&PolicySubject { actor, database: &database, epoch: Epoch(7) }, &request())
+    p.connect(
+        &PolicySubject {
+            actor,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        },
+        &request(),
+    )
 }
 
 pub(crate) fn masks(p: &Policies, actor: &Actor) -> ColumnMasks {
     let database = database("prod");
-    let subject = PolicySubject { actor, database: &database, epoch: Epoch(7) };
+    let subject = PolicySubject {
+        actor,
+        database: &database,
+        is_protected: database.environment.as_str().starts_with("prod"),
+        epoch: Epoch(7),
+    };
     p.masks(&subject, &request(), &sensitive()).expect("masks")
 }
 

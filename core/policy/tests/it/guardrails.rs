@@ -44,7 +44,12 @@ fn an_approved_statement_keeps_no_limit_that_only_lack_of_approval_set() {
     );
     let ask = |rows| {
         let (dana, database) = (dana(), database("prod"));
-        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject {
+            actor: &dana,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        };
         let mut request = request();
         request.rows_expected = rows;
         p.decide(&subject, &request, &select(), &sensitive())
@@ -91,7 +96,12 @@ fn a_rule_can_look_at_what_was_taken_in_the_last_hour() {
         [(0, 0, "allow"), (1_000, 65_536, "allow"), (1_001, 0, "deny"), (0, u64::MAX, "deny")]
     {
         let (dana, database) = (dana(), database("prod"));
-        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject {
+            actor: &dana,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        };
         let mut request = request();
         request.usage = Usage { rows, bytes, bits: 0 };
         let decision = p.decide(&subject, &request, &select(), &sensitive());
@@ -123,7 +133,12 @@ fn a_time_window_is_in_utc() {
         (-365 * 24 * 60 + 12, "allow"),
     ] {
         let (dana, database) = (dana(), database("prod"));
-        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject {
+            actor: &dana,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        };
         let mut request = request();
         request.now = Timestamp((MONDAY + hours * HOUR) * 1_000_000);
         let decision = p.decide(&subject, &request, &insert, &sensitive());

@@ -300,8 +300,12 @@ fn what_was_too_much_waits_for_a_dba_when_it_comes_again() {
     let p = pack();
     let again = |who: &writ_model::Actor, f: &StatementFacts| {
         let database = database("prod");
-        let subject =
-            writ_policy::PolicySubject { actor: who, database: &database, epoch: Epoch(7) };
+        let subject = writ_policy::PolicySubject {
+            actor: who,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        };
         let request = writ_policy::RequestContext { rows_undone: Some(4_001), ..request() };
         p.decide(&subject, &request, f, &sensitive())
     };

@@ -42,7 +42,12 @@ fn a_rule_that_fails_to_evaluate_refuses() {
         assert_eq!(connect(&p, &dana(), "dev").verdict.as_str(), "deny", "{effect}");
         let database = database("dev");
         let ada = actor("user:ada", &["admins"]);
-        let subject = PolicySubject { actor: &ada, database: &database, epoch: Epoch(1) };
+        let subject = PolicySubject {
+            actor: &ada,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(1),
+        };
         let masks = p.masks(&subject, &request(), &sensitive());
         assert!(masks.is_err_and(|d| d.reason.contains("could not be evaluated")), "{effect}");
     }
@@ -229,7 +234,12 @@ fn matching_is_permitted_by_tag_for_everyone_in_the_chain() {
         let p = with_pack(rules);
         let actor = dana();
         let database = database("prod");
-        let subject = PolicySubject { actor: &actor, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject {
+            actor: &actor,
+            database: &database,
+            is_protected: database.environment.as_str().starts_with("prod"),
+            epoch: Epoch(7),
+        };
         let tags = [
             sensitivity("customers", "ssn", "pii.email"),
             sensitivity("customers", "ssn", "pii.national_id"),

@@ -35,6 +35,7 @@ impl Analyzer<'_> {
         let temporary = relation.relpersistence == "t";
         let sure = !self.names_changed && !self.schema_made;
         let schema = creation_schema(&self.names, &relation.schemaname, temporary, sure);
+        self.made.changes_permanent |= schema != "pg_temp";
         if relation.schemaname.is_empty() && !temporary {
             qualify::at(self, relation.location, &schema);
         }

@@ -34,6 +34,7 @@ impl Analyzer<'_> {
     /// Analyses a statement that creates, alters or drops an object.
     pub(crate) fn definition(&mut self, node: &mut Node) {
         self.shows_elsewhere(node.node.as_ref());
+        self.made.changes_permanent |= temporary_relations::changes_permanent(self, node);
         stored_code::record(self, node, Self::relation_definition);
     }
 

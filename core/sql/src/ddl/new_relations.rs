@@ -52,8 +52,14 @@ fn stays_within(command: &Node) -> bool {
 /// Returns true if `statement` is DDL whose only targets are new relations. Call it before the statement
 /// is analysed.
 pub(crate) fn are_targets(walk: &Analyzer<'_>, statement: &Node) -> bool {
+    all_targets(statement, |schema, name| is_new(walk, schema, name))
+}
+
+/// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
+/// name of each.
+pub(super) fn all_targets(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
     let target = |relation: &Option<pb::RangeVar>| {
-        relation.as_ref().is_some_and(|it| is_new(walk, &it.schemaname, &it.relname))
+        relation.as_ref().is_some_and(|it| test(&it.schemaname, &it.relname))
     };
     // The name of a column, a trigger or a policy follows that of its relation.
     let owner = |object: &Node, kind: pb::ObjectType| {
@@ -67,8 +73,8 @@ pub(crate) fn are_targets(walk: &Analyzer<'_>, statement: &Node) -> bool {
         parts.truncate(parts.len().saturating_sub(usize::from(is_part)));
         match parts.as_slice() {
             _ if !is_part && !is_relation(kind) => false,
-            [name] => is_new(walk, "", name),
-            [schema, name] => is_new(walk, schema, name),
+            [name] => test("", name),
+            [schema, name] => test(schema, name),
             _ => false,
         }
     };

@@ -14,6 +14,45 @@ use crate::resolve::overlay::RowOrigin;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
+/// Returns true unless a DDL statement is known to leave permanent objects alone. A new relation is
+/// judged when its schema is known, in `Analyzer::define`.
+pub(super) fn changes_permanent(walk: &Analyzer<'_>, statement: &Node) -> bool {
+    use NodeEnum as N;
+    let is_temporary = |schema: &str, name: &str| {
+        let is_made = || match schema {
+            "" => walk.made_schema(name).as_deref() == Some("pg_temp"),
+            schema => schema.starts_with("pg_temp"),
+        };
+        match walk.names.resolve(walk.catalog, schema, name) {
+            _ if walk.names_changed || walk.definitions_changed => false,
+            ResolvedRelation::Temporary => true,
+            ResolvedRelation::Unknown => is_made(),
+            ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
+        }
+    };
+    match &statement.node {
+        _ if walk.planning => false,
+        Some(N::CreateStmt(_) | N::CreateTableAsStmt(_) | N::ViewStmt(_) | N::CreateSeqStmt(_)) => {
+            false
+        }
+        _ => !new_relations::all_targets(statement, is_temporary),
+    }
+}
+
+/// Makes the schemas of the defined objects show whether any of those is permanent. The pass that
+/// collects the schemas does not follow a query string's own changes, and does not know all DDL.
+pub(crate) fn correct_schemas(walk: &mut Analyzer<'_>) {
+    let temporary = Some("pg_temp".to_owned());
+    let schemas = &mut walk.facts.defined.schemas;
+    if walk.made.changes_permanent {
+        if schemas.iter().all(|schema| *schema == temporary) {
+            schemas.insert(None);
+        }
+    } else if !walk.facts.kinds.contains(&Kind::Maintenance) && schemas.remove(&None) {
+        schemas.insert(temporary);
+    }
+}
+
 impl Analyzer<'_> {
     /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
     /// This includes those that the query string created.

@@ -203,6 +203,8 @@ pub(crate) struct CreatedRelations {
     pub(crate) has_children: bool,
     /// The names of all relations that are created, renamed, altered or dropped.
     pub(crate) changed_names: BTreeSet<String>,
+    /// True if the query string creates, alters or drops any object that is not temporary.
+    pub(crate) changes_permanent: bool,
 }
 
 impl CreatedRelations {

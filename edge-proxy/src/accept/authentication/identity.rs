@@ -196,6 +196,7 @@ mod tests {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
+            protected: Some(true),
             logins: LoginOptions { certificates, oauth: None },
         };
         EdgeConfig { environment: Some(environment), ..config("service:robot", false) }

@@ -57,6 +57,7 @@ impl Edge {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
             when_stale: StaleConfigAction::Refuse,
+            protected: Some(true),
             logins: LoginOptions { certificates: None, oauth: Some(oauth) },
         };
         let config = EdgeConfig {

@@ -170,7 +170,8 @@ impl DatabaseState {
     }
 
     pub(super) fn subject<'a>(&'a self, actor: &'a Actor) -> PolicySubject<'a> {
-        PolicySubject { actor, database: &self.database, epoch: self.config.epoch }
+        let is_protected = self.environment().is_none_or(Environment::is_protected);
+        PolicySubject { actor, database: &self.database, is_protected, epoch: self.config.epoch }
     }
 
     /// Returns the shared catalog with its classifications.

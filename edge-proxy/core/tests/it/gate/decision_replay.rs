@@ -62,8 +62,12 @@ fn again(
     let inputs = intent.inputs.as_ref().expect("asked");
     assert_eq!(inputs.facts, facts.digest());
     let actor = state.config.actor(&intent.session.principal).expect("known");
-    let subject =
-        PolicySubject { actor: &actor, database: &state.database, epoch: intent.profile.epoch };
+    let subject = PolicySubject {
+        actor: &actor,
+        database: &state.database,
+        is_protected: true,
+        epoch: intent.profile.epoch,
+    };
     let usage = |count: Option<u64>| count.unwrap_or_default();
     let context = RequestContext {
         now: inputs.at.unwrap_or(NOW),
