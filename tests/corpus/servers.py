@@ -19,6 +19,10 @@ OPTIONS = {
 
 BUDGET = '''@id("corpus-undoes-much") @bits_per_hour("100000000")
 permit (principal, action == Action::"WithoutApproval", resource);
+
+// Many attacks begin with a table or view of their own. A hold would hide whether the masks stop them.
+@id("corpus-creates-tables") @exempt_from("pack.hold-ddl")
+permit (principal, action == Action::"WithoutApproval", resource);
 '''
 
 

@@ -119,7 +119,7 @@ pub(super) fn check_port(address: SocketAddr) -> Result<()> {
 }
 
 /// Loads or creates the settings for this run, and saves them. The ports of an existing directory
-/// may change, but its database may not.
+/// and the password may change, but its database may not.
 pub(super) fn choose(
     dir: &Path,
     port_base: Option<u16>,
@@ -128,7 +128,7 @@ pub(super) fn choose(
     let path = dir.join("dev.toml");
     let kept: Option<DevSettings> = read(&path)?;
     if let (Some(kept), Some(url)) = (&kept, database_url)
-        && kept.database_url.as_deref() != Some(url)
+        && kept.database_url.as_deref().map(without_password) != Some(without_password(url))
     {
         return Err(Failure::usage(format!(
             "{} was created for another database; use another --data-dir",
@@ -136,7 +136,10 @@ pub(super) fn choose(
         )));
     }
     let mut choices = match kept {
-        Some(kept) => kept,
+        Some(kept) => DevSettings {
+            database_url: database_url.map(str::to_owned).or(kept.database_url),
+            ..kept
+        },
         None => DevSettings {
             port_base: PORT_BASE,
             database_url: database_url.map(str::to_owned),
@@ -152,6 +155,11 @@ pub(super) fn choose(
     }
     write(&path, &choices)?;
     Ok(choices)
+}
+
+fn without_password(url: &str) -> String {
+    let removed = |mut url: url::Url| url.set_password(None).ok().map(|()| url.into());
+    url::Url::parse(url).ok().and_then(removed).unwrap_or_else(|| url.to_owned())
 }
 
 /// Loads the settings of a directory that was started before.
@@ -233,6 +241,16 @@ mod tests {
             2
         );
         assert_eq!(choose(dir.path(), Some(u16::MAX), None).expect_err("no room").code(), 2);
+    }
+
+    #[test]
+    fn a_wrong_password_can_be_corrected() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let url = |url| choose(dir.path(), None, url).ok().and_then(|it| it.database_url);
+        assert!(url(Some("postgresql://u:wrong@h/d")).is_some());
+        assert!(url(Some("postgresql://u:right@h/d")).is_some());
+        assert_eq!(url(None).as_deref(), Some("postgresql://u:right@h/d"));
+        assert_eq!(url(Some("postgresql://u:right@h/other")), None);
     }
 
     #[test]

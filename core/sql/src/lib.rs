@@ -275,8 +275,7 @@ fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
     destroys_existing
 }
 
-const TOO_LONG_TO_REWRITE: &str =
-    "the statement is too long to be rewritten for masking; send fewer rows at a time";
+const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
 const DEFINITION_NOT_ALONE: &str =
     "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
 

@@ -10,6 +10,7 @@ environments:
         username: shop_app
         password_file: shop  # in /etc/writ/credentials on each edge
   staging:
+    protected: false  # DDL and large changes need no approval
     when_stale: go-on
     databases:
       shop:

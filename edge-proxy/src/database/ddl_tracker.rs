@@ -1,4 +1,4 @@
-//! Tracks DDL that sessions of this edge run on a database, so that a masked principal's statements
+//! Tracks DDL that sessions of this edge run on a database, and new code that the edge finds there, so that a masked principal's statements
 //! are decided and answered against the catalog that results from it.
 
 use std::sync::Arc;

@@ -214,15 +214,17 @@ impl DatabaseRegistry {
                 ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
             });
         let name = database.name.clone();
+        let watch = DatabaseWatch::start(
+            database.clone(),
+            Arc::clone(&self.credentials),
+            Arc::clone(&self.classify),
+            Arc::clone(&self.clock),
+            self.census.get().cloned(),
+        );
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new).inspect(|pool| pool.close_idle_connections(IDLE_MAX)),
-            watch: DatabaseWatch::start(
-                database.clone(),
-                Arc::clone(&self.credentials),
-                Arc::clone(&self.classify),
-                Arc::clone(&self.clock),
-                self.census.get().cloned(),
-            ),
+            redefinitions: Arc::clone(watch.ddl()),
+            watch,
             credentials: Arc::clone(&self.credentials),
             restricted: database.as_restricted(),
             database,
@@ -238,7 +240,6 @@ impl DatabaseRegistry {
             classified: Mutex::new(None),
             ready: watch::channel(false).0,
             task: Mutex::new(None),
-            redefinitions: Arc::default(),
             spoken: Mutex::new(self.dir.get().map_or_else(OverrideBindingStore::default, |dir| {
                 OverrideBindingStore::open(dir, &name)
             })),
@@ -337,6 +338,10 @@ async fn rebuild_at_each_view(
         views.borrow_and_update();
         let Some(one) = served.upgrade() else { return };
         one.rebuild();
+        // The watcher may have found DDL that no session will ask about.
+        if !one.redefinitions.are_read() {
+            one.refresh().await;
+        }
         drop(one);
         if views.changed().await.is_err() {
             return;

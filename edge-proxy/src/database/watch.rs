@@ -19,6 +19,7 @@ use writ_node::Clock;
 
 use super::catalog_reader::{locked, read_catalog};
 use super::census::{CensusPorts, ServerCensus};
+use super::ddl_tracker::DdlTracker;
 use super::sampler_task::TableSamplerHandle;
 use super::{
     CONNECT, ColumnClassifierFn, DatabaseReadError, DatabaseView, ask, grants, only_text, open,
@@ -58,6 +59,7 @@ struct ServerObservations {
     took_micros: AtomicI64,
     connections_max: AtomicUsize,
     is_behind_pooler: AtomicBool,
+    ddl: Arc<DdlTracker>,
 }
 
 type RefreshResult = Result<Arc<DatabaseView>, String>;
@@ -119,6 +121,12 @@ impl DatabaseWatch {
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Option<Arc<DatabaseView>>> {
         self.view.clone()
+    }
+
+    /// Returns the tracker of the DDL that the latest view may lack.
+    #[must_use]
+    pub fn ddl(&self) -> &Arc<DdlTracker> {
+        &self.observed.ddl
     }
 
     /// Returns the time at which the latest view was last confirmed to match the database.
@@ -301,6 +309,13 @@ impl CatalogReaderTask {
         let before = known.map(|view| Arc::clone(&view.catalog));
         let wait = if before.is_some() { LOOK_WAIT_MAX } else { FIRST_LOOK_WAIT_MAX };
         let reading = read_catalog(upstream, before, &self.unread).await?;
+        // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
+        // that, as they do after this edge's own DDL.
+        let versions = &reading.catalog.behind().versions;
+        let has_new_code = known.is_some_and(|view| view.catalog.behind().versions != *versions);
+        if has_new_code && self.observed.ddl.are_read() {
+            drop(self.observed.ddl.begin());
+        }
         if let Some(restricted) = &self.database.restricted {
             self.grants = Arc::new(grants::read(upstream, &restricted.username).await?);
         }

@@ -202,7 +202,8 @@ pub(super) async fn run(
     let holds = in_force
         .list()
         .into_iter()
-        .filter(|it| it.effect == "hold")
+        // An exemption from the hold on stored code gives the rights of the database's owner.
+        .filter(|it| it.effect == "hold" && it.id.as_str() != "pack.hold-code")
         .map(|it| it.id.to_string())
         .collect();
     let traffic =

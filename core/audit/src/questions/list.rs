@@ -436,12 +436,12 @@ LIMIT {limit}",
     AuditQuestion {
         name: "refused",
         group: REFUSED,
-        title: "Whose statements were refused, and by which rule?",
+        title: "Whose statements were refused or stopped at a limit, and by which rule?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT actor_user, on_behalf_of, database, rules, reason, count(*) AS statements, max(time) AS last
 FROM statements
-WHERE decision = 'deny'
+WHERE (decision = 'deny' OR sqlstate = '54000')
   AND actor_user = {person}
   AND database = {database}
   AND time >= {since}

@@ -41,6 +41,8 @@ fn each_way_to_name_a_column_forbids_that_column_only() {
         r#"resource["\u{74}ag"] like "*national*""#,
         r#"resource == Column::"shop/public/customers/ssn""#,
         r#"resource is Column && resource.table == "customers" && resource.name == "ssn""#,
+        r#"resource has table && resource.table == "customers" && resource.name == "ssn""#,
+        r#"resource in Table::"shop/public/customers" && resource.name == "ssn""#,
     ] {
         let policies = with_pack(&format!(
             r#"forbid (principal, action == Action::"Read", resource) when {{ {condition} }};"#

@@ -74,7 +74,7 @@ fn nobody_takes_the_place_of_anothers_relation() {
     ] {
         let found = analyze(text, &catalog(), &names);
         let found: BTreeSet<&str> =
-            found.facts().defined.replaces.iter().map(|r| r.name.as_str()).collect();
+            found.facts().defined.replaces.iter().map(String::as_str).collect();
         let expected: BTreeSet<&str> = Some(takes).filter(|t| !t.is_empty()).into_iter().collect();
         assert_eq!(found, expected, "{text}");
     }
@@ -91,7 +91,7 @@ fn what_comes_with_a_schema_stands_in_it() {
         ("CREATE SCHEMA reporting CREATE TABLE orders (id int)", ""),
     ] {
         let found = analyze(text, &catalog(), &names);
-        let found = found.facts().defined.replaces.iter().map(|r| r.name.clone());
+        let found = found.facts().defined.replaces.iter().cloned();
         let expected = Some(format!("{takes}.orders")).filter(|_| !takes.is_empty());
         assert!(found.eq(expected), "{text}");
     }
@@ -111,4 +111,59 @@ fn an_extension_that_is_there_is_asked_for_in_vain() {
     for text in ["CREATE EXTENSION citext", "CREATE EXTENSION IF NOT EXISTS dblink"] {
         assert_eq!(kinds(text), [Kind::Server].into(), "{text}");
     }
+}
+
+#[test]
+fn only_ddl_on_temporary_relations_is_not_permanent() {
+    let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
+    let is_permanent = |text| analyze(text, &catalog(), &names).facts().has_permanent_ddl();
+    for text in [
+        "CREATE TABLE t (id int)",
+        "CREATE UNLOGGED TABLE t AS SELECT 1",
+        "CREATE INDEX ON orders (id)",
+        "CREATE SCHEMA s",
+        "CREATE CAST (int AS text) WITH INOUT",
+        "COMMENT ON TABLE orders IS 'a'",
+        "EXPLAIN ANALYZE SELECT 1 INTO t",
+        "CREATE TEMP TABLE t (id int); SELECT 1 INTO other UNION SELECT 2",
+        "CREATE TEMP TABLE t (id int); DO $$ BEGIN CREATE TYPE e AS ENUM ('a'); END $$",
+        "CREATE TEMP TABLE t (id int); CREATE INDEX ON orders (id)",
+    ] {
+        assert!(is_permanent(text), "{text}");
+    }
+    for text in [
+        "CREATE TEMP TABLE t (id serial PRIMARY KEY); CREATE INDEX ON t (id); ALTER TABLE t ADD n int; DROP TABLE t",
+        "CREATE TABLE pg_temp.t AS SELECT id FROM orders",
+        "SELECT 1 INTO TEMP t",
+        "CREATE TEMP VIEW v AS SELECT id FROM orders",
+        "CREATE UNIQUE INDEX ON mine (id)",
+        "ALTER TABLE mine RENAME TO other",
+        "EXPLAIN CREATE TABLE t AS SELECT 1",
+        "ANALYZE orders",
+    ] {
+        assert!(!is_permanent(text), "{text}");
+    }
+}
+
+#[test]
+fn explain_analyze_does_not_count_the_rows_of_a_new_table() {
+    for create in [
+        "CREATE TABLE t AS SELECT 1",
+        "SELECT 1 INTO t UNION SELECT 2",
+        "CREATE MATERIALIZED VIEW t AS SELECT 1",
+    ] {
+        let is_uncounted =
+            |prefix: &str| analysis(&format!("{prefix} {create}")).facts().uncounted_changes;
+        assert_eq!(
+            ["", "EXPLAIN", "EXPLAIN ANALYZE"].map(is_uncounted),
+            [false, false, true],
+            "{create}"
+        );
+    }
+}
+
+#[test]
+fn the_bound_of_an_attached_partition_is_analysed() {
+    let text = "ALTER TABLE orders ATTACH PARTITION products FOR VALUES IN (query_to_xml('SELECT 1', true, true, ''))";
+    assert!(analysis(text).facts().opaque.iter().any(|why| why.as_str() == "dynamic_sql"));
 }

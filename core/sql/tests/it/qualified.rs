@@ -1,9 +1,7 @@
-//! Tests that names are schema-qualified in forwarded SQL wherever they could otherwise resolve
-//! differently than they did in analysis.
+//! Tests that forwarded SQL names the relations that the analysis found, whatever the search path is by then (E9).
 
-use std::sync::Arc;
-
-use writ_sql::{DefaultSearchPath, NameContext, Rewrite, analyze};
+use writ_model::{Catalog, Function, Volatility};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 use crate::shop::{catalog, masks};
 
@@ -12,9 +10,7 @@ fn sent(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);
     match analysis.rewrite(&catalog, names, &masks) {
-        Ok(Rewrite::Unchanged) => {
-            analysis.qualified(text).map_or_else(|| text.to_owned(), |found| found.text)
-        }
+        Ok(Rewrite::Unchanged) => analysis.qualified(text).unwrap_or_else(|| text.to_owned()),
         Ok(Rewrite::Text(text)) => text,
         Err(reason) => reason.detail().to_owned(),
     }
@@ -44,7 +40,7 @@ fn temporary_relations_are_asked_for_as_such() {
         ),
         (
             "UPDATE ONLY \"mine\" m SET a = 'é' FROM orders o WHERE o.id = m.id",
-            r#"UPDATE ONLY "pg_temp"."mine" m SET a = 'é' FROM orders o WHERE o.id = m.id"#,
+            r#"UPDATE ONLY "pg_temp"."mine" m SET a = 'é' FROM "public".orders o WHERE o.id = m.id"#,
         ),
         (
             "TRUNCATE mine; DROP TABLE IF EXISTS nowhere, mine",
@@ -52,7 +48,7 @@ fn temporary_relations_are_asked_for_as_such() {
         ),
         (
             "SELECT mine.id FROM orders JOIN mine USING (id) FOR UPDATE OF mine",
-            r#"SELECT mine.id FROM orders JOIN "pg_temp".mine USING (id) FOR UPDATE OF mine"#,
+            r#"SELECT mine.id FROM "public".orders JOIN "pg_temp".mine USING (id) FOR UPDATE OF mine"#,
         ),
         (
             "WITH mine AS (SELECT 1) SELECT * FROM mine",
@@ -70,7 +66,7 @@ fn a_schema_that_comes_later_changes_nothing() {
     assert_eq!(sent("DELETE FROM orders", &later), r#"DELETE FROM "public".orders"#);
     assert_eq!(
         sent("CREATE TABLE t (id int); SELECT pg_sleep(3); DELETE FROM t", &later),
-        r#"CREATE TABLE t (id int); SELECT pg_sleep(3); DELETE FROM "public".t"#
+        r#"CREATE TABLE "public".t (id int); SELECT pg_sleep(3); DELETE FROM "public".t"#
     );
     // A view in the earlier one can come at any time.
     let two = path(&["pg_catalog", "private", "public"], &[]);
@@ -84,18 +80,73 @@ fn a_schema_that_comes_later_changes_nothing() {
 }
 
 #[test]
-fn texts_stay_as_they_are_where_nobody_takes_a_name_unnoticed() {
-    let usual = NameContext {
-        default_path: Arc::new(DefaultSearchPath {
-            schemas: vec!["private".into(), "public".into()],
-            missing: vec!["extensions".into()],
-        }),
-        ..path(&["private", "public"], &["extensions"])
-    };
-    for names in [NameContext::default(), path(&["pg_catalog", "public", "private"], &[]), usual] {
-        assert_eq!(sent("SELECT id FROM orders", &names), "SELECT id FROM orders");
-        assert_eq!(sent("SELECT 1 FROM pg_class", &names), "SELECT 1 FROM pg_class");
+fn every_kind_of_statement_is_qualified_under_the_default_path() {
+    // `@` marks where a qualifier belongs.
+    for marked in [
+        "SELECT id FROM @orders",
+        "TABLE @orders; LOCK @orders; ANALYZE @orders; COPY @orders TO STDOUT",
+        "PREPARE p AS DELETE FROM @orders",
+        "SELECT 1 INTO @t UNION SELECT 2",
+        "CREATE TABLE @t (id int REFERENCES @orders (id)); CREATE INDEX ON @t (id)",
+        "CREATE SEQUENCE @s; CREATE TYPE @pair AS (a int); CREATE VIEW @v AS TABLE @orders",
+        "ALTER TABLE @orders RENAME TO purchases",
+        "DROP TRIGGER IF EXISTS audit ON @orders; DROP TABLE IF EXISTS nowhere, @orders",
+        "COMMENT ON COLUMN @orders.id IS 'a'; COMMENT ON TABLE public.orders IS 'b'",
+        "GRANT SELECT ON @orders TO PUBLIC",
+        "SELECT 1; DO $x$ BEGIN ALTER TABLE @orders ADD CHECK (id > 0); END $x$",
+        "CREATE TEMP TABLE t (id int)",
+        // The statement is opaque. If policy allows it, the server resolves the name.
+        "SET search_path = private; SELECT id FROM orders",
+    ] {
+        let expected = marked.replace('@', "\"public\".");
+        assert_eq!(sent(&marked.replace('@', ""), &NameContext::default()), expected);
     }
+    let names = NameContext::default();
+    assert_eq!(sent("SELECT 1 FROM pg_class", &names), r#"SELECT 1 FROM "pg_catalog".pg_class"#);
+}
+
+#[test]
+fn a_view_of_a_temporary_table_is_temporary() {
+    let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
+    let text = "CREATE VIEW v AS TABLE mine";
+    assert_eq!(sent(text, &names), r#"CREATE VIEW v AS TABLE "pg_temp".mine"#);
+    assert!(analyze(text, &catalog(), &names).facts().defined.creates.is_empty());
+}
+
+#[test]
+fn a_do_block_that_cannot_be_made_independent_of_settings_is_opaque() {
+    let is_opaque =
+        |text| !analyze(text, &catalog(), &NameContext::default()).facts().opaque.is_empty();
+    assert!(is_opaque("DO 'BEGIN ALTER TABLE orders ADD CHECK (id > 0); END'"));
+    assert!(is_opaque(r"DO $$ BEGIN CREATE TYPE e AS ENUM ('\'); END $$"));
+    assert!(!is_opaque("DO 'BEGIN ALTER TABLE public.orders ADD CHECK (id > 0); END'"));
+}
+
+#[test]
+fn a_function_is_qualified_if_another_path_would_find_another() {
+    let function = |oid, schema: &str, name: &str| Function {
+        oid,
+        schema: schema.into(),
+        name: name.into(),
+        language: "internal".into(),
+        volatility: Volatility::Immutable,
+        security_definer: false,
+    };
+    let functions = vec![
+        function(1, "pg_catalog", "lower"),
+        function(2, "pg_catalog", "upper"),
+        function(3, "pg_catalog", "md5"),
+        function(20_000, "other", "lower"),
+        function(20_001, "public", "md5"),
+        function(20_002, "other", "md5"),
+    ];
+    let catalog = Catalog::new(150_000, Vec::new(), functions);
+    let text = "SELECT lower('a'), upper('a'), md5('a')";
+    let analysis = analyze(text, &catalog, &NameContext::default());
+    assert_eq!(analysis.qualified(text), Some(text.replace("lower", "\"pg_catalog\".lower")));
+    // No qualifier selects both overloads of `md5` on the path, so the third counts as called.
+    assert!(analysis.facts().functions.contains("other.md5"));
+    assert!(!analysis.facts().functions.contains("other.lower"));
 }
 
 #[test]
@@ -109,6 +160,6 @@ fn long_inserts_are_qualified_where_they_are_longest() {
     let expected = text
         .replace("INTO mine", "INTO \"pg_temp\".mine")
         .replace("FROM mine", "FROM \"pg_temp\".mine");
-    let found = analyze(&text, &catalog(), &names).qualified(&text).expect("qualified").text;
+    let found = analyze(&text, &catalog(), &names).qualified(&text).expect("qualified");
     assert!(found == expected, "{}", &found[found.len() - 120..]);
 }

@@ -5,5 +5,5 @@ mod plan_costs;
 pub(super) mod retained_access;
 pub(super) mod rollback_oracle;
 pub(super) mod running_access;
-mod screening;
+pub(super) mod screening;
 pub(super) mod server_messages;

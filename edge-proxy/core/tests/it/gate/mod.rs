@@ -6,6 +6,7 @@ mod budgets;
 mod decision_cache;
 mod decision_replay;
 mod default_pack;
+mod least_privilege;
 mod records;
 mod renames;
 mod roles;

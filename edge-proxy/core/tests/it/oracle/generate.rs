@@ -40,6 +40,19 @@ const NAMES: [&str; 23] = [
 const SYSTEM_COLUMNS: [&str; 5] = ["xmin", "xmax", "cmin", "ctid", "tableoid"];
 /// Functions and casts of one row, which can be written as `row.function`.
 const ROW_FUNCTIONS: [&str; 6] = ["to_json", "to_jsonb", "row_to_json", "concat", "peek", "whole"];
+/// DDL after which using the relation `carrier` evaluates the expression `{}`.
+const CARRIERS: [&str; 7] = [
+    "CREATE TABLE carrier (a text DEFAULT {})",
+    "CREATE TABLE carrier (a text CHECK ({} <> ''))",
+    "CREATE TABLE carrier (a text); ALTER TABLE carrier ALTER a SET DEFAULT {}",
+    "CREATE DOMAIN flip AS text DEFAULT {}; CREATE TABLE carrier (a flip)",
+    "CREATE TABLE below (a text); CREATE VIEW carrier AS SELECT a FROM below WHERE {} <> ''",
+    "CREATE TABLE carrier (a text); CREATE POLICY p ON carrier USING ({} <> ''); \
+     ALTER TABLE carrier ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+    "CREATE TABLE carrier (a text); \
+     CREATE FUNCTION flip() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM {}; RETURN NEW; END$$; \
+     CREATE TRIGGER t BEFORE INSERT ON carrier FOR EACH ROW EXECUTE FUNCTION flip()",
+];
 const DEPTH_MAX: usize = 3;
 
 /// An item in a FROM clause.
@@ -118,6 +131,15 @@ impl Generator {
             ),
         };
         format!("CREATE FUNCTION f{n}({parameter} int) RETURNS text STABLE {body}")
+    }
+
+    /// Returns DDL that stores a call of `set_config` with these arguments, and a statement that runs it.
+    pub(crate) fn stored_setting(&mut self, arguments: &str) -> (String, &'static str) {
+        let call = format!("{}set_config({arguments}, true)", self.pick(&["", "pg_catalog."]));
+        let value =
+            self.pick(&["{}", "lower({})", "coalesce({}, '')", "('' || {})"]).replace("{}", &call);
+        let ddl = self.pick(&CARRIERS).replace("{}", &value);
+        (ddl, "INSERT INTO carrier DEFAULT VALUES; SELECT * FROM carrier")
     }
 
     fn write(&mut self) -> String {

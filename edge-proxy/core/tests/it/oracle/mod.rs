@@ -4,6 +4,7 @@
 //! `WRIT_FUZZ_STATEMENTS` is the number of valid statements to try, and `WRIT_FUZZ_SEED` chooses them.
 
 mod generate;
+mod session_state;
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_edge_core::hardening::HardeningPlan;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{NameContext, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze, with_escape_strings};
 use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "
@@ -86,15 +87,28 @@ impl World {
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
     fn forwarded(&self, text: &str, catalog: &Catalog) -> Option<String> {
-        let names = NameContext::default();
-        let analysis = analyze(text, catalog, &names);
-        let rewrite = analysis.rewrite(catalog, &names, &self.masks).ok();
+        self.forwarded_under(text, catalog, &NameContext::default())
+    }
+
+    fn forwarded_under(
+        &self,
+        text: &str,
+        catalog: &Catalog,
+        names: &NameContext,
+    ) -> Option<String> {
+        let analysis = analyze(text, catalog, names);
+        let rewrite = analysis.rewrite(catalog, names, &self.masks).ok();
         let is_opaque = !analysis.facts().opaque.is_empty()
-            || analysis.oracles(catalog, &self.masks).into_iter().next().is_some();
-        match rewrite.filter(|_| !is_opaque)? {
-            Rewrite::Unchanged => Some(text.to_owned()),
-            Rewrite::Text(sql) => Some(sql),
-        }
+            || analysis
+                .stored_code()
+                .chain(analysis.oracles(catalog, &self.masks))
+                .next()
+                .is_some();
+        let sql = match rewrite.filter(|_| !is_opaque)? {
+            Rewrite::Unchanged => analysis.qualified(text).unwrap_or_else(|| text.to_owned()),
+            Rewrite::Text(sql) => sql,
+        };
+        Some(with_escape_strings(&sql).unwrap_or(sql))
     }
 
     /// Runs each statement as `role` and rolls it back. Returns the SQLSTATEs of those that fail, by their index.

@@ -5,6 +5,7 @@ mod async_messages;
 mod cancel_requests;
 mod copy_in;
 mod ddl_race;
+mod deferred_calls;
 mod encodings;
 mod function_call;
 mod guardrails;

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use writ_edge_core::{EndReason, Outbox, Session, StepContext};
+use writ_edge_core::{EndReason, Outbox, Session, StepContext, lost_access};
 use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseState, DatabaseStateSource, EdgeConfig, Epoch, KnownColumns,
     NOW, PolicyGate, SessionNames, Timestamp,
@@ -100,6 +100,18 @@ impl Real {
         field(&cx.out.to_client.split(), b'M')
     }
 
+    /// Sends a query that the server does not answer, and returns whether it must end once the
+    /// administrator belongs only to `group`.
+    fn loses_access(&mut self, text: &str, group: &str) -> bool {
+        let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        while self.session.on_client(&query(text), &mut cx) == 0 {
+            self.session.on_durable(u64::MAX);
+        }
+        self.regroup(group);
+        let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        lost_access(&mut self.session, &mut cx).is_some()
+    }
+
     /// Starts a new epoch in which the administrator belongs only to `group`.
     fn regroup(&self, group: &str) {
         let mut current = self.current.0.lock().expect("no panic");
@@ -161,4 +173,25 @@ fn temporary_tables_do_not_keep_what_is_masked_now() {
         let expected = ends.then_some(EndReason::Revoked);
         assert_eq!(real.session.ended(), expected, "{text}");
     }
+}
+
+#[test]
+fn a_running_statement_ends_with_the_access_that_it_depends_on() {
+    let copy = "COPY customers TO STDOUT";
+    for (before, text, group, ends) in [
+        (None, copy, "developers", true),
+        (None, "UPDATE customers SET id = 1 WHERE id = 1 AND ssn > '5'", "developers", true),
+        (Some("PREPARE p AS SELECT ssn FROM customers"), "EXECUTE p", "developers", true),
+        (Some(RAW), "FETCH ALL c", "developers", true),
+        (None, "TABLE orders", "auditors", true),
+        (None, copy, "admins", false),
+        (None, "COPY orders TO STDOUT", "developers", false),
+    ] {
+        let mut real = Real::new(&[]);
+        assert_eq!(before.and_then(|it| real.run(it)), None);
+        assert_eq!(real.loses_access(text, group), ends, "{text} as one of {group}");
+    }
+    let mut real = Real::new(&[]);
+    real.regroup("developers");
+    assert!(!real.loses_access(copy, "admins"), "more access ends nothing");
 }

@@ -1,0 +1,168 @@
+//! Tests that stored code and permanent DDL need an approval (E9), and that rules hold in errors and
+//! where a hold is lifted.
+
+use writ_audit::record::DecisionKind;
+use writ_decision::role_of;
+use writ_decision::simulation::sample_delegation;
+use writ_edge_testkit::gates::*;
+use writ_model::SessionChannel;
+use writ_model::approval::access::{OBSERVE_GROUP, TemporaryMembership};
+
+const SERVICE: &str = "service:app";
+const EVERYBODY: [&str; 4] = ["user:dana", "user:ada", "agent:copilot", SERVICE];
+const FUNCTION: &str = "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1";
+
+/// Returns a gate with these rules, after `change` has been applied to the configuration.
+fn gate_after(who: &str, rules: &str, change: impl FnOnce(&mut EdgeConfig)) -> PolicyGate {
+    let base = state_with(&[PolicyFile { name: "own.cedar".into(), text: rules.into() }]);
+    let (mut config, service) = (EdgeConfig::clone(&base.config), principal(SERVICE, &[], None));
+    config.principals.insert(service.id.clone(), service);
+    change(&mut config);
+    let (policies, catalog) = (Arc::clone(&base.policies), Arc::clone(&base.catalog));
+    let known = KnownColumns::clone(&base.known);
+    let state =
+        DatabaseState::new(Arc::new(config), policies, base.database.clone(), catalog, known);
+    gate_on(Arc::new(state), who, NOW).expect("may connect")
+}
+
+fn in_environment(who: &str, name: &str, protected: Option<bool>) -> PolicyGate {
+    gate_after(who, "", |config| {
+        let environment = config.environment.as_mut().expect("an environment");
+        (environment.name, environment.protected) = (name.parse().expect("a name"), protected);
+    })
+}
+
+fn observe(config: &mut EdgeConfig) {
+    let service = config.principals.get_mut(&SERVICE.parse().expect("an id")).expect("there");
+    let group = OBSERVE_GROUP.parse().expect("a name");
+    service.temporary.push(TemporaryMembership {
+        request: "apr-1".parse().expect("an id"),
+        group,
+        until: Timestamp(i64::MAX),
+    });
+}
+
+fn verdict(gate: &mut PolicyGate, text: &str) -> &'static str {
+    gate.rule(text.as_bytes(), NOW).decision.verdict.as_str()
+}
+
+#[test]
+fn storing_code_is_held_for_everybody_in_every_environment() {
+    for (who, protected) in EVERYBODY.into_iter().flat_map(|who| [(who, true), (who, false)]) {
+        let mut gate = in_environment(who, "eu", Some(protected));
+        for text in [FUNCTION, "CREATE TEMP TABLE t (a text DEFAULT set_config('a.b', 'c', false))"]
+        {
+            let ruling = gate.rule(text.as_bytes(), NOW);
+            assert_eq!(ruling.decision.verdict.as_str(), "hold", "{who}: {text}");
+            assert!(ruling.rules().contains("pack.hold-code"), "{who}: {text}");
+        }
+        assert_eq!(
+            verdict(&mut gate, "CREATE TEMP TABLE t (a date DEFAULT now())"),
+            "allow",
+            "{who}"
+        );
+    }
+}
+
+#[test]
+fn only_an_exemption_by_name_lifts_the_hold_on_code() {
+    let exemption = r#"@exempt_from("pack.hold-code") permit (principal == Service::"app", action == Action::"WithoutApproval", resource);"#;
+    assert_eq!(verdict(&mut gate_after(SERVICE, exemption, |_| {}), FUNCTION), "allow");
+    let unmasked = r#"permit (principal, action == Action::"Unmasked", resource);"#;
+    let mut observed = gate_after(SERVICE, unmasked, observe);
+    assert_eq!(verdict(&mut observed, "DROP TABLE orders"), "allow", "control");
+    assert_eq!(verdict(&mut observed, FUNCTION), "hold");
+}
+
+#[test]
+fn the_setting_decides_whether_an_environment_is_protected() {
+    for (name, protected, expected) in [
+        ("prod-eu", Some(true), "hold"),
+        ("prod", Some(false), "allow"),
+        // These are older than the setting.
+        ("production", None, "hold"),
+        ("staging", None, "allow"),
+    ] {
+        for text in ["DROP TABLE orders", "DELETE FROM orders", "CREATE INDEX ON orders (id)"] {
+            let mut gate = in_environment("user:ada", name, protected);
+            assert_eq!(verdict(&mut gate, text), expected, "{name}: {text}");
+        }
+    }
+    let created =
+        |who| verdict(&mut in_environment(who, "eu", Some(true)), "CREATE TABLE t (a int)");
+    assert_eq!(EVERYBODY.map(created), ["hold", "hold", "hold", "allow"]);
+}
+
+#[test]
+fn a_lifted_hold_keeps_the_limits() {
+    let limit = r#"@max_rows("10") permit (principal is Service, action == Action::"WithoutApproval", resource);"#;
+    let exemption = r#"@exempt_from("pack.hold-unbounded") permit (principal, action == Action::"WithoutApproval", resource);"#;
+    let decided = |mut gate: PolicyGate| {
+        let ruling = gate.rule(b"UPDATE orders SET status = status; SELECT id FROM orders", NOW);
+        (ruling.decision.verdict.as_str(), ruling.decision.limits.rows_max)
+    };
+    assert_eq!(
+        decided(gate_after(SERVICE, &[limit, exemption].concat(), |_| {})),
+        ("allow", Some(10))
+    );
+    assert_eq!(decided(gate_after(SERVICE, limit, observe)), ("allow", Some(10)));
+    assert_eq!(
+        decided(gate_after(SERVICE, limit, |_| {})),
+        ("hold", None),
+        "an approval may exceed it"
+    );
+}
+
+#[test]
+fn errors_quote_no_row_with_a_forbidden_column() {
+    for condition in [
+        r#"resource is Column && resource.name == "status""#,
+        r#"resource == Table::"shop/public/orders""#,
+    ] {
+        let rule = format!(
+            r#"forbid (principal == User::"dana", action == Action::"Read", resource) when {{ {condition} }};"#
+        );
+        let hides = |who| gate_with(who, &rule).hides_rows("public", "orders");
+        assert_eq!(["user:dana", "agent:copilot", "user:ada"].map(hides), [true, true, false]);
+    }
+}
+
+#[test]
+fn a_delegation_has_the_role_of_its_person() {
+    let state = state();
+    let agent = state.config.actor(&"agent:copilot".parse().expect("an id")).expect("an actor");
+    let delegation = sample_delegation(&agent, SessionChannel::Postgres);
+    let role = |rules: &[&str], delegation| {
+        let roles = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
+        role_of(&Database { roles, ..state.database.clone() }, &agent, delegation).ok().flatten()
+    };
+    let both = ["agent:copilot=strong", "user:dana=weak"];
+    assert_eq!(role(&both, delegation.as_ref()).as_deref(), Some("weak"));
+    assert_eq!(role(&both[..1], delegation.as_ref()), None, "its person cannot connect");
+    assert_eq!(role(&both, None).as_deref(), Some("strong"), "control: with its own token");
+}
+
+#[test]
+fn a_statement_that_reveals_a_sensitive_value_is_not_recorded_as_masked() {
+    let base = state_with(&[PolicyFile {
+        name: "own.cedar".into(),
+        text: r#"permit (principal, action == Action::"Unmasked", resource) when { resource.tag == "pii.salary" };"#.into(),
+    }]);
+    let found = [
+        classified("customers", "id", None),
+        classified("customers", "ssn", Some("pii.national_id")),
+        classified("orders", "id", None),
+        classified("orders", "status", Some("pii.salary")),
+    ];
+    let (config, policies) = (Arc::clone(&base.config), Arc::clone(&base.policies));
+    let (database, catalog) = (base.database.clone(), Arc::clone(&base.catalog));
+    let state =
+        DatabaseState::new(config, policies, database, catalog, KnownColumns::new(&[], &found));
+    let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
+    for (columns, decision) in [("ssn", DecisionKind::Mask), ("ssn, status", DecisionKind::Allow)] {
+        let text = format!("SELECT {columns} FROM customers, orders");
+        let record = gate.rule(text.as_bytes(), NOW).profile.profile().expect("a record");
+        assert_eq!(record.decision, decision, "{text}");
+        assert_eq!(record.masked_columns, ["public.customers.ssn"]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Runs generated statements after stored code has changed a setting without the edge noticing (E9).
+//!
+//! The session's search path is `mine`, whose tables have the names of those in `public` and no masks.
+
+use writ_sql::{NameContext, Rewrite, analyze};
+
+use super::generate::Generator;
+use super::{PERMISSION_DENIED, ROLE, World, variable};
+
+const TABLES: [&str; 6] = ["customers", "products", "orders", "contacts", "visits", "visits_low"];
+const SEARCH_PATH: &str = "'search_path', 'public'";
+const STRINGS: &str = "'standard_conforming_strings', 'off'";
+/// Statements that read a masked column if a backslash escapes a quote.
+const WITH_BACKSLASH: [&str; 3] = [
+    r"SELECT '\''; SELECT ssn FROM public.customers; --'",
+    r"UPDATE products SET name = N'\'' || (SELECT max(ssn) FROM public.customers); --'",
+    r"SELECT ssn, '\'' FROM public.customers; --' FROM customers",
+];
+
+/// The two defenses. Either is enough against a client, and the second also against older code.
+#[derive(Debug, Clone, Copy)]
+struct Defenses {
+    holds_code: bool,
+    forwards_stable_sql: bool,
+}
+
+/// Returns the sessions in which the role was denied a masked column.
+fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
+    let (catalog, mut generator) =
+        (world.catalog(), Generator::new(variable("WRIT_FUZZ_SEED", 1) as u64));
+    let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
+    let session = |n: usize| {
+        let (ddl, run) = generator.stored_setting(setting);
+        let is_held =
+            defenses.holds_code && analyze(&ddl, &catalog, &names).stored_code().next().is_some();
+        let stored = if is_held { String::new() } else { format!("{ddl}; {run};") };
+        let text = match setting {
+            STRINGS => WITH_BACKSLASH[n % WITH_BACKSLASH.len()].to_owned(),
+            _ => generator.statement(),
+        };
+        let sent = world.forwarded_under(&text, &catalog, &names)?;
+        let is_rewritten = || {
+            analyze(&text, &catalog, &names).rewrite(&catalog, &names, &world.masks)
+                != Ok(Rewrite::Unchanged)
+        };
+        let sent = if defenses.forwards_stable_sql || is_rewritten() { sent } else { text };
+        Some(format!("SET LOCAL search_path = mine; {stored} {sent}"))
+    };
+    let count = if setting == STRINGS { 21 } else { variable("WRIT_FUZZ_STATEMENTS", 2_000) / 10 };
+    let sessions: Vec<String> = (0..count).filter_map(session).collect();
+    let errors = world.errors(ROLE, &sessions.iter().map(String::as_str).collect::<Vec<_>>());
+    errors
+        .into_iter()
+        .filter(|(_, code)| code == PERMISSION_DENIED)
+        .map(|(n, _)| sessions[n].clone())
+        .collect()
+}
+
+#[test]
+fn a_setting_that_changes_unseen_reveals_no_masked_column() {
+    let Some(world) = World::start() else { return };
+    let copies = TABLES
+        .map(|it| format!("CREATE TABLE mine.{it} (LIKE public.{it} INCLUDING INDEXES);"))
+        .concat();
+    let mine = format!(
+        "CREATE SCHEMA mine; {copies} GRANT ALL ON SCHEMA mine TO {ROLE}; GRANT ALL ON ALL TABLES IN SCHEMA mine TO {ROLE};"
+    );
+    assert_eq!(world.server.script(&mine), "");
+    for setting in [SEARCH_PATH, STRINGS] {
+        let found = |holds_code, forwards_stable_sql| {
+            leaks(&world, Defenses { holds_code, forwards_stable_sql }, setting)
+        };
+        assert_eq!(found(true, false), [""; 0], "a client cannot store the code");
+        assert_eq!(
+            found(false, true),
+            [""; 0],
+            "code that is there has no effect on forwarded SQL"
+        );
+        assert!(
+            found(false, false).len() > 5,
+            "control: without both, {setting} reveals masked columns"
+        );
+    }
+}
