@@ -18,7 +18,7 @@ use crate::analyzer::Analyzer;
 use crate::resolve::overlay::{CreatedRelation, RowOrigin, creation_schema};
 use crate::resolve::qualify;
 use crate::resolve::scope::family;
-use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::search_path::{NameContext, ResolvedRelation};
 use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 
@@ -64,8 +64,7 @@ impl Analyzer<'_> {
         if self.made.is_empty() {
             return None;
         }
-        let path = (!self.names_changed && !self.schema_made)
-            .then(|| self.names.path().collect::<Vec<_>>());
+        let path = known_path(&self.names, self.names_changed || self.schema_made);
         self.made.get(schema, name, path.as_deref())
     }
 
@@ -75,8 +74,7 @@ impl Analyzer<'_> {
         if self.made.is_empty() {
             return None;
         }
-        let path = (!self.names_changed && !self.schema_made)
-            .then(|| self.names.path().collect::<Vec<_>>());
+        let path = known_path(&self.names, self.names_changed || self.schema_made);
         self.made.schema_of(name, path.as_deref()).map(str::to_owned)
     }
 
@@ -219,13 +217,16 @@ impl Analyzer<'_> {
         self.kind(if self.drops_own(drop) { Kind::Discard } else { Kind::Drop });
         let cascade = drop.behavior() == pb::DropBehavior::DropCascade;
         let kind = drop.remove_type();
-        for (at, object) in drop.objects.iter().enumerate() {
+        // PostgreSQL resolves all names before it drops anything.
+        let listed = drop.objects.iter().enumerate();
+        let schemas: Vec<_> =
+            listed.map(|(at, it)| qualify::listed_object(self, at, kind, Some(it))).collect();
+        for (object, schema) in drop.objects.iter().zip(schemas) {
             self.named(Some(object));
-            qualify::listed_object(self, at, kind, Some(object));
             if let (true, Some(NodeEnum::List(list))) = (is_relation(kind), &object.node) {
                 let name = parse::strings(&list.items);
                 match name.as_slice() {
-                    [name] => self.drop_relation("", name, cascade),
+                    [name] => self.drop_relation(&schema.unwrap_or_default(), name, cascade),
                     [.., schema, name] => self.drop_relation(schema, name, cascade),
                     [] => {}
                 }
@@ -280,7 +281,7 @@ impl Analyzer<'_> {
             ResolvedRelation::Temporary if cascade => self.definitions_change(),
             ResolvedRelation::Temporary => self.names.to_mut().temp_relations.retain(|t| t != name),
             ResolvedRelation::Unknown if made => {
-                if cascade || self.made.remove(schema, name).is_none() {
+                if cascade || forget_created(self, schema, name).is_none() {
                     self.definitions_change();
                 }
             }
@@ -298,6 +299,7 @@ impl Analyzer<'_> {
         self.effect(SessionEffect::Names);
         match rename.rename_type() {
             kind @ O::ObjectIndex if self.is_index(kind, rename.relation.as_ref()) => {
+                self.made.changed_names.insert(rename.newname.clone());
                 self.definitions_grow();
             }
             O::ObjectIndex
@@ -382,7 +384,7 @@ impl Analyzer<'_> {
                 let renamed = Relation { name: rename.newname.clone(), ..found };
                 self.changed(renamed.oid, Some(renamed));
             }
-            None => match self.made.remove(schema, &relation.relname) {
+            None => match forget_created(self, schema, &relation.relname) {
                 Some((schema, made)) => self.made.insert(&schema, &rename.newname, made),
                 None => return self.definitions_change(),
             },
@@ -537,6 +539,20 @@ impl Analyzer<'_> {
         }
         self.definitions_grow();
     }
+}
+
+fn known_path(names: &NameContext, has_changed: bool) -> Option<Vec<&str>> {
+    (!has_changed).then(|| names.path().collect())
+}
+
+/// Removes the created relation that a name refers to, and returns it with its schema.
+fn forget_created(
+    walk: &mut Analyzer<'_>,
+    schema: &str,
+    name: &str,
+) -> Option<(String, CreatedRelation)> {
+    let path = known_path(&walk.names, walk.names_changed || walk.schema_made);
+    walk.made.remove(schema, name, path.as_deref())
 }
 
 /// Returns the columns that a constraint reads, or `None` if the statement does not list them.

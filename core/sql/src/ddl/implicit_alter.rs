@@ -131,6 +131,10 @@ impl Analyzer<'_> {
     pub(crate) fn keys_take_names(&mut self, table: &pb::RangeVar, element: &Node) {
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
+                if has_sequence(column) {
+                    let sequence = format!("{}_{}_seq", table.relname, column.colname);
+                    self.made.changed_names.insert(sequence);
+                }
                 column.constraints.iter().for_each(|part| self.keys_take_names(table, part));
             }
             Some(NodeEnum::Constraint(constraint)) => {
@@ -146,6 +150,7 @@ impl Analyzer<'_> {
                             option.arg.as_deref().and_then(|arg| arg.node.as_ref())
                         && let Some(name) = parse::strings(&name.items).last()
                     {
+                        self.made.changed_names.insert(name.clone());
                         self.takes_name_beside(table, name);
                     }
                 }
@@ -175,6 +180,7 @@ impl Analyzer<'_> {
         let schema = self.new_schema(create);
         // The elements look for names in the new schema first.
         self.schema_made = true;
+        create.schema_elts.sort_by_key(creation_order);
         for element in &mut create.schema_elts {
             stands_in(element, &schema);
             self.statement(element);
@@ -188,6 +194,23 @@ impl Analyzer<'_> {
             pb::RoleSpecType::RolespecCstring => role.rolename.clone(),
             _ => self.names.role.clone(),
         }
+    }
+}
+
+/// Returns true for a serial or identity column.
+fn has_sequence(column: &pb::ColumnDef) -> bool {
+    let is_identity = |part: &Node| matches!(&part.node, Some(NodeEnum::Constraint(it)) if it.contype() == pb::ConstrType::ConstrIdentity);
+    let mut type_name = column.type_name.iter().flat_map(|it| parse::strings(&it.names));
+    type_name.any(|name| name.contains("serial")) || column.constraints.iter().any(is_identity)
+}
+
+/// Returns the rank of an element of CREATE SCHEMA in the order in which PostgreSQL runs them.
+fn creation_order(element: &Node) -> u8 {
+    match &element.node {
+        Some(NodeEnum::CreateSeqStmt(_)) => 0,
+        Some(NodeEnum::CreateStmt(_)) => 1,
+        Some(NodeEnum::ViewStmt(_)) => 2,
+        _ => 3,
     }
 }
 

@@ -26,6 +26,7 @@ use crate::analyzer::Analyzer;
 use crate::ddl::ddl_over_masked::DataRetention;
 use crate::resolve::qualify;
 use crate::resolve::scope::{RangeEntry, family};
+use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
@@ -56,8 +57,12 @@ impl Analyzer<'_> {
                 let temporary_before = self.qualified.temporary_uses;
                 self.keeping(DataRetention::Code, |walk| view.query.children(walk));
                 if let Some(mut relation) = view.view.clone() {
-                    // A view over a temporary relation is temporary without saying so.
-                    if self.qualified.temporary_uses > temporary_before {
+                    // A view over a temporary relation is temporary without saying so, unless
+                    // PostgreSQL finds that it does not need the relation. The qualifier settles it.
+                    if self.qualified.temporary_uses > temporary_before
+                        && relation.schemaname.is_empty()
+                    {
+                        qualify::at(self, relation.location, "pg_temp");
                         relation.relpersistence = "t".to_owned();
                     }
                     if view.replace && relation.relpersistence != "t" {
@@ -118,7 +123,8 @@ impl Analyzer<'_> {
             Some(NodeEnum::CommentStmt(comment)) => {
                 self.kind(Kind::Alter);
                 self.named(comment.object.as_deref());
-                qualify::listed_object(self, 0, comment.objtype(), comment.object.as_deref());
+                let _ =
+                    qualify::listed_object(self, 0, comment.objtype(), comment.object.as_deref());
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
                 self.kind(Kind::Alter);
@@ -339,9 +345,14 @@ impl Analyzer<'_> {
             return false;
         };
         self.facts.defines.insert(relation.relname.clone());
-        // ALTER INDEX … RENAME takes tables too.
-        self.names.resolve(self.catalog, &relation.schemaname, &relation.relname)
-            == crate::resolve::search_path::ResolvedRelation::Unknown
+        // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
+        // be that of a relation in any schema.
+        let (schema, name) = (&relation.schemaname, &relation.relname);
+        let may_be_another = match schema.as_str() {
+            "" => qualify::is_name_in_use(self, name),
+            _ => self.names.resolve(self.catalog, schema, name) != ResolvedRelation::Unknown,
+        };
+        !may_be_another && self.made(schema, name).is_none()
     }
 
     /// Records an altered relation. `renames` is true if its columns may have other names

@@ -194,6 +194,14 @@ pub(crate) struct CreatedRelation {
     pub(crate) hooked: bool,
 }
 
+impl CreatedRelation {
+    /// Describes a relation that may be `self` or `other`.
+    fn either(self, other: Self) -> Self {
+        let content = if self.content == other.content { self.content } else { RowOrigin::Unsure };
+        Self { content, hooked: self.hooked || other.hooked }
+    }
+}
+
 /// The relations that the query string creates, by schema and name. An empty schema means that it
 /// is unknown.
 #[derive(Debug, Clone, Default)]
@@ -217,8 +225,11 @@ impl CreatedRelations {
         self.by_name.is_empty()
     }
 
+    /// Records a relation. If the name is taken, the statement may leave the first relation in place,
+    /// so the entry keeps the restrictions of both.
     pub(crate) fn insert(&mut self, schema: &str, name: &str, made: CreatedRelation) {
-        self.by_name.insert((schema.to_owned(), name.to_owned()), made);
+        let entry = self.by_name.entry((schema.to_owned(), name.to_owned())).or_insert(made);
+        *entry = entry.either(made);
     }
 
     /// Returns the created relation that a name may refer to. An unqualified name is looked up in
@@ -229,28 +240,36 @@ impl CreatedRelations {
         name: &str,
         path: Option<&[&str]>,
     ) -> Option<CreatedRelation> {
-        self.find(schema, name, path).map(|(_, made)| *made)
+        let found = self.candidates(schema, name, path);
+        found.into_iter().map(|(_, made)| made).reduce(CreatedRelation::either)
     }
 
     /// Returns the schema of the created relation that an unqualified name may refer to, if it is
     /// known.
     pub(crate) fn schema_of(&self, name: &str, path: Option<&[&str]>) -> Option<&str> {
-        let found = self.find("", name, path);
-        found.map(|((schema, _), _)| schema.as_str()).filter(|schema| !schema.is_empty())
+        match self.candidates("", name, path).as_slice() {
+            [(schema, _)] if !schema.is_empty() => Some(schema),
+            _ => None,
+        }
     }
 
-    fn find(
+    /// Returns the created relations that a name may refer to, with their schemas. There are several
+    /// only if the path, or the schema of one of them, is unknown.
+    fn candidates(
         &self,
         schema: &str,
         name: &str,
         path: Option<&[&str]>,
-    ) -> Option<(&(String, String), &CreatedRelation)> {
-        let schema = plain(schema);
+    ) -> Vec<(&str, CreatedRelation)> {
+        let has = |schema: &&str| self.by_name.keys().any(|(s, n)| s == schema && n == name);
         // The server's name for the temporary schema of a session has a number.
-        let holds = |path: &[&str], s: &str| path.iter().any(|of_path| plain(of_path) == s);
-        let seen = |s: &str| s.is_empty() || path.is_none_or(|p| holds(p, s));
-        let fits = |s: &str| if schema.is_empty() { seen(s) } else { s == schema };
-        self.by_name.iter().find(|((s, n), _)| n == name && fits(s))
+        let first = path.map(|path| path.iter().map(|it| plain(it)).find(has));
+        let fits = |of: &str| match schema {
+            "" => of.is_empty() || first.is_none_or(|first| first == Some(of)),
+            schema => of == plain(schema),
+        };
+        let named = self.by_name.iter().filter(|((of, n), _)| n == name && fits(of));
+        named.map(|((of, _), made)| (of.as_str(), *made)).collect()
     }
 
     /// Records that writes to a created relation have further effects.
@@ -263,12 +282,14 @@ impl CreatedRelations {
 
     /// Removes the relation that a name refers to, and returns it with its schema. Returns `None`
     /// unless the name matches exactly one created relation.
-    pub(crate) fn remove(&mut self, schema: &str, name: &str) -> Option<(String, CreatedRelation)> {
-        let schema = plain(schema);
-        let fits = |k: &&(String, String)| k.1 == name && (k.0 == schema || schema.is_empty());
-        let mut named = self.by_name.keys().filter(fits);
-        let key = match (named.next(), named.next()) {
-            (Some(only), None) => only.clone(),
+    pub(crate) fn remove(
+        &mut self,
+        schema: &str,
+        name: &str,
+        path: Option<&[&str]>,
+    ) -> Option<(String, CreatedRelation)> {
+        let key = match self.candidates(schema, name, path).as_slice() {
+            [(schema, _)] => ((*schema).to_owned(), name.to_owned()),
             _ => return None,
         };
         self.by_name.remove(&key).map(|made| (key.0, made))

@@ -150,15 +150,22 @@ pub(crate) fn at(walk: &mut Analyzer<'_>, location: i32, schema: &str) {
     }
 }
 
-/// Records the schema of the relation in object number `index` of a DROP or COMMENT.
+/// Returns true if a relation of any schema has this name, also a temporary or a new one.
+pub(crate) fn is_name_in_use(walk: &Analyzer<'_>, name: &str) -> bool {
+    walk.catalog.relations().any(|it| it.name == name)
+        || walk.names.temp_relations.iter().any(|it| it == name)
+        || walk.made.get("", name, None).is_some()
+}
+
+/// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
 pub(crate) fn listed_object(
     walk: &mut Analyzer<'_>,
     index: usize,
     kind: pb::ObjectType,
     object: Option<&Node>,
-) {
+) -> Option<String> {
     use pb::ObjectType as T;
-    let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return };
+    let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return None };
     let is_part = matches!(
         kind,
         T::ObjectColumn
@@ -170,13 +177,22 @@ pub(crate) fn listed_object(
     let name = match list.items.as_slice() {
         [name] if is_relation(kind) => name,
         [name, _] if is_part => name,
-        _ => return,
+        _ => return None,
     };
     let name = parse::string(name).unwrap_or_default();
-    let schema = schema_of(walk, name, walk.names.resolve(walk.catalog, "", name));
-    if let Some(schema) = schema.filter(|_| can_qualify(walk)) {
-        walk.qualified.listed.insert((walk.facts.statements, index), schema);
-    }
+    let found = walk.names.resolve(walk.catalog, "", name);
+    // A name that means nothing now must not reach a relation that is outside the path.
+    let is_elsewhere = found == ResolvedRelation::Unknown
+        && walk.made("", name).is_none()
+        && is_name_in_use(walk, name);
+    let schema = match walk.names.creation_schema() {
+        "" if is_elsewhere => Some("pg_temp".to_owned()),
+        first if is_elsewhere => Some(first.to_owned()),
+        _ => schema_of(walk, name, found),
+    };
+    let schema = schema.filter(|_| can_qualify(walk))?;
+    walk.qualified.listed.insert((walk.facts.statements, index), schema.clone());
+    Some(schema)
 }
 
 /// Qualifies a function name if another search path could find another function. Returns the
@@ -193,13 +209,12 @@ pub(crate) fn function(walk: &mut Analyzer<'_>, name: &str, location: i32) -> Ve
     }
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
     let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
-    match schemas.first() {
-        Some(schema) if schemas.len() == 1 => {
-            at(walk, location, schema);
-            Vec::new()
-        }
-        _ => elsewhere,
+    if schemas.len() > 1 {
+        return elsewhere;
     }
+    // A name that the catalog does not list on the path is a built-in, or it does not exist.
+    at(walk, location, schemas.first().unwrap_or(&"pg_catalog"));
+    Vec::new()
 }
 
 /// Returns the schema that an unqualified name resolved to. Returns `None` if it is unknown, or if

@@ -96,7 +96,7 @@ fn identifier(written: &str) -> String {
     name
 }
 
-/// Returns the value of a string constant, apart from backslash escapes.
+/// Returns the value of a string constant. Of the backslash escapes, only white space is decoded.
 fn string_value(written: &str) -> String {
     match written.strip_prefix('$').and_then(|rest| rest.split_once('$')) {
         Some((tag, rest)) => {
@@ -104,7 +104,13 @@ fn string_value(written: &str) -> String {
         }
         None => {
             let inner = written.split_once('\'').map_or(written, |(_, rest)| rest);
-            inner.strip_suffix('\'').unwrap_or(inner).replace("''", "'")
+            // Only a constant that continues on another line has quotes that are not doubled.
+            let joined = |part: &str| part.split('\'').step_by(2).collect::<String>();
+            let parts = inner.strip_suffix('\'').unwrap_or(inner).split("''").map(joined);
+            let value = parts.collect::<Vec<_>>().join("'");
+            let escapes: &[&str] =
+                if written.starts_with('\'') { &[] } else { &[r"\n", r"\r", r"\t"] };
+            escapes.iter().fold(value, |value, escape| value.replace(escape, "\n"))
         }
     }
 }
@@ -136,12 +142,29 @@ fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
             _ if position.expects_name || matches!(rest, ["%", ..] | [".", _, "%", ..]) => {
                 found.insert(identifier(word));
             }
+            // A relation is also a type: `r orders;` and `x::orders`.
+            Token::Ident if is_type_position(words.get(..at).unwrap_or_default()) => {
+                found.insert(identifier(word));
+            }
             _ => {}
         }
         let previous = at.checked_sub(1).and_then(|at| words.get(at)).copied().unwrap_or_default();
         position.advance(&previous.to_ascii_lowercase(), &word.to_ascii_lowercase(), rest.first());
     }
     Some(found)
+}
+
+/// Returns true if a type's name follows the words `before`, in a cast or a declaration.
+fn is_type_position(before: &[&str]) -> bool {
+    let is = |word: &str, known: &str| word.eq_ignore_ascii_case(known);
+    match before {
+        [.., "::"] => true,
+        [.., start, _] if *start == ";" || is(start, "declare") => {
+            let section = before.iter().rfind(|word| is(word, "declare") || is(word, "begin"));
+            section.is_some_and(|word| is(word, "declare"))
+        }
+        _ => false,
+    }
 }
 
 /// Tracks whether a token is at a place where a relation's name can be.
@@ -207,6 +230,10 @@ mod tests {
             "TRUNCATE a, t",
             "DECLARE r t%ROWTYPE; BEGIN END",
             "DECLARE r t.id%TYPE; BEGIN END",
+            "DECLARE n int; r t; BEGIN END",
+            "SELECT NULL::t",
+            r"EXECUTE E'DELETE FROM\nt'",
+            "EXECUTE 'DELETE FROM '\n't'",
             "PERFORM nextval('app.t')",
             "EXECUTE 'SELECT 1 FROM t WHERE a = ''' || x",
             "EXECUTE $q$DELETE FROM t$q$",

@@ -1,6 +1,7 @@
 //! Tests that forwarded SQL names the relations that the analysis found, whatever the search path is by then (E9).
 
-use writ_model::{Catalog, Function, Volatility};
+use writ_model::catalog::Volatility;
+use writ_model::{Catalog, Function};
 use writ_sql::{NameContext, Rewrite, analyze};
 
 use crate::shop::{catalog, masks};
@@ -109,8 +110,71 @@ fn every_kind_of_statement_is_qualified_under_the_default_path() {
 fn a_view_of_a_temporary_table_is_temporary() {
     let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let text = "CREATE VIEW v AS TABLE mine";
-    assert_eq!(sent(text, &names), r#"CREATE VIEW v AS TABLE "pg_temp".mine"#);
+    assert_eq!(sent(text, &names), r#"CREATE VIEW "pg_temp".v AS TABLE "pg_temp".mine"#);
     assert!(analyze(text, &catalog(), &names).facts().defined.creates.is_empty());
+    // PostgreSQL makes this view permanent if `mine` has no columns.
+    let named =
+        analyze("CREATE VIEW public.v AS SELECT 1, (SELECT m FROM mine m).*", &catalog(), &names);
+    assert!(named.facts().defined.schemas.contains(&Some("public".to_owned())));
+}
+
+#[test]
+fn all_names_of_a_drop_are_resolved_before_anything_is_dropped() {
+    let names = NameContext { temp_relations: vec!["orders".into()], ..NameContext::default() };
+    for (text, expected) in [
+        ("DROP TABLE orders, orders", r#"DROP TABLE "pg_temp".orders, "pg_temp".orders"#),
+        ("DROP TABLE pg_temp.orders, orders", r#"DROP TABLE pg_temp.orders, "pg_temp".orders"#),
+    ] {
+        assert_eq!(sent(text, &names), expected);
+        assert!(analyze(text, &catalog(), &names).facts().writes.is_empty(), "{text}");
+    }
+    // A name that is not on the path cannot reach the table of another schema.
+    let text = "DROP TABLE IF EXISTS orders";
+    assert_eq!(sent(text, &path(&["own"], &[])), r#"DROP TABLE IF EXISTS "own".orders"#);
+    assert_eq!(sent(text, &path(&[], &[])), r#"DROP TABLE IF EXISTS "pg_temp".orders"#);
+}
+
+#[test]
+fn new_relations_are_found_in_the_order_of_the_path() {
+    for (text, last) in [
+        ("CREATE TABLE n (); CREATE TEMP TABLE n (); TABLE n", r#"TABLE "pg_temp".n"#),
+        ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n", r#"DROP TABLE "b".n"#),
+        ("CREATE TABLE a.n (); CREATE TABLE b.n (); DROP TABLE n; TABLE n", r#"TABLE "a".n"#),
+    ] {
+        let sent = sent(text, &path(&["b", "a"], &[]));
+        assert!(sent.ends_with(last), "{sent}");
+    }
+    // PostgreSQL creates the table first, so the view does not read `public.orders`.
+    let text = "CREATE SCHEMA s CREATE VIEW v AS TABLE orders CREATE TABLE orders ()";
+    assert_eq!(sent(text, &NameContext::default()), text);
+}
+
+#[test]
+fn a_view_cannot_pose_as_a_new_table() {
+    let is_opaque = |between: &str| {
+        let text = format!("CREATE TEMP VIEW v AS TABLE orders; {between}; DELETE FROM v");
+        !analyze(&text, &catalog(), &NameContext::default()).facts().opaque.is_empty()
+    };
+    for between in [
+        "CREATE TEMP TABLE IF NOT EXISTS v ()",
+        "CREATE TEMP TABLE IF NOT EXISTS v AS SELECT 1",
+        "CREATE TEMP SEQUENCE IF NOT EXISTS v",
+        "PREPARE p AS SELECT 1 INTO TEMP v",
+        "ALTER INDEX v RENAME TO w; CREATE TEMP TABLE v (); ALTER INDEX v RENAME TO x; ALTER INDEX w RENAME TO v",
+    ] {
+        assert!(is_opaque(between), "{between}");
+    }
+    assert!(!is_opaque("DROP VIEW v; CREATE TEMP TABLE v ()"), "control");
+}
+
+#[test]
+fn alter_index_cannot_rename_another_relation_unseen() {
+    let text = "CREATE TEMP TABLE t (); ALTER INDEX t RENAME TO u";
+    assert!(sent(text, &NameContext::default()).ends_with(r#"INDEX "pg_temp".t RENAME TO u"#));
+    // The path may have changed unseen, so that the name finds the table.
+    let is_opaque = |text| !analyze(text, &catalog(), &path(&[], &[])).facts().opaque.is_empty();
+    assert!(is_opaque("ALTER INDEX customers RENAME TO products"));
+    assert!(!is_opaque("ALTER INDEX customers_pkey RENAME TO customers_key"), "control");
 }
 
 #[test]

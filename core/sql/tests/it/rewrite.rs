@@ -68,7 +68,7 @@ fn returning() {
     check(
         "DELETE FROM \"Odd \"\"Table\" x WHERE id = 1 RETURNING *, id + 1",
         expect![[
-            r#"DELETE FROM "Odd ""Table" x WHERE id = 1 RETURNING x.id AS id, CASE WHEN x."Sec ret" IS NULL THEN NULL::text ELSE '***'::text END AS "Sec ret", id + 1"#
+            r#"DELETE FROM public."Odd ""Table" x WHERE id = 1 RETURNING x.id AS id, CASE WHEN x."Sec ret" IS NULL THEN NULL::text ELSE '***'::text END AS "Sec ret", id + 1"#
         ]],
     );
 }

@@ -139,9 +139,9 @@ fn options_that_tell_are_left_out() {
     let cases = [
         (
             format!("EXPLAIN (ANALYZE, WAL, BUFFERS) {change}"),
-            format!("EXPLAIN (ANALYZE, BUFFERS OFF) {change}"),
+            format!("EXPLAIN (ANALYZE, BUFFERS OFF) {}", change.replace("cust", "public.cust")),
         ),
-        ("VACUUM (VERBOSE, ANALYZE) customers".into(), "VACUUM (ANALYZE) customers".into()),
+        ("VACUUM (VERBOSE, ANALYZE) customers".into(), "VACUUM (ANALYZE) public.customers".into()),
         ("EXPLAIN (ANALYZE, BUFFERS) SELECT id FROM orders".into(), "unchanged".into()),
     ];
     for (text, want) in cases {

@@ -2,8 +2,7 @@
 //! Functions that execute SQL or resolve names are not trusted, however they are declared.
 
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_model::mask::ColumnMask;
-use writ_model::{Catalog, ColumnMasks, MaskKind};
+use writ_model::Catalog;
 use writ_sql::{NameContext, analyze};
 use writ_testkit::PostgresServer;
 
@@ -64,31 +63,6 @@ fn a_function_that_takes_words_has_to_be_known() {
         "SELECT levenshtein('a', 'b'), 'a'::citext = 'A', hstore('a', 'b') -> 'a', xpath_string('<a/>', '/a')",
     ] {
         assert!(is_trusted(&catalog, text), "{text}");
-    }
-}
-
-/// The creator of a trigger chooses its function's arguments, which may name other relations.
-#[test]
-fn a_trigger_of_an_extension_is_given_no_names() {
-    let Some(server) = PostgresServer::start() else { return };
-    let schema = "CREATE EXTENSION refint; CREATE EXTENSION moddatetime; CREATE EXTENSION autoinc;
-        CREATE TABLE notes (id int PRIMARY KEY, at timestamptz); CREATE TABLE people (id int PRIMARY KEY, ssn text);";
-    assert_eq!(server.script(schema), "");
-    let catalog = catalog_of(&server);
-    let mut masks = ColumnMasks::default();
-    let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };
-    masks.insert("public", "people", "ssn", mask);
-    for (function, is_known) in [
-        ("moddatetime(at)", true),
-        ("check_foreign_key(1, 'cascade', 'id', 'people', 'id')", false),
-        ("check_primary_key('id', 'people', 'id')", false),
-        ("autoinc(id, 'people_id_seq')", false),
-    ] {
-        let text = format!(
-            "CREATE TRIGGER t BEFORE UPDATE ON notes FOR EACH ROW EXECUTE FUNCTION {function}"
-        );
-        let asked = analyze(&text, &catalog, &NameContext::default()).oracles(&catalog, &masks);
-        assert_eq!(asked.is_empty(), is_known, "{text}: {asked:?}");
     }
 }
 

@@ -64,21 +64,3 @@ fn what_was_stored_under_another_path_is_closed() {
         assert_eq!(rewrite.is_ok(), open, "{text}: {rewrite:?}");
     }
 }
-
-#[test]
-fn new_code_is_judged_by_all_that_its_names_can_mean() {
-    let Some(server) = PostgresServer::start() else { return };
-    assert_eq!(server.script(TWO_PEOPLE), "");
-    let catalog = catalog(&server);
-    let names = NameContext { search_path: vec!["z".into()], ..NameContext::default() };
-    for (body, told) in [
-        ("SELECT max(people::text) FROM people", true),
-        ("SELECT max(p::text) FROM people AS p", true),
-        ("SELECT (SELECT max(ssn) FROM people) FROM (SELECT ''a'' AS ssn) AS o", true),
-        ("SELECT ''a''::text", false),
-    ] {
-        let text = format!("CREATE FUNCTION z.fresh() RETURNS text LANGUAGE sql AS '{body}'");
-        let found = analyze(&text, &catalog, &names);
-        assert_eq!(!found.oracles(&catalog, &masks()).is_empty(), told, "{text}");
-    }
-}

@@ -125,6 +125,8 @@ const INDIRECT: &[&str] = &[
     "ALTER TABLE log RENAME TO old_log",
     "ALTER TABLE log SET SCHEMA own",
     "CREATE TEMP TABLE a (n int); ALTER TABLE a RENAME TO log",
+    "CREATE TEMP TABLE a (n int); ALTER INDEX a RENAME TO log",
+    "CREATE TEMP TABLE a (n int GENERATED ALWAYS AS IDENTITY (SEQUENCE NAME log))",
     "DROP TABLE log",
 ];
 
