@@ -57,6 +57,16 @@ channels:
     applied = last_event(machine)
     assert apply(machine, manifest).stdout.startswith("No changes")
 
+    def protection():
+        return {it["name"]: it["protected"] for it in json.loads(machine.output("writ environments list --json"))}
+
+    assert protection() == {"prod": True, "staging": True}
+    manifest = manifest.replace("when_stale: go-on", "when_stale: go-on\n    protected: false")
+    assert "protected: true → false" in apply(machine, manifest).stdout
+    assert protection() == {"prod": True, "staging": False}
+    assert "declared unprotected: staging" in machine.run("writ doctor").stdout
+    applied = last_event(machine)
+
     smaller = manifest.replace("one.invalid", "three.invalid").replace("dora, ", "")
     refused = apply(machine, smaller)
     assert refused.returncode == 1 and "would remove user:dora from oncall" in refused.stderr and "--prune" in refused.stderr

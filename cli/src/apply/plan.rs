@@ -134,9 +134,10 @@ fn environment(name: &str, spec: &EnvironmentSpec, current: &CurrentState) -> Re
     let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), duration_ms);
     // An environment that is older than the setting keeps its behavior until the file names one.
     let is_older = old.is_some_and(|old| old.protected.is_none());
+    let protected = spec.protected.or(Some(true).filter(|_| !is_older));
     let new = v1::Environment {
         name: name.to_owned(),
-        protected: spec.protected.or(Some(true).filter(|_| !is_older)),
+        protected: writ_model::config::stored_protection(name, protected),
         staleness_max_ms: staleness.map_err(Failure::usage).map_err(in_context(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
         // `writ environments add` manages client authentication.

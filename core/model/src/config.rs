@@ -225,8 +225,8 @@ pub struct Environment {
     /// The authentication methods enabled in addition to tokens and passwords.
     #[serde(default)]
     pub logins: LoginOptions,
-    /// Whether the default pack's guardrails apply. `None` for an environment that was created before
-    /// this setting existed. See [`Environment::is_protected`].
+    /// Whether the default pack's guardrails apply. `None` means that the name decides, as it did
+    /// before this setting existed. See [`Environment::is_protected`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protected: Option<bool>,
 }
@@ -244,6 +244,13 @@ impl Environment {
 #[must_use]
 pub fn is_protected(name: &str, protected: Option<bool>) -> bool {
     protected.unwrap_or(matches!(name, "prod" | "production"))
+}
+
+/// Returns the setting `protected` as it is stored. It is left out if the name alone protects the
+/// environment, so that earlier versions can still read the log.
+#[must_use]
+pub fn stored_protection(name: &str, protected: Option<bool>) -> Option<bool> {
+    protected.filter(|is_set| !(*is_set && is_protected(name, None)))
 }
 
 /// A public key that verifies tokens.

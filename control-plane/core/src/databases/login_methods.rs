@@ -69,6 +69,7 @@ pub(crate) fn set_environment(
     // An environment is protected unless the command says otherwise, or it is older than the setting.
     let is_older = known.is_some_and(|known| known.protected.is_none());
     let protected = new.protected.or(Some(true).filter(|_| !is_older));
+    let protected = writ_model::config::stored_protection(new.name.as_str(), protected);
     let new = &Environment { protected, ..new.clone() };
     let waiting = state.logins_waiting.get(&new.name);
     let closed = meanwhile(known, &new.logins);

@@ -153,7 +153,7 @@ fn create_environment(
         staleness_max: STALENESS_MAX,
         when_stale: StaleConfigAction::ReadOnly,
         logins: Default::default(),
-        protected: Some(true),
+        protected: writ_model::config::stored_protection(name.as_str(), Some(true)),
     };
     Ok(Some(Event::EnvironmentSet { environment }))
 }

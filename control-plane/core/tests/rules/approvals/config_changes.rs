@@ -279,3 +279,29 @@ fn a_carriage_return_cannot_hide_a_rule_in_a_comment() {
         .ok(person(OTHER), policy("// a note\r\npermit (principal, action, resource);\r\n"));
     World::new().refused(person(OTHER), policy("// a note\rpermit (principal, action, resource);"));
 }
+
+fn set_protection(name: &str, protected: Option<bool>) -> Command {
+    let environment = writ_model::config::Environment { protected, ..environment(name) };
+    DatabaseCommand::SetEnvironment { environment }.into()
+}
+
+#[test]
+fn an_environment_is_protected_until_two_administrators_say_otherwise() {
+    let mut world = World::new();
+    world.ok(person(OTHER), add(ADA, &["admins"], None));
+    let is_protected = |world: &World| {
+        let mut all = world.state.environments.values();
+        all.find(|it| it.name.as_str() == "prod-eu").expect("created").is_protected()
+    };
+    world.ok(ada(), set_protection("prod-eu", None));
+    assert!(is_protected(&world));
+    assert_eq!(
+        world.state.log.level,
+        writ_control_core::LEVEL,
+        "an older version would not protect it"
+    );
+    world.approved(ada(), OTHER, set_protection("prod-eu", Some(false)));
+    assert!(!is_protected(&world));
+    world.ok(ada(), set_protection("prod-eu", Some(true)));
+    assert!(is_protected(&world), "tightening needs no approval");
+}

@@ -18,14 +18,14 @@ fn admin() -> ActorName {
     person("user:admin")
 }
 
-fn add_staging() -> Command {
-    DatabaseCommand::SetEnvironment { environment: environment("staging") }.into()
+fn add_production() -> Command {
+    DatabaseCommand::SetEnvironment { environment: environment("production") }.into()
 }
 
-/// Returns the command that adds `shop` to staging, owned by Dana's group.
-fn add_staging_shop() -> Command {
+/// Returns the command that adds `shop` to production, owned by Dana's group.
+fn add_production_shop() -> Command {
     let database =
-        Database { environment: id("staging"), owner: "developers".into(), ..database("shop") };
+        Database { environment: id("production"), owner: "developers".into(), ..database("shop") };
     DatabaseCommand::SetDatabase { database }.into()
 }
 
@@ -36,7 +36,7 @@ fn remove(reference: &str) -> Command {
 #[test]
 fn a_batch_takes_effect_in_one_epoch_or_not_at_all() {
     let mut world = World::new();
-    let batch = || vec![add_staging(), add_staging_shop()];
+    let batch = || vec![add_production(), add_production_shop()];
     world.refused(admin(), Command::Batch([batch(), vec![remove("unknown")]].concat()));
     assert!(matches!(
         world.refused(person("user:dana"), Command::Batch(batch())),
@@ -54,11 +54,13 @@ fn a_batch_takes_effect_in_one_epoch_or_not_at_all() {
 #[test]
 fn databases_with_one_name_have_their_own_owners_and_classifications() {
     let mut world = World::new();
-    world.ok(admin(), add_staging());
+    world.ok(admin(), add_production());
     assert!(world.state.log.level < 9, "earlier versions can still read the log");
-    world.ok(admin(), add_staging_shop());
+    world.ok(admin(), add_production_shop());
     assert_eq!(world.state.log.level, 9);
-    world.enroll("edge-2", NodeKind::Edge, Some("staging"), EventHash::of(b"2")).expect("enrolled");
+    world
+        .enroll("edge-2", NodeKind::Edge, Some("production"), EventHash::of(b"2"))
+        .expect("enrolled");
 
     let column = ColumnRef { schema: "public".into(), relation: "t".into(), column: "c".into() };
     let source = ClassificationSource::Detected;
@@ -74,7 +76,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
         DatabaseCommand::ReportClassification { database: id("shop"), columns }.into(),
     );
     let classified = |world: &World| {
-        ["prod", "staging"].map(|name| {
+        ["prod", "production"].map(|name| {
             world.state.edge_config(Some(&id(name))).classifications.contains_key(&id("shop"))
         })
     };
@@ -99,15 +101,18 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
         world
             .refused(admin(), remove("shop"))
             .to_string()
-            .ends_with("use prod/shop or staging/shop")
+            .ends_with("use production/shop or prod/shop")
     );
     world.ok(admin(), remove("prod/shop"));
-    assert!(world.ok(admin(), add_staging_shop()).is_empty(), "the other database keeps its key");
+    assert!(
+        world.ok(admin(), add_production_shop()).is_empty(),
+        "the other database keeps its key"
+    );
     world.ok(admin(), DatabaseCommand::SetDatabase { database: database("shop") }.into());
     assert_eq!((world.state.databases.len(), classified(&world)), (2, [false, true]));
     world.refused(
         admin(),
-        DatabaseCommand::SetDatabase { database: database("staging/shop") }.into(),
+        DatabaseCommand::SetDatabase { database: database("production/shop") }.into(),
     );
 }
 
