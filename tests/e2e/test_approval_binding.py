@@ -8,6 +8,7 @@ import os
 import threading
 import time
 
+import psycopg
 import psycopg2
 import pytest
 
@@ -189,6 +190,19 @@ def test_approvers_see_all_of_a_text_or_it_is_refused(dev):
     ends_unapproved(dev, held)
 
 
+def test_approvers_see_the_values_of_a_bound_setting(dev):
+    tables(dev)
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        connection.execute("SELECT set_config(%s, %s, false)", ["TimeZone", "Asia/Kathmandu"])
+        delete = threading.Thread(target=connection.execute, args=["DELETE FROM smoke_view"], daemon=True)
+        delete.start()
+        [request] = until("the request", dev.pending)
+        shown = dev.writ("approvals", "show", request["id"], token="DBA1").stdout
+        dev.writ("approvals", "approve", request["id"], token="DBA1")
+        delete.join(30)
+    assert "TimeZone" in shown and "Asia/Kathmandu" in shown, shown
+
+
 def change_file(dev, *statements):
     path = os.path.join(dev.dir, "change.sql")
     with open(path, "w", encoding="utf-8") as file:
@@ -217,7 +231,7 @@ def test_a_migration_is_approved_as_a_whole(dev):
     done = runs(dev, path)
     assert done.returncode == 0 and "NOTICE" not in done.stderr, done.stderr
     shown = dev.writ("approvals", "show", request, token="DBA1").stdout
-    assert shown.count("used") == 3, f"one for each statement on the older table: {shown}"
+    assert shown.count("used") == len(statements), f"one for each statement: {shown}"
     asked = "SELECT DISTINCT decision FROM statements WHERE statement_text LIKE 'CALL writ.request_approval%DROP COLUMN new_id%'"
     assert until("the record", lambda: dev.lake(asked)) == [{"decision": "hold"}], "who asks is refused nothing"
     # Once: the next time it takes another approval, which is as good.

@@ -133,6 +133,36 @@ impl ChangeProgress {
     }
 }
 
+/// Records which rules hold each statement of a change, before any of them has run.
+#[derive(Default)]
+pub(in crate::session) struct HeldStatements {
+    /// The entries for `DependencyDigests`.
+    pub(in crate::session) entries: Vec<(HalfDigest, HalfDigest)>,
+    /// The rules that hold the creation of a relation.
+    of_creation: BTreeSet<RuleId>,
+}
+
+impl HeldStatements {
+    /// Adds the next statement. When it runs, an ALTER or DROP of a relation that the change created
+    /// has the kind `alter_new`, and is held like the CREATE. That cannot be decided yet.
+    pub(in crate::session) fn add(
+        &mut self,
+        statement: [u8; 32],
+        facts: &StatementFacts,
+        decision: &Decision,
+    ) {
+        self.entries.extend(held_with(&[statement], decision));
+        if facts.kinds.contains(&StatementKind::Alter) || facts.kinds.contains(&StatementKind::Drop)
+        {
+            let keys = self.of_creation.iter().map(|rule| held_by(&statement, rule.as_str()));
+            self.entries.extend(keys.map(|key| (key, HalfDigest::default())));
+        }
+        if !facts.defined.creates.is_empty() && matches!(decision.verdict, Verdict::Hold(_)) {
+            self.of_creation.extend(decision.rules.iter().cloned());
+        }
+    }
+}
+
 /// Returns the `DependencyDigests` entries that record which rules held these statements.
 pub(in crate::session) fn held_with(
     statements: &[[u8; 32]],

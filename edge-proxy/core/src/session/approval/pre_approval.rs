@@ -17,7 +17,7 @@ use writ_model::{
 };
 use writ_sql::StatementHints;
 
-use super::change_progress::{ChangeProgress, held_with};
+use super::change_progress::{ChangeProgress, HeldStatements, held_with};
 use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
 use crate::approver_view::ApproverView;
 use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
@@ -389,7 +389,7 @@ impl<G: Gate> Session<G> {
         let mut rulings: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
         let mut terms: Option<HoldTerms> = None;
         let mut rules: Vec<String> = Vec::new();
-        let (mut statements, mut held) = (Vec::new(), Vec::new());
+        let (mut statements, mut held) = (Vec::new(), HeldStatements::default());
         let mut defines = false;
         for (number, one) in written.iter().enumerate() {
             let text = file.get(one.range.clone()).unwrap_or_default();
@@ -426,7 +426,7 @@ impl<G: Gate> Session<G> {
             defines |= ruling.facts.session.contains(&SessionEffect::Definitions);
             if has_place(&ruling.facts) {
                 let digest = statement(&one.words, &[], &[]);
-                held.extend(held_with(&[digest], &decision));
+                held.add(digest, &ruling.facts, &decision);
                 statements.push(digest);
             }
             rulings.push(ruling);
@@ -435,7 +435,7 @@ impl<G: Gate> Session<G> {
             let what = "nothing in the change needs an approval".to_owned();
             return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
         };
-        self.whole_change(file, (statements, held), &rulings, terms, rules)
+        self.whole_change(file, (statements, held.entries), &rulings, terms, rules)
     }
 
     /// Returns the reason and a hint if a statement cannot be pre-approved.
