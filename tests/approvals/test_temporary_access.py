@@ -1,6 +1,7 @@
 """Temporary access and break-glass."""
 
 import json
+import subprocess
 import time
 
 import psycopg2
@@ -70,6 +71,28 @@ def test_access_needs_another_person_and_ends_when_it_is_revoked(dev, is_unmaske
     dev.writ("access", "revoke", request, token="DBA2")
     until("masked reads", lambda: not is_unmasked())
     assert listed(dev) == []
+
+
+def test_a_running_statement_ends_with_the_access_that_it_depends_on(dev, is_unmasked):
+    request = writ_json(dev, *ask(), token="DEVELOPER")["id"]
+    approve(dev, request)
+    until("unmasked reads", is_unmasked)
+    blocker, cursor = dev.connect("DIRECT", autocommit=False)
+    cursor.execute("SELECT FROM customers WHERE id = 1 FOR UPDATE")
+    # The control reads the same row, but no column that the access unmasks.
+    dependent, control = (
+        subprocess.Popen(["psql", dev.url("DEVELOPER"), "-XAtc", f"SELECT {column} FROM customers WHERE id = 1 FOR SHARE"],
+                         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=dev.env)
+        for column in ("email", "id"))
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%FOR SHARE'"
+    until("both statements to wait for the lock", lambda: dev.direct(waiting) == "2")
+    dev.writ("access", "revoke", request, token="DBA2")
+    out, err = dependent.communicate(timeout=30)
+    assert out == "" and "the access that the running statement depends on has ended" in err, err
+    until("the database to stop the statement", lambda: dev.direct(waiting) == "1")
+    assert control.poll() is None, "the control is the statement that still waits"
+    blocker.close()
+    assert "has ended" not in control.communicate(timeout=30)[1]
 
 
 @pytest.mark.long

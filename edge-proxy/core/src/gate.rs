@@ -391,6 +391,10 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
     /// Returns the current version of the inputs to decisions.
     fn stamp(&self) -> DecisionVersion;
+    /// Returns true if the principal, the policies or the period of time rules changed since the last call.
+    fn take_access_change(&mut self) -> bool {
+        true
+    }
     /// Decides `text`.
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision>;
     /// Decides `text` with what only this session knows. The decision is not cached.

@@ -97,7 +97,7 @@ pub struct PolicyGate {
     scope: Arc<DecisionScope>,
     own: Option<SessionLocalCatalog>,
     stale: StaleInputs,
-    stamp: u64,
+    changes: refresh::InputChanges,
     /// The limits set by the rules that allowed the connection.
     session_limits: Box<Limits>,
     ledger: Arc<UsageLedger>,
@@ -159,7 +159,7 @@ impl PolicyGate {
             scope,
             own: None,
             stale: StaleInputs::default(),
-            stamp: 0,
+            changes: refresh::InputChanges::default(),
             session_limits: Box::new(session_limits),
             ledger,
             accounts: Box::default(),
@@ -210,7 +210,7 @@ impl PolicyGate {
     }
 
     fn rescope(&mut self, now: Timestamp) {
-        self.stamp += 1;
+        self.changes.stamp += 1;
         self.scope = match &self.own {
             None => self.state.scope(self.key.clone(), &self.actor, now, self.usage(now)),
             Some(own) => {
@@ -285,7 +285,11 @@ impl Gate for PolicyGate {
     }
 
     fn stamp(&self) -> DecisionVersion {
-        DecisionVersion(self.stamp)
+        DecisionVersion(self.changes.stamp)
+    }
+
+    fn take_access_change(&mut self) -> bool {
+        std::mem::take(&mut self.changes.has_access_changed)
     }
 
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
@@ -410,7 +414,7 @@ impl Gate for PolicyGate {
         names: &Arc<SessionNames>,
         now: Timestamp,
     ) -> Arc<StatementDecision> {
-        let (here, stamp) = (Arc::clone(&self.names), self.stamp);
+        let (here, stamp) = (Arc::clone(&self.names), self.changes.stamp);
         self.set_names(SessionNames::clone(names));
         let ruling = match (before.parameters.clone(), before.expected) {
             (parameters @ ParameterValues::Bound(_), _) => {
@@ -421,7 +425,7 @@ impl Gate for PolicyGate {
             (_, None) => self.rule(&before.text, now),
         };
         self.set_names(SessionNames::clone(&here));
-        self.stamp = stamp;
+        self.changes.stamp = stamp;
         ruling
     }
 
@@ -479,7 +483,7 @@ impl Gate for PolicyGate {
         let waits = matches!(self.rule(text, now).decision.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
-            self.stamp += 1;
+            self.changes.stamp += 1;
         } else {
             self.earlier.get_or_insert_default().undone.forget(text);
         }

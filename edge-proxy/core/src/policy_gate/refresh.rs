@@ -9,6 +9,15 @@ use super::connection::{database_gone, may_connect};
 use super::state::DatabaseState;
 use super::{PolicyGate, basis, period};
 
+/// How the inputs to a session's decisions have changed.
+#[derive(Default)]
+pub(super) struct InputChanges {
+    /// Increases with every change.
+    pub(super) stamp: u64,
+    /// See [`crate::Gate::take_access_change`].
+    pub(super) has_access_changed: bool,
+}
+
 impl PolicyGate {
     /// See [`crate::Gate::refresh`].
     #[inline]
@@ -23,7 +32,7 @@ impl PolicyGate {
         self.now = now;
         if self.earlier.as_mut().is_some_and(|it| it.created.expire(now)) {
             // A prepared statement may have been allowed because its table was new.
-            self.stamp += 1;
+            self.changes.stamp += 1;
         }
         let stale = self.staleness(now);
         let as_before = period(&self.state, now) == self.key.period
@@ -39,6 +48,8 @@ impl PolicyGate {
             return Ok(());
         }
         let period = period(&state, now);
+        self.changes.has_access_changed |=
+            period != self.key.period || state.config.policies != self.state.config.policies;
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;
@@ -55,6 +66,7 @@ impl PolicyGate {
             return Err("this principal now uses a different database role".into());
         }
         if actor != self.actor {
+            self.changes.has_access_changed = true;
             self.key.chain = Arc::new(basis::of_chain(&actor));
             self.actor = actor;
             self.open_accounts(now);

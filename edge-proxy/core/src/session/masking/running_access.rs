@@ -28,6 +28,10 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     if session.gate.stamp() != stamp {
         session.note_refreshed();
     }
+    // New definitions and classifications are a matter for `ddl_race`, which keeps the session.
+    if !session.gate.take_access_change() {
+        return None;
+    }
     let names = Arc::clone(session.gate.names());
     let is_lost = |before: &Arc<StatementDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.
