@@ -16,10 +16,17 @@ const AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// The upper bound of that delay. A table that is written continuously is sampled at this interval.
 const AGAIN_AFTER_MAX: Duration = Duration::from_secs(60);
 
+/// A finding that is based on fewer rows than this is provisional.
+pub(super) const SETTLED_ROWS_MIN: u64 = 100;
+
 /// Selects each table's OID, its total number of written rows and its number of live rows from the
-/// server's statistics. These lag by a few seconds at most.
+/// server's statistics, which lag by a few seconds at most. A standby counts no writes, so the
+/// planner's estimate stands in there. The last column is 1 on a standby.
 const ROWS_QUERY: &str = r#"
-SELECT c.oid, pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid), pg_stat_get_live_tuples(c.oid)
+SELECT c.oid,
+  CASE WHEN pg_is_in_recovery() THEN greatest(c.reltuples, 0)::int8
+    ELSE pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) END,
+  pg_stat_get_live_tuples(c.oid), pg_is_in_recovery()::int4
 FROM pg_class AS c
 WHERE c.oid >= 16384::oid AND c.relkind = ANY ('{r,m}'::"char"[]) AND c.relpersistence <> 't'::"char"
 "#;
@@ -33,15 +40,20 @@ pub(super) struct TableRowStats {
     pub(super) live: u64,
 }
 
-/// The row statistics of all tables, by OID.
+/// The row statistics of all tables.
 #[derive(Debug, Default)]
-pub(super) struct RowCounts(BTreeMap<u32, TableRowStats>);
+pub(super) struct RowCounts {
+    by_oid: BTreeMap<u32, TableRowStats>,
+    /// True if the server is a standby, whose statistics do not report new rows.
+    pub(super) is_standby: bool,
+}
 
 impl RowCounts {
     /// Reads the statistics from the server.
     pub(super) async fn ask(upstream: &mut UpstreamConnection) -> Result<Self, DatabaseReadError> {
         let rows = ask(upstream, ROWS_QUERY).await?;
-        Ok(Self(rows.iter().filter_map(count).collect()))
+        let is_standby = rows.first().and_then(|row| row.get(3)?.as_deref()) == Some(b"1");
+        Ok(Self { by_oid: rows.iter().filter_map(count).collect(), is_standby })
     }
 
     /// Returns the statistics of a relation, including its partitions and inheritance children.
@@ -54,7 +66,7 @@ impl RowCounts {
             if !seen.insert(oid) {
                 continue;
             }
-            let own = self.0.get(&oid).copied().unwrap_or_default();
+            let own = self.by_oid.get(&oid).copied().unwrap_or_default();
             sum.written = sum.written.saturating_add(own.written);
             sum.live = sum.live.saturating_add(own.live);
             open.extend(catalog.children(oid));
@@ -79,13 +91,16 @@ pub(super) struct SampleSchedule {
     rows: u64,
     /// The number of consecutive samples that changed no finding.
     quiet: u32,
+    /// True if an unmasked text column had no values. Any write may give it some.
+    pub(super) has_empty_column: bool,
 }
 
 impl SampleSchedule {
     /// Records a sample of `sampled` rows that is taken now.
     pub(super) fn new(rows: TableRowStats, sampled: usize) -> Self {
         let sampled = u64::try_from(sampled).unwrap_or(u64::MAX);
-        Self { at: Instant::now(), written: rows.written, rows: rows.live.max(sampled), quiet: 0 }
+        let (written, rows) = (rows.written, rows.live.max(sampled));
+        Self { at: Instant::now(), written, rows, quiet: 0, has_empty_column: false }
     }
 
     /// Increases the backoff, because this sample changed none of the findings of `before`.
@@ -113,17 +128,21 @@ impl SampleSchedule {
         self.at.elapsed() >= self.wait()
     }
 
-    /// Returns true if the table has grown enough to be sampled again.
-    pub(super) fn is_outgrown(&self, now: TableRowStats) -> bool {
+    /// Returns true if the table has changed enough to be sampled again. A standby does not tell, so
+    /// a sample that says little about some column is repeated there after each backoff.
+    pub(super) fn is_outgrown(&self, now: TableRowStats, is_standby: bool) -> bool {
+        let says_little = self.has_empty_column || self.rows < SETTLED_ROWS_MIN;
         self.is_outgrown_after(now, self.at.elapsed())
+            || (is_standby && says_little && self.is_worth_another())
     }
 
     /// Returns true if the backoff has elapsed and at least as many rows were written since the
-    /// sample as the table had then. At least half of the current rows are then new.
+    /// sample as the table had then. At least half of the current rows are then new. If a column was
+    /// empty, one written row is enough.
     fn is_outgrown_after(&self, now: TableRowStats, passed: Duration) -> bool {
         // A crash resets the server's statistics.
         let since = now.written.checked_sub(self.written).unwrap_or(now.written);
-        since > 0 && since >= self.rows && passed >= self.wait()
+        since > 0 && (since >= self.rows || self.has_empty_column) && passed >= self.wait()
     }
 
     fn wait(&self) -> Duration {
@@ -152,6 +171,17 @@ mod tests {
         let empty = SampleSchedule::new(rows(0, 0), 0);
         assert!(empty.is_outgrown_after(rows(1, 1), AGAIN_AFTER));
         assert!(!empty.is_outgrown_after(rows(0, 0), AGAIN_AFTER));
+    }
+
+    #[test]
+    fn an_empty_column_is_sampled_again_after_any_write_and_always_on_a_standby() {
+        let at = Instant::now() - AGAIN_AFTER;
+        let full = SampleSchedule { at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
+        let partly_empty = SampleSchedule { has_empty_column: true, ..full };
+        let (same, one_more) = (rows(5_000, 5_000), rows(5_001, 5_001));
+        assert!(partly_empty.is_outgrown(one_more, false) && partly_empty.is_outgrown(same, true));
+        assert!(!partly_empty.is_outgrown(same, false), "control: nothing was written");
+        assert!(!full.is_outgrown(one_more, false) && !full.is_outgrown(same, true), "control");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Samples a few values of each column for the classifier, and keeps the findings.
 
+mod empty_columns;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,7 +13,7 @@ use writ_edge_core::policy_gate::sensitivity::{
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
-use super::table_growth::{RowCounts, SampleSchedule, TableRowStats};
+use super::table_growth::{RowCounts, SETTLED_ROWS_MIN, SampleSchedule, TableRowStats};
 use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, ask, quoted};
 use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 
@@ -29,8 +31,6 @@ const SCATTER_ROWS: f32 = 4_000.0;
 const OUTGROWN_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
 const EMPTY_AGAIN_MAX: usize = 200;
-/// A finding that is based on fewer rows than this is provisional.
-const SETTLED_ROWS_MIN: u64 = 100;
 /// The SQLSTATE of a lock timeout.
 const LOCKED: &str = "55P03";
 /// The SQLSTATE of a statement timeout.
@@ -278,10 +278,13 @@ impl DatabaseFindings {
             | SampleOutcome::Refused
             | SampleOutcome::Hidden => examined.look.is_worth_another(),
             SampleOutcome::Rows | SampleOutcome::Empty => {
-                examined.look.is_outgrown(counts.of(catalog, **oid))
+                examined.look.is_outgrown(counts.of(catalog, **oid), counts.is_standby)
             }
         });
-        self.outgrown.extend(outgrown.map(|(oid, _)| *oid).take(OUTGROWN_MAX));
+        // The oldest samples come first, so that every table gets its turn.
+        let mut outgrown: Vec<_> = outgrown.map(|(oid, it)| (it.look.at(), *oid)).collect();
+        outgrown.sort_unstable();
+        self.outgrown.extend(outgrown.into_iter().take(OUTGROWN_MAX).map(|(_, oid)| oid));
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
@@ -333,7 +336,7 @@ pub(super) async fn look_into(
     let counts = RowCounts::ask(upstream).await?;
     for relation in due {
         let rows = counts.of(catalog, relation.oid);
-        let sampled = sample(upstream, relation, rows.live).await;
+        let sampled = sample(upstream, relation, rows.live, counts.is_standby).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
         let (seen, sampled, lost) = match sampled {
@@ -374,11 +377,13 @@ async fn examine(
     counted: TableRowStats,
     classifier: &ColumnClassifierFn,
 ) -> Result<TableFindings, DatabaseReadError> {
-    let look = SampleSchedule::new(counted, rows.len());
+    let mut look = SampleSchedule::new(counted, rows.len());
     let table = table_sample(relation, rows);
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
+    let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
+    look.has_empty_column = empty_columns::positions(relation, rows).iter().any(is_unmasked);
     if seen.is_put_off() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
@@ -417,12 +422,16 @@ async fn sample(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
     live: u64,
+    is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
     // If sampling across the whole table times out, fall back to its first rows.
     for scatter in scatter(relation, live).into_iter().chain([String::new()]) {
         match ask(upstream, &sample_query(relation, &scatter)).await {
             Ok(rows) if rows.is_empty() => {}
-            Ok(rows) => return Ok((SampleOutcome::Rows, rows)),
+            Ok(mut rows) => {
+                empty_columns::add_values(upstream, relation, live, &mut rows).await?;
+                return Ok((SampleOutcome::Rows, rows));
+            }
             Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
                 let code = match &error {
                     QueryError::Server(said) => said.sqlstate.as_str(),
@@ -441,8 +450,7 @@ async fn sample(
             Err(error) => return Err(error),
         }
     }
-    let is_standby = |(name, value): &(String, String)| name == "in_hot_standby" && value == "on";
-    Ok((without_rows(relation, upstream.parameters.iter().any(is_standby)), Vec::new()))
+    Ok((without_rows(relation, is_standby), Vec::new()))
 }
 
 /// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.

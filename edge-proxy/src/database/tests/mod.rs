@@ -295,6 +295,21 @@ async fn a_table_that_was_filled_is_looked_at_again() {
 }
 
 #[tokio::test]
+async fn a_column_that_was_empty_is_classified_when_a_few_rows_get_values() {
+    let server = Postgres::start();
+    let table = "CREATE TABLE parcels AS SELECT n AS id, NULL::text AS contact FROM generate_series(1, 20000) AS n";
+    server.connect().await.query(&format!("{table}; ANALYZE parcels")).await.expect("a table");
+    let watch = watch(server.database(), at_signs(&Arc::default()));
+    watch.refresh().await.expect("a view");
+    let view = follows(&mut watch.view(), |view| view.is_classified).await;
+    assert!(tagged(&view).is_empty());
+    let fill = "UPDATE parcels SET contact = 'a@example.com' WHERE id = 12345";
+    server.connect().await.query(fill).await.expect("a value");
+    let view = follows(&mut watch.view(), |view| !tagged(view).is_empty()).await;
+    assert_eq!(tagged(&view), ["public.parcels.contact"]);
+}
+
+#[tokio::test]
 async fn what_was_found_is_not_buried_under_other_rows() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
