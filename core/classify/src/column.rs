@@ -6,7 +6,7 @@ use writ_model::ColumnRef;
 
 use crate::detectors::{checksums, dates, formats, person_names, phones};
 use crate::tags::DataCategory;
-use crate::{ColumnFinding, ColumnSample, embedded, encoded, name_hints, numbers};
+use crate::{ColumnFinding, ColumnSample, documents, embedded, encoded, name_hints, numbers};
 
 /// The number of bytes of a value that are examined. The rest is ignored.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
@@ -229,6 +229,10 @@ fn text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> ColumnAssess
         .or_else(|| by_name(hint, values))
         .or_else(|| hidden(values))
         .or_else(|| encoded::judge(values))
+        .or_else(|| {
+            let serialized = values.iter().copied().filter(|it| documents::is_document(it));
+            documents::judge(&serialized.collect::<Vec<_>>())
+        })
         .or_else(|| names_of_people(name, hint, values))
         .unwrap_or_else(|| nothing_found(name, values))
 }
@@ -532,20 +536,8 @@ fn document(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     if values.is_empty() {
         return ColumnAssessment::Unsure("no values were sampled");
     }
-    let keys = |v: &&&str| {
-        v.split('"')
-            .skip(1)
-            .step_by(2)
-            .any(|k| name_hints::tag(k).is_some_and(DataCategory::is_about_people))
-    };
     let found = hidden(values).or_else(|| encoded::embedded(values));
-    if found.is_none() && values.iter().filter(keys).count() > 0 {
-        return is(
-            DataCategory::FreeText,
-            70,
-            "a key in a sampled document suggests personal data",
-        );
-    }
+    let found = found.or_else(|| documents::judge(values));
     found.unwrap_or(ColumnAssessment::Harmless(
         50,
         "documents with no personal data in the sampled values",

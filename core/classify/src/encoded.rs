@@ -1,4 +1,5 @@
-//! Recognizes text columns that hold encoded copies of other values: Base64, hexadecimal digits or percent-encoding.
+//! Recognizes text columns that hold encoded copies of other values: Base64, hexadecimal digits or percent-encoding,
+//! also of compressed data.
 //!
 //! The screening of results cannot look inside them, so they are masked even if the samples decode to something harmless.
 
@@ -6,13 +7,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
 use crate::column::{ColumnAssessment, percent};
-use crate::embedded;
 use crate::tags::DataCategory;
+use crate::{documents, embedded};
 
 /// The minimum length of an encoded value, in bytes. Shorter words can decode by chance.
 const ENCODED_BYTES_MIN: usize = 8;
 /// The percentage of values that must decode to text for a column to count as encoded.
 const ENCODED_PERCENT: usize = 80;
+/// The number of bytes of a compressed value that are examined.
+const INFLATED_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns a verdict if the values are encoded.
 pub(crate) fn judge(values: &[&str]) -> Option<ColumnAssessment> {
@@ -38,9 +41,13 @@ pub(crate) fn embedded(values: &[&str]) -> Option<ColumnAssessment> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/-_".contains(c);
     let parts = values.iter().flat_map(|value| value.split(is_separator));
     let mut texts = parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(decoded);
-    texts
-        .any(|bytes| is_text(&bytes) && embedded::find(&printable(&bytes)).is_some())
-        .then(sensitive)
+    let is_sensitive = |bytes: Vec<u8>| {
+        let text = printable(&bytes);
+        let is_document = str::from_utf8(&bytes).is_ok_and(documents::is_document);
+        (is_document || is_text(&bytes)) && embedded::find(&text).is_some()
+            || is_document && documents::judge(&[&String::from_utf8_lossy(&bytes)]).is_some()
+    };
+    texts.any(is_sensitive).then(sensitive)
 }
 
 /// Returns whether a value of a domain or a composite type is printed like `bytea` or `tsvector`, or has such a field.
@@ -63,7 +70,23 @@ fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {
         hex::decode(&value).ok(),
         STANDARD_NO_PAD.decode(&value).or_else(|_| URL_SAFE_NO_PAD.decode(&value)).ok(),
     ];
-    all.into_iter().flatten().filter(move |_| value.len() >= ENCODED_BYTES_MIN)
+    let all = all.into_iter().flatten().filter(move |_| value.len() >= ENCODED_BYTES_MIN);
+    all.map(|bytes| inflated(&bytes).unwrap_or(bytes))
+}
+
+/// Decompresses the start of zlib or gzip data.
+fn inflated(bytes: &[u8]) -> Option<Vec<u8>> {
+    let compressed = match bytes {
+        [0x78, 0x01 | 0x5e | 0x9c | 0xda, rest @ ..] => rest,
+        // A header without optional fields.
+        [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, rest @ ..] => rest,
+        _ => return None,
+    };
+    // A value that was cut off, or is too long, fails but still gives its start.
+    let result = miniz_oxide::inflate::decompress_to_vec_with_limit(compressed, INFLATED_BYTES_MAX);
+    let mut bytes = result.unwrap_or_else(|error| error.output);
+    bytes.truncate(bytes.iter().rposition(|byte| *byte != 0)? + 1);
+    Some(bytes)
 }
 
 fn percent_decoded(value: &str) -> Option<Vec<u8>> {

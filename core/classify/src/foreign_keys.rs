@@ -1,11 +1,14 @@
-//! Propagates classifications along foreign keys, whose two ends hold the same values.
+//! Propagates classifications along foreign keys, whose two ends hold the same values. Foreign keys
+//! also show which tables are about employees.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use writ_model::config::ColumnClassification;
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, ColumnRef, Relation, Tag};
 
+use crate::employment::{self, EmployeeLink};
+use crate::name_hints;
 use crate::tags::DataCategory;
 
 /// The confidence, in percent, at or above which a harmless column is not screened.
@@ -21,6 +24,7 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
         catalog.behind().keys.iter().flat_map(|key| ends(key, catalog)).collect();
     let places: HashMap<ColumnRef, usize> =
         findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
+    tag_employee_records(findings, &places, catalog);
     // Each round settles at least one column, and none twice.
     loop {
         let mut settled = false;
@@ -37,6 +41,47 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
     }
 }
 
+/// Tags pay and assessments in the tables that reference only tables of people with a salary.
+fn tag_employee_records(
+    findings: &mut [ColumnClassification],
+    places: &HashMap<ColumnRef, usize>,
+    catalog: &Catalog,
+) {
+    let is_salary = |it: &&ColumnClassification| {
+        it.tag.as_ref().is_some_and(|tag| tag.as_str() == DataCategory::Salary.as_str())
+            && name_hints::people(&it.column.relation)
+    };
+    let salaries = findings.iter().filter(is_salary);
+    let tables = salaries.filter_map(|it| catalog.relation(&it.column.schema, &it.column.relation));
+    let employees: HashSet<u32> = tables.map(|it| it.oid).collect();
+    let mut is_about_employees = BTreeMap::new();
+    for key in catalog.behind().keys.iter().filter(|it| it.kind == RelationConstraintKind::Foreign)
+    {
+        *is_about_employees.entry(key.relation).or_insert(true) &=
+            employees.contains(&key.referenced);
+    }
+    let tables = is_about_employees.into_iter().filter(|(_, is)| *is);
+    for table in tables.filter_map(|(oid, _)| catalog.relation_by_oid(oid)) {
+        for column in &table.columns {
+            let name = reference(table, &column.name);
+            let found = employment::category(&name, column.type_category, EmployeeLink::ForeignKey);
+            let finding = places.get(&name).and_then(|at| findings.get_mut(*at));
+            if let (Some((kind, reason)), Some(finding)) =
+                (found, finding.filter(|it| it.tag.is_none()))
+            {
+                (finding.tag, finding.confidence_percent) =
+                    (kind.as_str().parse().ok(), SURE_PERCENT);
+                reason.clone_into(&mut finding.reason);
+            }
+        }
+    }
+}
+
+fn reference(relation: &Relation, column: &str) -> ColumnRef {
+    let (schema, relation) = (relation.schema.clone(), relation.name.clone());
+    ColumnRef { schema, relation, column: column.to_owned() }
+}
+
 /// Returns the pairs of referencing and referenced columns of a foreign key.
 fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
     let tables = (catalog.relation_by_oid(key.relation), catalog.relation_by_oid(key.referenced));
@@ -45,11 +90,7 @@ fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRe
     };
     let named = |relation: &Relation, number: i16| {
         let column = relation.columns.iter().find(|column| column.number == number)?;
-        Some(ColumnRef {
-            schema: relation.schema.clone(),
-            relation: relation.name.clone(),
-            column: column.name.clone(),
-        })
+        Some(reference(relation, &column.name))
     };
     let numbers = key.columns.iter().zip(&key.referenced_columns);
     numbers.filter_map(|(a, b)| Some((named(from, *a)?, named(to, *b)?))).collect()

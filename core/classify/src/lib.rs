@@ -8,12 +8,15 @@
 
 mod column;
 mod detectors;
+mod documents;
 mod embedded;
+mod employment;
 mod encoded;
 mod foreign_keys;
 mod name_hints;
 mod numbers;
 mod scan;
+mod search_vectors;
 mod table;
 mod table_context;
 mod tags;

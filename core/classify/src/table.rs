@@ -9,7 +9,7 @@ use crate::column::{
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
 use crate::tags::DataCategory;
-use crate::{ColumnFinding, ColumnSample, name_hints, table_context};
+use crate::{ColumnFinding, ColumnSample, name_hints, search_vectors, table_context};
 
 /// The minimum number of values for a sample to be representative.
 const JUDGED_VALUES_MIN: usize = 100;
@@ -30,8 +30,11 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
         ColumnAssessment::Is(kind, ..) => Some(*kind),
         _ => None,
     };
-    let table =
-        TableContext { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
+    let table = TableContext {
+        is_personal: personal,
+        has_personal_keys: samples.iter().any(table_context::holds_personal_keys),
+        kinds: judged.iter().filter_map(kind).collect(),
+    };
     let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
         let found = decide(sample, judged, personal);
         let is_open = found
@@ -43,7 +46,9 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
             None => found,
         }
     };
-    judged.into_iter().map(in_table).collect()
+    let mut findings: Vec<ColumnFinding> = judged.into_iter().map(in_table).collect();
+    search_vectors::release(samples, &mut findings);
+    findings
 }
 
 fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> ColumnFinding {
@@ -98,11 +103,25 @@ fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> Co
             let reason = "metadata of a migration tool".to_owned();
             finding(column, None, FEW_VALUES_PERCENT, reason)
         }
+        ColumnAssessment::Unsure(_) if is_job_or_company(column) => {
+            finding(column, None, FEW_VALUES_PERCENT, "a job title or a company's name".to_owned())
+        }
         ColumnAssessment::Unsure(reason) if personal => {
             let reason = format!("{reason}, and the table has personal data");
             finding(column, Some(DataCategory::Unclassified), 50, reason)
         }
         ColumnAssessment::Unsure(reason) => finding(column, None, 30, reason.to_owned()),
+    }
+}
+
+fn is_job_or_company(column: &ColumnRef) -> bool {
+    let name = name_hints::words(&column.column);
+    match name.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        ["title" | "position"] => name_hints::people(&column.relation),
+        ["job" | "contact" | "position", "title"]
+        | ["company" | "organization" | "organisation"]
+        | ["company" | "organization" | "organisation", "name"] => true,
+        _ => false,
     }
 }
 

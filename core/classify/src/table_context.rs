@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::column::{from_a_short_list, percent, type_name, values};
 use crate::detectors::dates;
+use crate::employment::{self, EmployeeLink};
+use crate::name_hints::{ends_with_any, has_any};
 use crate::tags::DataCategory;
 use crate::{ColumnSample, name_hints};
 
@@ -12,8 +14,6 @@ const GENDER: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
 const GENDERS: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
 const NATIONALITY: &str = "nationality nationalities citizenship nationalite nacionalidad nacionalidade nazionalita \
     nationaliteit staatsangehoerigkeit staatsangehorigkeit";
-const COMPENSATION: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
-    allowance stipend overtime pension";
 const EXPIRY: &str = "exp expiry expiration expires expire thru";
 const CARD: &str = "card cards cc creditcard";
 const TOKEN_TABLES: &str = "session sessions token tokens";
@@ -35,20 +35,16 @@ const CODE_DIGITS_MIN: usize = 7;
 const CODE_VALUES_MIN: usize = 5;
 /// The minimum length of a session token, in bytes.
 const TOKEN_BYTES_MIN: usize = 20;
+/// The minimum length of a token that consists only of letters and digits, in bytes.
+const RANDOM_BYTES_MIN: usize = 12;
 
 /// The categories detected in a table's columns.
 pub(crate) struct TableContext {
     /// True if any column holds personal data.
     pub(crate) is_personal: bool,
+    /// True if a column holds the names of personal fields.
+    pub(crate) has_personal_keys: bool,
     pub(crate) kinds: BTreeSet<DataCategory>,
-}
-
-fn has_any(words: &[String], list: &str) -> bool {
-    list.split_whitespace().any(|listed| words.iter().any(|word| word == listed))
-}
-
-fn ends_with_any(words: &[String], list: &str) -> bool {
-    has_any(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
 /// Returns the category and reason for a column in which nothing was detected without the table's
@@ -62,18 +58,26 @@ pub(crate) fn category(
     let values = values(sample);
     let of_people = table.is_personal || name_hints::people(&sample.column.relation);
     let is_word = |v: &str| has_any(&[v.to_lowercase()], GENDERS);
-    let is_amount = sample.type_category == 'N' && !ends_with_any(&name, "id year");
+    let has_salary = table.kinds.contains(&DataCategory::Salary);
+    let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
     let of_cards = table.kinds.contains(&DataCategory::Card) || has_any(&relation, CARD);
     if has_any(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
         Some((DataCategory::Nationality, "suggested by the column name"))
     } else if of_people && (has_any(&name, GENDER) || percent(&values, is_word) >= 80) {
         Some((DataCategory::Gender, "a gender in a table of people"))
-    } else if is_amount && has_any(&name, COMPENSATION) && is_about_pay(sample, table) {
-        Some((DataCategory::Salary, "compensation in a payroll or employee table"))
+    } else if let Some(found) = employment::category(&sample.column, sample.type_category, link) {
+        Some(found)
+    } else if name_hints::people(&sample.column.relation) && is_user_name(sample, &name) {
+        Some((DataCategory::Name, "a user name in a table of people"))
+    } else if table.has_personal_keys
+        && sample.type_category == 'S'
+        && ends_with_any(&name, "value")
+    {
+        Some((DataCategory::FreeText, "values under keys that suggest personal data"))
     } else if has_any(&name, EXPIRY) && (has_any(&name, CARD) || of_cards) && !is_store_card(sample)
     {
         Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
-    } else if ends_with_any(&relation, TOKEN_TABLES) && is_token(sample, &name, &values) {
+    } else if is_token(sample, &relation, &name, &values) {
         Some((DataCategory::Key, "a token in a table of sessions or tokens"))
     } else if is_condition(sample, &name, &values) {
         Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
@@ -87,23 +91,44 @@ pub(crate) fn category(
     }
 }
 
-fn is_about_pay(sample: &ColumnSample, table: &TableContext) -> bool {
-    let words = name_hints::words(&format!("{} {}", sample.column.schema, sample.column.relation));
-    table.kinds.contains(&DataCategory::Salary)
-        || has_any(&words, "hr employee employees staff compensation")
-}
-
 fn is_store_card(sample: &ColumnSample) -> bool {
     let words = name_hints::words(&format!("{} {}", sample.column.relation, sample.column.column));
     has_any(&words, "gift loyalty sim")
 }
 
-fn is_token(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+fn is_user_name(sample: &ColumnSample, name: &[String]) -> bool {
+    sample.type_category == 'S' && ends_with_any(name, "handle nickname")
+}
+
+/// Returns true if the values of a column name personal fields, as in a table of keys and values.
+pub(crate) fn holds_personal_keys(sample: &ColumnSample) -> bool {
+    let is_personal = |key: &&str| name_hints::tag(key).is_some_and(DataCategory::is_about_people);
+    ends_with_any(&name_hints::words(&sample.column.column), "key name field attribute property")
+        && values(sample).iter().filter(|key| !key.contains(' ')).any(is_personal)
+}
+
+fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values: &[&str]) -> bool {
+    let of_api_keys = ends_with_any(relation, "key keys") && has_any(relation, "api access");
+    if !of_api_keys && !ends_with_any(relation, TOKEN_TABLES) {
+        return false;
+    }
     let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
     // `user_id` refers to something else, and a UUID named `id` is usually just a key.
     let is_own = name.len() == 1 || has_any(name, "session refresh access");
     let is_text = sample.type_category == 'S' || (type_name(sample) == "uuid" && name != ["id"]);
-    is_own && is_text && ends_with_any(name, TOKEN_COLUMNS) && percent(values, is_long) >= 80
+    // A rotated token keeps its predecessor under any name, such as `parent`.
+    let is_random = |v: &str| {
+        v.len() >= RANDOM_BYTES_MIN
+            && v.bytes().all(|b| b.is_ascii_alphanumeric())
+            && !v.bytes().all(|b| b.is_ascii_digit())
+    };
+    let is_unnamed_token = sample.type_category == 'S'
+        && !ends_with_any(name, "id name")
+        && values.len() >= CODE_VALUES_MIN
+        && values.iter().collect::<BTreeSet<_>>().len() == values.len()
+        && percent(values, is_random) >= 90;
+    is_unnamed_token
+        || is_own && is_text && ends_with_any(name, TOKEN_COLUMNS) && percent(values, is_long) >= 80
 }
 
 fn is_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {

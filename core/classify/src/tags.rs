@@ -23,6 +23,8 @@ pub enum DataCategory {
     Location,
     /// Salaries and other compensation.
     Salary,
+    /// Assessments of employees, disciplinary records and reasons for leaving.
+    Employment,
     /// Vehicle license plates.
     Vehicle,
     /// Special categories of personal data: religion, ethnicity and sexual orientation.
@@ -70,6 +72,7 @@ impl DataCategory {
             Self::Mac => "pii.mac",
             Self::Location => "pii.location",
             Self::Salary => "pii.salary",
+            Self::Employment => "pii.employment",
             Self::Vehicle => "pii.vehicle",
             Self::Special => "pii.special",
             Self::Gender => "pii.gender",

@@ -161,7 +161,7 @@ impl DelegationId {
 }
 
 /// The tags that automatic classification can assign.
-pub const DETECTED_TAGS: [&str; 24] = [
+pub const DETECTED_TAGS: [&str; 25] = [
     "pii.email",
     "pii.phone",
     "pii.name",
@@ -172,6 +172,7 @@ pub const DETECTED_TAGS: [&str; 24] = [
     "pii.mac",
     "pii.location",
     "pii.salary",
+    "pii.employment",
     "pii.vehicle",
     "pii.gender",
     "pii.nationality",

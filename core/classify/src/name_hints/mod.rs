@@ -1,6 +1,7 @@
 //! Infers categories from column and table names.
 
 pub(crate) mod phrases;
+mod secrets;
 pub(crate) mod translations;
 
 use std::sync::LazyLock;
@@ -28,6 +29,16 @@ pub(crate) fn words(name: &str) -> Vec<String> {
         words.push(word);
     }
     words
+}
+
+/// Returns true if one of `words` is in `list`, which is separated by white space.
+pub(crate) fn has_any(words: &[String], list: &str) -> bool {
+    list.split_whitespace().any(|listed| words.iter().any(|word| word == listed))
+}
+
+/// Returns true if the last of `words` is in `list`.
+pub(crate) fn ends_with_any(words: &[String], list: &str) -> bool {
+    has_any(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
 /// Returns true for characters of Indic scripts and Thai, including combining marks that are not
@@ -173,7 +184,7 @@ const PROSE: [&str; 20] = [
 ];
 
 /// Phrases that indicate a category anywhere in a column name. Words are joined by `_`.
-const PHRASES: [(&str, DataCategory); 100] = [
+const PHRASES: [(&str, DataCategory); 101] = [
     ("email", DataCategory::Email),
     ("e_mail", DataCategory::Email),
     ("mail_address", DataCategory::Email),
@@ -230,6 +241,7 @@ const PHRASES: [(&str, DataCategory); 100] = [
     ("birthday", DataCategory::BirthDate),
     ("birth", DataCategory::BirthDate),
     ("born", DataCategory::BirthDate),
+    ("born_on", DataCategory::BirthDate),
     ("geburtsdatum", DataCategory::BirthDate),
     ("ssn", DataCategory::NationalId),
     ("social_security", DataCategory::NationalId),
@@ -274,36 +286,6 @@ const PHRASES: [(&str, DataCategory); 100] = [
     ("icd", DataCategory::Diagnosis),
     ("icd10", DataCategory::Diagnosis),
     ("medication", DataCategory::Medication),
-];
-
-/// Phrases for secrets and health data.
-const MORE_PHRASES: [(&str, DataCategory); 26] = [
-    ("password_hash", DataCategory::Password),
-    ("password_digest", DataCategory::Password),
-    ("pin_code", DataCategory::Password),
-    ("security_answer", DataCategory::Password),
-    ("api_key", DataCategory::Key),
-    ("apikey", DataCategory::Key),
-    ("api_token", DataCategory::Key),
-    ("access_token", DataCategory::Key),
-    ("refresh_token", DataCategory::Key),
-    ("auth_token", DataCategory::Key),
-    ("session_token", DataCategory::Key),
-    ("reset_token", DataCategory::Key),
-    ("token", DataCategory::Key),
-    ("secret", DataCategory::Key),
-    ("secret_key", DataCategory::Key),
-    ("client_secret", DataCategory::Key),
-    ("private_key", DataCategory::Key),
-    ("credentials", DataCategory::Key),
-    ("salt", DataCategory::Key),
-    ("diagnoses", DataCategory::Diagnosis),
-    ("prescription", DataCategory::Medication),
-    ("allergies", DataCategory::HealthRecord),
-    ("blood_type", DataCategory::HealthRecord),
-    ("blood_group", DataCategory::HealthRecord),
-    ("symptoms", DataCategory::HealthRecord),
-    ("medical_history", DataCategory::HealthRecord),
 ];
 
 /// Phrases in many languages for identity numbers, accounts, network addresses and locations.
@@ -428,7 +410,7 @@ pub(crate) fn tag(name: &str) -> Option<DataCategory> {
         return None;
     }
     static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
-        PhraseMatcher::new([&PHRASES[..], &MORE_PHRASES, &NUMBER_PHRASES].concat(), |_| true)
+        PhraseMatcher::new([&PHRASES[..], &secrets::PHRASES, &NUMBER_PHRASES].concat(), |_| true)
     });
     // With accents removed, these words for pay would read as `lon` (longitude).
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");

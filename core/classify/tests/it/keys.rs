@@ -48,6 +48,14 @@ fn tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
         table(2, "visits", &["who", "at"]),
         table(3, "bills", &["visitor"]),
     ];
+    tags_of(&tables, keys, tagged)
+}
+
+fn tags_of(
+    tables: &[Relation],
+    keys: Vec<RelationConstraint>,
+    tagged: &[(&str, &str)],
+) -> Vec<String> {
     let catalog = Catalog::new(150_000, tables.to_vec(), vec![]);
     let catalog = catalog.with_behind(ImplicitCode { keys, ..ImplicitCode::default() });
     let columns = tables.iter().flat_map(|t| t.columns.iter().map(move |c| (t, c)));
@@ -119,4 +127,30 @@ fn nothing_else_is_carried() {
         tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1]).len(),
         1
     );
+}
+
+#[test]
+fn amounts_and_ratings_of_a_table_that_only_references_employees_are_personal() {
+    let numbers = |oid, name, columns| {
+        let mut table = table(oid, name, columns);
+        table.columns.iter_mut().for_each(|column| column.type_category = 'N');
+        table
+    };
+    let tables = [
+        numbers(1, "workforce_members", &["id", "salary"]),
+        numbers(2, "adjustments", &["who", "new_amount", "rating", "step"]),
+        numbers(3, "expenses", &["who", "amount"]),
+        numbers(4, "refunds", &["who", "expense", "amount"]),
+    ];
+    let keys = [((2, 1), (1, 1)), ((3, 1), (1, 1)), ((4, 1), (1, 1)), ((4, 2), (3, 1))];
+    let keys = || keys.map(|(from, to)| key(from, to, RelationConstraintKind::Foreign)).to_vec();
+    assert_eq!(
+        tags_of(&tables, keys(), &[("workforce_members.salary", "pii.salary")]),
+        [
+            "workforce_members.salary pii.salary: found",
+            "adjustments.new_amount pii.salary: compensation in a table about employees",
+            "adjustments.rating pii.employment: an assessment in a table about employees",
+        ]
+    );
+    assert!(tags_of(&tables, keys(), &[]).is_empty(), "control: nobody has a salary");
 }

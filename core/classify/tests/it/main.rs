@@ -2,6 +2,7 @@
 
 mod categories;
 mod common;
+mod copies;
 mod keys;
 mod look_alikes;
 mod scan;

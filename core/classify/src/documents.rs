@@ -1,0 +1,82 @@
+//! Looks inside serialized documents: JSON, hstore, YAML, XML and PHP's format.
+//!
+//! Frameworks keep copies of rows in these, as history, sessions or the arguments of jobs. The text
+//! scanner cannot find a name or an address in them, but a key or a whole value can show one. A
+//! sampled value may be cut off, so the documents are not parsed.
+
+use crate::column::{ColumnAssessment, percent};
+use crate::detectors::{formats, person_names};
+use crate::name_hints;
+use crate::tags::DataCategory;
+
+/// The percentage of documents that must have a name or an address as a value. A few could be titles.
+const PERSONAL_PERCENT: usize = 30;
+
+/// A string in a document.
+enum DocumentPart<'a> {
+    Key(&'a str),
+    Value(&'a str),
+}
+
+/// Returns true if a text starts like a document, or has a pair of hstore.
+pub(crate) fn is_document(text: &str) -> bool {
+    let is_php =
+        matches!(text.as_bytes(), [b'a' | b'O', b':', digit, ..] if digit.is_ascii_digit());
+    is_php || text.contains("\"=>") || ["{", "[", "<", "---"].iter().any(|it| text.starts_with(it))
+}
+
+/// Returns a verdict if the keys or the values of `documents` show personal data.
+pub(crate) fn judge(documents: &[&str]) -> Option<ColumnAssessment> {
+    let category = |text: &str| name_hints::tag(text).filter(|kind| kind.is_about_people());
+    let names_field = |part: DocumentPart<'_>| match part {
+        DocumentPart::Key(key) => category(key).is_some(),
+        DocumentPart::Value(_) => false,
+    };
+    // `{"field": "last_name"}` names a field too. `{"provider": "email"}` may, but then the text
+    // scanner finds the address.
+    let is_field_name = |part: DocumentPart<'_>| {
+        matches!(part, DocumentPart::Value(value) if !value.contains(' ')
+            && !matches!(category(value), None | Some(DataCategory::Email | DataCategory::Phone)))
+    };
+    let is_person = |part: DocumentPart<'_>| matches!(part, DocumentPart::Value(it) if person_names::whole_name(it) || formats::street(it));
+    let has = |test: &dyn Fn(DocumentPart<'_>) -> bool| {
+        documents.iter().any(|document| parts(document).into_iter().any(test))
+    };
+    let reason = if has(&names_field) || has(&is_field_name) {
+        "a key in a sampled document suggests personal data"
+    } else if percent(documents, |it| parts(it).into_iter().any(is_person)) >= PERSONAL_PERCENT {
+        "the sampled documents contain names or addresses"
+    } else {
+        return None;
+    };
+    Some(ColumnAssessment::Is(DataCategory::FreeText, 70, reason.to_owned()))
+}
+
+fn parts(document: &str) -> Vec<DocumentPart<'_>> {
+    if document.starts_with("---") {
+        return document.lines().skip(1).flat_map(yaml_line).collect();
+    }
+    let mut parts = Vec::new();
+    if document.starts_with('<') {
+        for (tag, text) in document.split('<').filter_map(|it| it.split_once('>')) {
+            parts.extend(tag.split_whitespace().next().map(DocumentPart::Key));
+            parts.push(DocumentPart::Value(text.trim()));
+        }
+    }
+    let mut pieces = document.split('"').skip(1);
+    while let Some(string) = pieces.next() {
+        let after = pieces.next().unwrap_or_default().trim_start();
+        parts.push(match after.starts_with([':', '=']) {
+            true => DocumentPart::Key(string),
+            false => DocumentPart::Value(string),
+        });
+    }
+    parts
+}
+
+/// Returns the key and the value of `key: value`, `key:` or `- value`.
+fn yaml_line(line: &str) -> Vec<DocumentPart<'_>> {
+    let line = line.trim_start_matches([' ', '-', ':']);
+    let (key, value) = line.split_once(':').unwrap_or(("", line));
+    vec![DocumentPart::Key(key), DocumentPart::Value(value.trim_matches([' ', '"', '\'']))]
+}

@@ -1,0 +1,60 @@
+//! Recognizes pay and assessments of employees. Their values are ordinary numbers and words, so only
+//! the table that they are in identifies them.
+
+use writ_model::ColumnRef;
+
+use crate::name_hints::{ends_with_any, has_any, words};
+use crate::tags::DataCategory;
+
+/// Words in the name of a schema or table about employees.
+const PERSONNEL: &str = "hr employee employees staff personnel compensation payroll appraisals";
+/// Words in the name of a table whose amounts are pay.
+const PAY_TABLES: &str = "comp compensation raise raises bonus bonuses";
+/// Words in the name of a table whose amounts are what an employee sold or spent.
+const BUSINESS_TABLES: &str = "order orders sale sales invoice invoices purchase purchases expense expenses deal deals \
+    budget budgets quota quotas";
+const COMPENSATION: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
+    allowance stipend overtime pension ote";
+const AMOUNTS: &str = "amount amounts gross net rate";
+const ASSESSMENTS: &str = "performance rating appraisal assessment evaluation potential disciplinary misconduct grievance";
+const DEPARTURES: &str = "termination dismissal separation leaving exit resignation";
+
+/// How the rest of the database links a table to employees.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum EmployeeLink {
+    /// Only the names of the schema and table can tell.
+    None,
+    /// The table has a salary.
+    Salary,
+    /// Every foreign key of the table references a table with a salary.
+    ForeignKey,
+}
+
+/// Returns the category and reason of a column. `type_category` is that of `pg_type`.
+pub(crate) fn category(
+    column: &ColumnRef,
+    type_category: char,
+    link: EmployeeLink,
+) -> Option<(DataCategory, &'static str)> {
+    let (name, table) = (words(&column.column), words(&column.relation));
+    let is_named = has_any(&table, PERSONNEL) || has_any(&words(&column.schema), PERSONNEL);
+    if !is_named && link == EmployeeLink::None || ends_with_any(&name, "id year count at on by") {
+        return None;
+    }
+    let has_pay = match link {
+        EmployeeLink::ForeignKey => !has_any(&table, BUSINESS_TABLES),
+        EmployeeLink::None | EmployeeLink::Salary => has_any(&table, PAY_TABLES),
+    };
+    let is_pay = has_any(&name, COMPENSATION) || has_pay && has_any(&name, AMOUNTS);
+    let is_assessment = has_any(&name, ASSESSMENTS)
+        || has_any(&name, DEPARTURES) && has_any(&name, "reason cause notes")
+        || has_any(&table, "performance reviews appraisals")
+            && has_any(&name, "score grade comments feedback");
+    if type_category == 'N' && is_pay {
+        Some((DataCategory::Salary, "compensation in a table about employees"))
+    } else if matches!(type_category, 'N' | 'S' | 'E') && is_assessment {
+        Some((DataCategory::Employment, "an assessment in a table about employees"))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,112 @@
+//! Copies of personal data in documents, credentials, and the records of employees.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use writ_classify::{ColumnSample, classify_table};
+
+use crate::common::{BASE62, FAMILY, GIVEN, Numbers, column, rows};
+
+/// Returns the tag of the last column, or `-`.
+fn tag(columns: &[ColumnSample]) -> String {
+    let last = classify_table(columns).pop().expect("a column");
+    last.tag.map_or("-".to_owned(), |tag| tag.to_string())
+}
+
+fn name(n: &mut Numbers) -> String {
+    format!("{} {}", n.pick(&GIVEN), n.pick(&FAMILY))
+}
+
+fn one_of(words: &[&str]) -> Vec<String> {
+    rows(|n| n.pick(words).to_owned())
+}
+
+#[test]
+fn personal_data_is_found_inside_documents() {
+    for (kind, form, expected) in [
+        ("text", "---\nid: 7\nborn_on: 1980-02-03\n", "pii.free_text"),
+        ("text", "---\nowner:\n- nobody\n- NAME\n", "pii.free_text"),
+        ("text", r#"{"last_name": "x"}"#, "pii.free_text"),
+        ("text", r#""id"=>"7", "surname"=>"x""#, "pii.free_text"),
+        ("text", r#"a:1:{s:5:"owner";s:9:"NAME";}"#, "pii.free_text"),
+        ("text", "<row><dob>1980-02-03</dob></row>", "pii.free_text"),
+        ("jsonb", r#"{"job": "Welcome", "arguments": ["NAME"]}"#, "pii.free_text"),
+        ("jsonb", r#"{"field": "last_name", "to": "x"}"#, "pii.free_text"),
+        ("text", "---\nid: 7\nstate: shipped\n", "-"),
+        ("jsonb", r#"{"provider": "email"}"#, "-"),
+    ] {
+        let values = rows(|n| form.replace("NAME", &name(n)));
+        assert_eq!(tag(&[column("history", "object", kind, values)]), expected, "{form}");
+    }
+}
+
+#[test]
+fn compressed_documents_are_read() {
+    let signed = |key: &str| {
+        let values = rows(|n| {
+            let json =
+                format!(r#"{{"{key}": "{}", "items": [{}]}}"#, n.digits(3), "1, 2, ".repeat(9));
+            let packed = miniz_oxide::deflate::compress_to_vec_zlib(json.as_bytes(), 6);
+            format!(".{}:{}", URL_SAFE_NO_PAD.encode(packed), n.token(BASE62, 6))
+        });
+        tag(&[column("carts", "data", "text", values)])
+    };
+    assert_eq!(signed("street"), "pii.free_text");
+    assert_eq!(signed("coupon"), "-", "control");
+}
+
+#[test]
+fn a_table_of_keys_and_values_is_judged_by_its_keys() {
+    let values = |keys: &[&str]| {
+        let values = column("meta", "meta_value", "text", one_of(&["true", "0", "x"]));
+        tag(&[column("meta", "meta_key", "text", one_of(keys)), values])
+    };
+    assert_eq!(values(&["theme", "locale", "last_name"]), "pii.free_text");
+    assert_eq!(values(&["theme", "locale"]), "-", "control");
+}
+
+#[test]
+fn credentials_and_records_of_employees_are_found() {
+    let random = |length| rows(|n| n.token(&BASE62[36..], length));
+    let numbers = |digits| rows(|n| format!("1{}", n.digits(digits)));
+    for (table, name, kind, values, expected) in [
+        ("logins", "sms_code", "text", numbers(5), "secret.password"),
+        ("logins", "otp", "int4", numbers(5), "secret.password"),
+        ("flows", "auth_code", "text", random(16), "secret.key"),
+        ("refresh_tokens", "parent", "text", random(12), "secret.key"),
+        ("api_keys", "digest", "text", rows(|n| n.token(&BASE62[..16], 64)), "secret.key"),
+        ("folders", "parent", "text", random(12), "-"),
+        ("employees", "ote", "numeric", numbers(5), "pii.salary"),
+        ("employee_comp_changes", "old_amount", "numeric", numbers(5), "pii.salary"),
+        ("employee_expenses", "amount", "numeric", numbers(3), "-"),
+        ("employees", "performance_rating", "int4", numbers(0), "pii.employment"),
+        ("staff", "exit_reason", "text", one_of(&["misconduct", "retired"]), "pii.employment"),
+        ("films", "rating", "int4", numbers(0), "-"),
+    ] {
+        assert_eq!(tag(&[column(table, name, kind, values)]), expected, "{table}.{name}");
+    }
+}
+
+#[test]
+fn job_titles_and_companies_stay_readable_beside_personal_data() {
+    let beside_email = |name| {
+        let emails = rows(|n| format!("user{}@example.org", n.digits(4)));
+        let values = rows(|n| format!("Head of {}", n.token(&BASE62[36..], 6)));
+        tag(&[
+            column("contacts", "email", "text", emails),
+            column("contacts", name, "text", values),
+        ])
+    };
+    assert_eq!(["title", "job_title", "company_name"].map(beside_email), ["-"; 3]);
+    assert_eq!(beside_email("other"), "unclassified", "control");
+}
+
+#[test]
+fn a_search_vector_is_readable_only_if_harmless_columns_explain_it() {
+    let vector = |lexemes: &str| {
+        let many = |text: &str| vec![text.to_owned(); 120];
+        let text = column("films", "summary", "text", many("The academy of flying sharks"));
+        tag(&[text, column("films", "words", "tsvector", many(lexemes))])
+    };
+    assert_eq!(vector("'academi':2 'fli':4 'shark':5"), "-");
+    assert_eq!(vector("'academi':2 'shark':5 'kowalski':6"), "unclassified");
+}
