@@ -10,7 +10,7 @@ import pytest
 pytest.register_assert_rewrite("testkit")
 
 from testkit import tools
-from testkit.dev import WritDev
+from testkit.dev import CREATES_TABLES, WritDev
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
 
@@ -83,6 +83,14 @@ def dev(request, shared_dev):
     yield shared_dev
     if request.node.stash.get(FAILED, False):
         shared_dev.recover()
+
+
+@pytest.fixture
+def creates_tables(dev):
+    """Exempts everybody from the hold on new permanent objects, for a test that is about something else."""
+    dev.apply_policy(CREATES_TABLES)
+    yield
+    dev.apply_policy("")
 
 
 @pytest.fixture(scope="module")

@@ -153,7 +153,7 @@ def test_a_change_that_is_not_wanted_does_not_run(dev, ending):
     assert runs() == 0
 
 
-def test_budgets_cover_every_tool_and_session(dev):
+def test_budgets_cover_every_tool_and_session(dev, creates_tables):
     agent = Delegation(dev, "read a little", "--max-rows", "10")
     assert len(agent.rows("SELECT id FROM orders LIMIT 6")) == 6
     assert agent.call("databases")["budget_left"]["rows"] == 4

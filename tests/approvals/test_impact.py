@@ -90,6 +90,16 @@ def test_a_request_shows_the_exact_counts_and_holds_no_lock(dev, chromium):
     assert [(int(it["rows"]), it["command_tag"]) for it in recorded] == [(70, "ROLLBACK")]
 
 
+def test_a_dry_run_counts_only_the_rows_that_row_security_shows_the_requester(dev):
+    create(dev, "own_carts", "CREATE TABLE own_carts AS SELECT * FROM carts",
+           "ALTER TABLE own_carts ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+           "CREATE POLICY own ON own_carts USING (id <= 3 OR current_setting('writ.principal', true) IS NULL)")
+    assert dev.direct("SELECT count(*) FROM own_carts WHERE state = 'old'") == "10", "control: the login itself sees every row"
+    held = dev.hold("DELETE FROM own_carts WHERE state = 'old'")
+    assert impact(dev, held)["dry_run"]["tables"]["public.own_carts"]["deleted"] == 3
+    deny(dev, held)
+
+
 def test_more_rows_than_were_approved_are_asked_for_again(dev):
     held = dev.hold(DELETE)
     dev.direct(MORE_ROWS)
@@ -115,7 +125,7 @@ def test_rows_that_appear_while_the_statement_runs_roll_it_back(dev, protocol):
     blocker, cursor = dev.connect("DIRECT", autocommit=False)
     cursor.execute("INSERT INTO cart_lines SELECT 1, n FROM generate_series(1, 500) n")
     approve(dev, request)
-    waiting = f"SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '{DELETE[:17]}%'"
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'DELETE FROM %carts%'"
     until("the statement to wait for the lock", lambda: dev.direct(waiting) == "1")
     blocker.commit()
     blocker.close()

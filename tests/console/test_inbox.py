@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from approvals.helpers import create
 from testkit.dev import until
 
 from .browsing import hold_rule, link, new_page, post, press_tab_until, shows
@@ -38,7 +39,7 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
 
 
 def test_the_sentence_names_cascades_and_dropped_tables(dev, sign_in):
-    dev.psql("ADMIN", "CREATE TABLE parents (id int PRIMARY KEY)", "CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
+    create(dev, "children", "CREATE TABLE parents (id int PRIMARY KEY); CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
     dev.psql("ADMIN", "INSERT INTO parents VALUES (1), (2)", "INSERT INTO children VALUES (1), (1)")
     page = sign_in("DBA1")
     for commands, words in [

@@ -90,7 +90,7 @@ def test_psql_describes_tables(dev):
         dev.psql("DEVELOPER", command)
 
 
-def test_ddl_and_a_migration_work(dev):
+def test_ddl_and_a_migration_work(dev, creates_tables):
     for begin, end in [("SELECT 0", "SELECT 0"), ("BEGIN", "COMMIT")]:
         out = dev.psql(
             "DEVELOPER",

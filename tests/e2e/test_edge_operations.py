@@ -34,7 +34,7 @@ def running(dev, who, name, query):
                             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def test_who_defines_something_waits_for_nobodys_locks(dev):
+def test_who_defines_something_waits_for_nobodys_locks(dev, creates_tables):
     # What the edge asks behind a definition in a block leaves out what others may have locked.
     owner = psycopg2.connect(dev.url("DIRECT"))
     with owner, owner.cursor() as cursor:

@@ -7,7 +7,8 @@ import time
 import psycopg2
 import pytest
 
-from testkit.dev import pgbench, until
+from agents.delegation import from_lake
+from testkit.dev import CREATES_TABLES, pgbench, until
 
 pytestmark = pytest.mark.edge
 
@@ -237,13 +238,16 @@ def test_a_days_budget_of_one_table_runs_out(dev):
     connection.close()
     other.close()
     assert dev.psql("ADMIN", "SELECT id FROM customers").count("\n") > 100
+    # The statement that the budget stopped is recorded as refused.
+    recorded = from_lake(dev, "SELECT DISTINCT decision FROM statements WHERE sqlstate = '54000' AND rules LIKE '%budget.exhausted%'")
+    assert recorded == [{"decision": "deny"}]
 
 
 def test_definitions_and_functions_are_opened_by_name(dev):
     dev.direct("CREATE SCHEMA IF NOT EXISTS scratch")
     dev.direct("CREATE OR REPLACE FUNCTION public.smoke_twice(n int) RETURNS int LANGUAGE plpgsql AS $$ DECLARE r int; BEGIN EXECUTE 'SELECT 2 * $1' INTO r USING n; RETURN r; END $$")
     dev.direct("CREATE OR REPLACE FUNCTION public.smoke_other(n int) RETURNS int LANGUAGE plpgsql AS $$ DECLARE r int; BEGIN EXECUTE 'SELECT 2 * $1' INTO r USING n; RETURN r; END $$")
-    dev.apply_policy('@id("smoke.scope")\n'
+    dev.apply_policy(CREATES_TABLES + '@id("smoke.scope")\n'
                      'forbid (principal == User::"dana", action == Action::"Define", resource)\n'
                      'unless { resource in Schema::"shop/scratch" };\n'
                      '@id("smoke.call")\n'

@@ -29,23 +29,23 @@ def denied(dev, held):
     assert "it reads ids" in err, err
 
 
-def test_code_that_others_may_run_is_made_with_an_approval(dev):
-    dev.psql("DEVELOPER", function("smoke_title", "SELECT title FROM products WHERE id = i"))
+def test_code_is_stored_only_with_an_approval(dev):
+    def approved(statement):
+        held = dev.hold(statement)
+        assert "pack.hold-code" in held.request["rules"]
+        dev.writ("approvals", "approve", held.id, token="DBA1")
+        assert held.end()[0] == "CREATE FUNCTION"
+
+    approved(function("smoke_title", "SELECT title FROM products WHERE id = i"))
     title = dev.psql("DIRECT", "SELECT title FROM products WHERE id = 1")
     replacing = function("smoke_title", READS_SSN, "OR REPLACE")
     denied(dev, dev.hold(replacing))
     agent = dev.psql("AGENT", replacing, check=False)
-    assert agent.returncode != 0 and "smoke_title" in agent.stderr, agent.stderr
-    # Nor does a new name help, which may be taken by the time that the definition is there.
+    assert agent.returncode != 0, agent.stderr
     denied(dev, dev.hold("BEGIN", function("smoke_new", READS_SSN)))
-    # What only computes passes. In the place of another one it alters what is there, which waits as ALTER does.
-    dev.psql("DEVELOPER", function("smoke_upper", "SELECT upper(title) FROM products WHERE id = i"))
-    assert dev.psql("DEVELOPER", "SELECT smoke_upper(1)") == title.upper()
-    held = dev.hold(function("smoke_title", "SELECT upper(title) FROM products WHERE id = i", "OR REPLACE"))
-    dev.writ("approvals", "approve", held.id, token="DBA1")
-    assert held.end()[0] == "CREATE FUNCTION"
+    assert dev.psql("DEVELOPER", "SELECT smoke_title(1)") == title
+    approved(function("smoke_title", "SELECT upper(title) FROM products WHERE id = i", "OR REPLACE"))
     assert dev.psql("DEVELOPER", "SELECT smoke_title(1)") == title.upper()
-    dev.psql("DIRECT", "DROP FUNCTION smoke_upper(int)")
     dev.psql("DIRECT", "DROP FUNCTION smoke_title(int)")
 
 
@@ -91,7 +91,7 @@ def test_a_function_that_was_made_a_moment_ago_is_judged(dev):
         direct.close()
 
 
-def test_what_others_have_just_made_is_not_ones_own(dev):
+def test_what_others_have_just_made_is_not_ones_own(dev, creates_tables):
     direct, agent = psycopg2.connect(dev.url("DIRECT")), psycopg2.connect(dev.url("AGENT"))
     direct.autocommit, cursor = True, agent.cursor()
     try:

@@ -127,8 +127,8 @@ def test_a_late_answer_is_checked_after_a_slow_catalog_read(dev):
     until("the classification", lambda: rows(session, "SELECT 1 FROM swapped WHERE label = 'gold'"))
     # The long rows make PostgreSQL send the start of the answer before it looks the column up.
     body = "BEGIN IF i = 3 THEN RETURN (SELECT reverse(label) FROM swapped LIMIT 1); END IF; RETURN repeat('x', 9000); END"
-    assert rows(session, f"CREATE FUNCTION late(i int) RETURNS text LANGUAGE plpgsql AS $${body}$$") == []
-    rows(session, "SELECT 1")  # waits for the edge to read the whole catalog
+    dev.direct(f"CREATE FUNCTION late(i int) RETURNS text LANGUAGE plpgsql AS $${body}$$")
+    assert rows(session, "SELECT length(late(1))") == [(9000,)]  # waits for the edge to read the whole catalog
     query = "SELECT late(i), pg_sleep(CASE i WHEN 2 THEN 0.8 ELSE 0 END) FROM generate_series(1, 3) i"
     direct, answers = connect(dev, "DIRECT"), []
     reader = threading.Thread(target=lambda: answers.append(rows(session, query)))
@@ -230,7 +230,7 @@ def test_removing_a_voter_cannot_end_the_majority(dev):
         three.are_well()
 
 
-def test_a_database_with_ten_thousand_tables_works(dev):
+def test_a_database_with_ten_thousand_tables_works(dev, creates_tables):
     with open(secret(dev, "postgres"), encoding="utf-8") as file:
         superuser = psycopg2.connect(host="127.0.0.1", port=shop(dev)["port"], user="postgres", password=file.read().strip())
     superuser.autocommit = True

@@ -27,7 +27,7 @@ def extended(dev, *commands):
             return error.sqlstate
 
 
-def test_ddl_on_a_new_table_passes_only_in_its_own_session(dev):
+def test_ddl_on_a_new_table_passes_only_in_its_own_session(dev, creates_tables):
     changes = ["ALTER TABLE {0} ADD COLUMN b int", "INSERT INTO {0} VALUES (1), (2)", "UPDATE {0} SET b = a",
                "ALTER TABLE {0} ADD PRIMARY KEY (a)", "COMMENT ON TABLE {0} IS 'new'"]
     steps = lambda name: [it.format(name) for it in ["CREATE TABLE {0} (a int)", *changes]]
@@ -38,7 +38,7 @@ def test_ddl_on_a_new_table_passes_only_in_its_own_session(dev):
     until("the record", lambda: dev.lake("SELECT 1 FROM statements WHERE statement_kinds = 'alter_new' AND command_tag = 'DROP TABLE'"), 60, 0.5)
 
 
-def test_a_failed_create_claims_no_name(dev):
+def test_a_failed_create_claims_no_name(dev, creates_tables):
     connection, cursor = dev.connect()
     for statement in ["BEGIN", "CREATE TABLE claimed (a int)", "ROLLBACK"]:
         cursor.execute(statement)

@@ -25,6 +25,9 @@ PATIENCE_SECONDS = 60.0
 START_SECONDS_MAX = 300
 RECOVERY_SECONDS_MAX = 60
 LOG_LINES_SHOWN = 30
+CREATES_TABLES = '''@id("test.creates-tables") @exempt_from("pack.hold-ddl")
+permit (principal, action == Action::"WithoutApproval", resource);
+'''
 
 
 def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):

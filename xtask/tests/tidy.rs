@@ -34,7 +34,7 @@ const DIRECTORY_FILES_MAX: usize = 25;
 /// Types that are already too large: source directory, name, fields and methods. Put new logic in
 /// a type of its own, and lower these numbers when you move logic out.
 const FROZEN_TYPES: &[(&str, &str, usize, usize)] =
-    &[("core/sql/src/", "Analyzer", 48, 312), ("edge-proxy/core/src/", "Session", 15, 298)];
+    &[("core/sql/src/", "Analyzer", 48, 295), ("edge-proxy/core/src/", "Session", 15, 298)];
 
 /// The workspace crates that each crate may import, except in tests.
 const MAY_IMPORT: &[(&str, &[&str])] = &[

@@ -68,8 +68,14 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
         let reason = "the statement type is not recognized".to_owned();
         return built_in("closed.opaque", reason, "use a plain SQL statement");
     };
+    let (reason, next_step) = opaque_words(why);
+    built_in("closed.opaque", reason, next_step)
+}
+
+/// Returns the reason and the next step for a statement that cannot be analysed.
+fn opaque_words(why: &OpaqueReason) -> (String, &'static str) {
     let detail = why.detail();
-    let (reason, next_step) = match why {
+    match why {
         // Use PostgreSQL's own wording, because tools match on it.
         OpaqueReason::Syntax(_) => {
             let words = detail.strip_prefix("Invalid statement: ").unwrap_or(detail);
@@ -131,8 +137,7 @@ fn opaque(facts: &StatementFacts) -> PolicyDenial {
             format!("the session's state is not known: {detail}"),
             "send the statements one at a time, or reconnect",
         ),
-    };
-    built_in("closed.opaque", reason, next_step)
+    }
 }
 
 fn untrusted(detail: &str) -> (String, &'static str) {

@@ -436,7 +436,7 @@ LIMIT {limit}",
     AuditQuestion {
         name: "refused",
         group: REFUSED,
-        title: "Whose statements were refused or stopped at a limit, and by which rule?",
+        title: "Whose statements were refused, and by which rule?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT actor_user, on_behalf_of, database, rules, reason, count(*) AS statements, max(time) AS last

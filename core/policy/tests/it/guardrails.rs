@@ -176,10 +176,10 @@ fn definitions_are_permitted_by_schema_and_by_kind() {
         assert_eq!(rules(&decision), ["closed.define"]);
     }
     assert!(next_step(&define(K::Create, &[None], "table")).contains("schema-qualify"));
-    // Control: the pack permits definitions everywhere.
+    // Control: the pack permits definitions in every schema of an unprotected environment.
     let mut anywhere = facts(&[K::Create], &[], &[]);
     anywhere.defined.schemas = [Some("public".to_owned()), None].into();
-    assert_eq!(decide(&pack(), &dana(), "prod", &anywhere).verdict, Verdict::Allow);
+    assert_eq!(decide(&pack(), &dana(), "staging", &anywhere).verdict, Verdict::Allow);
 }
 
 #[test]

@@ -67,9 +67,9 @@ fn a_name_that_is_set_has_the_label_in_front() {
 fn a_name_that_is_set_in_another_way_is_refused() {
     for text in [
         "SELECT set_config('application_name', 'x', false)",
-        "SELECT set_config('APPLICATION_NAME', status, false) FROM orders",
+        "SELECT set_config('APPLICATION_NAME', status, false) FROM public.orders",
         "SET application_name = 'x'; SELECT set_config('application_name', 'y', true)",
-        "SET application_name = 'x'; SELECT status FROM orders",
+        "SET application_name = 'x'; SELECT status FROM public.orders",
         "SET application_name = 5",
     ] {
         let refused = labelled("s-1").rule(text.as_bytes(), NOW);
@@ -104,7 +104,7 @@ fn sessions_of_one_scope_keep_their_own_labels() {
 #[test]
 fn a_label_changes_nothing_else() {
     let mut gate_of_ada = labelled("s-1");
-    let plain = "SELECT status FROM orders WHERE id = 7";
+    let plain = "SELECT status FROM public.orders WHERE id = 7";
     assert_eq!(sent(&mut gate_of_ada, plain), plain);
     let masked = "SELECT ssn FROM customers";
     let mut dana = gate("user:dana");

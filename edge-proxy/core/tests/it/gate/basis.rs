@@ -184,7 +184,11 @@ fn what_an_approved_statement_names_is_locked() {
         let ruling = gate.rule(text.as_bytes(), NOW);
         gate.locks(&ruling).expect("names stand for something")
     };
-    assert_eq!(locks("DELETE FROM orders"), ["DELETE FROM orders"], "as the server locks it");
+    assert_eq!(
+        locks("DELETE FROM orders"),
+        [r#"DELETE FROM "public".orders"#],
+        "as the server locks it"
+    );
     assert_eq!(locks("TRUNCATE orders"), [r#"SELECT FROM "public"."orders""#]);
     assert_eq!(locks("VACUUM"), [""; 0]);
 }

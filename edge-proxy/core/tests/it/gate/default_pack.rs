@@ -158,7 +158,7 @@ fn texts_with_the_same_facts_keep_their_own_text() {
     for n in (1..50).chain(1..50).chain(1..50) {
         let text = format!("SELECT status FROM orders WHERE id = {n}");
         let ruling = gate.rule(text.as_bytes(), NOW);
-        assert_eq!(ruling.sent(), text.as_bytes());
+        assert_eq!(ruling.sent(), text.replace("orders", "\"public\".orders").as_bytes());
         assert!(matches!(ruling.decision.verdict, Verdict::Allow));
         let kept = format!("{:?}", ruling.profile);
         let whole = {
@@ -179,7 +179,7 @@ fn texts_with_the_same_facts_are_decided_alike_and_others_are_not() {
     let bounded = gate.rule(b"DELETE FROM orders WHERE id = 1", NOW);
     let other = gate.rule(b"DELETE FROM orders WHERE id = 2", NOW);
     assert_eq!(bounded.decision, other.decision);
-    assert_eq!(other.sent(), b"DELETE FROM orders WHERE id = 2");
+    assert_eq!(other.sent(), br#"DELETE FROM "public".orders WHERE id = 2"#);
     let unbounded = gate.rule(b"DELETE FROM orders WHERE 1 = 1", NOW);
     assert!(matches!(unbounded.decision.verdict, Verdict::Hold(_)));
 }
@@ -468,7 +468,7 @@ fn definitions_and_functions_are_opened_by_name() {
         @id(\"site.call\") permit (principal is User, action == Action::\"Call\", resource == Function::\"shop/public/my_function\");";
     let mut gate = gate_with("user:dana", text);
     for (text, expected) in [
-        ("CREATE TABLE scratch.t (id int)", "allow"),
+        ("CREATE TABLE scratch.t (id int)", "hold"),
         ("CREATE TABLE t (id int)", "deny"),
         ("SELECT id INTO public.t FROM orders", "deny"),
         ("DROP FUNCTION f()", "deny"),
