@@ -33,7 +33,8 @@ impl Analyzer<'_> {
         }
         self.effect(SessionEffect::Definitions);
         let temporary = relation.relpersistence == "t";
-        let sure = !self.names_changed && !self.schema_made;
+        qualify::refuse_numbered_temporary(self, &relation.schemaname);
+        let sure = !self.names_changed && !self.schema_made && !self.definitions_changed;
         let schema = creation_schema(&self.names, &relation.schemaname, temporary, sure);
         self.made.changes_permanent |= schema != "pg_temp";
         if relation.schemaname.is_empty() && !temporary {
@@ -55,6 +56,10 @@ impl Analyzer<'_> {
         }
         self.made.changed_names.insert(relation.relname.clone());
         let content = if if_absent && !told { RowOrigin::Unsure } else { RowOrigin::Own };
+        // If a view of this name is still there after all, IF NOT EXISTS leaves it in place.
+        let was_hooked = self.made.was_hooked(&relation.relname)
+            || self.names.temp_active.contains(&relation.relname);
+        let hooked = hooked || if_absent && was_hooked;
         self.made.insert(&schema, &relation.relname, CreatedRelation { content, hooked });
         self.covers(&schema, &relation.relname);
     }
@@ -258,6 +263,7 @@ impl Analyzer<'_> {
     }
 
     fn drop_relation(&mut self, schema: &str, name: &str, cascade: bool) {
+        qualify::refuse_numbered_temporary(self, schema);
         let found = self.names.resolve(self.catalog, schema, name);
         let moved = self.names_changed && schema.is_empty();
         if self.planning {

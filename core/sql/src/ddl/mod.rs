@@ -348,6 +348,7 @@ impl Analyzer<'_> {
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.
         let (schema, name) = (&relation.schemaname, &relation.relname);
+        qualify::refuse_numbered_temporary(self, schema);
         let may_be_another = match schema.as_str() {
             "" => qualify::is_name_in_use(self, name),
             _ => self.names.resolve(self.catalog, schema, name) != ResolvedRelation::Unknown,
@@ -363,6 +364,7 @@ impl Analyzer<'_> {
         renames: bool,
     ) -> Option<Relation> {
         let relation = relation?;
+        qualify::refuse_numbered_temporary(self, &relation.schemaname);
         self.facts.defines.insert(relation.relname.clone());
         self.made.changed_names.insert(relation.relname.clone());
         let found = self.mention_one(relation)?;

@@ -310,6 +310,13 @@ fn is_own_sequence(
         (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }
+        // A sequence is dropped with its owner, and its name may then find another.
+        _ if walk.dropped
+            && schema.is_empty()
+            && walk.catalog.relations().any(|it| it.name == *name) =>
+        {
+            false
+        }
         (ResolvedRelation::Temporary, _) => true,
         (ResolvedRelation::Unknown, _) => walk.made(schema, name).is_some(),
         (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,

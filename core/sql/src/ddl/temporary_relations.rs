@@ -45,7 +45,8 @@ pub(crate) fn correct_schemas(walk: &mut Analyzer<'_>) {
     let temporary = Some("pg_temp".to_owned());
     let schemas = &mut walk.facts.defined.schemas;
     if walk.made.changes_permanent {
-        if schemas.iter().all(|schema| *schema == temporary) {
+        let has_unknown = walk.made.names().any(|(schema, _)| schema.is_empty());
+        if has_unknown || schemas.iter().all(|schema| *schema == temporary) {
             schemas.insert(None);
         }
     } else if !walk.facts.kinds.contains(&Kind::Maintenance) && schemas.remove(&None) {

@@ -207,6 +207,8 @@ impl CreatedRelation {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CreatedRelations {
     by_name: BTreeMap<(String, String), CreatedRelation>,
+    /// The names that a view or a table with triggers has had, even if it is gone.
+    hooked_names: BTreeSet<String>,
     /// True if one of them is a partition or inherits, and so may hold another relation's rows.
     pub(crate) has_children: bool,
     /// The names of all relations that are created, renamed, altered or dropped.
@@ -230,6 +232,12 @@ impl CreatedRelations {
     pub(crate) fn insert(&mut self, schema: &str, name: &str, made: CreatedRelation) {
         let entry = self.by_name.entry((schema.to_owned(), name.to_owned())).or_insert(made);
         *entry = entry.either(made);
+        self.hooked_names.extend(made.hooked.then(|| name.to_owned()));
+    }
+
+    /// Returns true if writes to a created relation of this name ever had further effects.
+    pub(crate) fn was_hooked(&self, name: &str) -> bool {
+        self.hooked_names.contains(name)
     }
 
     /// Returns the created relation that a name may refer to. An unqualified name is looked up in
@@ -275,6 +283,7 @@ impl CreatedRelations {
     /// Records that writes to a created relation have further effects.
     pub(crate) fn hook(&mut self, schema: &str, name: &str) {
         let schema = plain(schema);
+        self.hooked_names.insert(name.to_owned());
         for ((s, n), made) in &mut self.by_name {
             made.hooked |= n == name && (s == schema || schema.is_empty());
         }

@@ -150,6 +150,15 @@ pub(crate) fn at(walk: &mut Analyzer<'_>, location: i32, schema: &str) {
     }
 }
 
+/// Marks the statement as opaque if `schema` is a numbered temporary schema, or looks like one. The
+/// analysis takes every such name for the session's own, but the server may find another or none.
+pub(crate) fn refuse_numbered_temporary(walk: &mut Analyzer<'_>, schema: &str) {
+    if schema.starts_with("pg_temp") && schema != "pg_temp" {
+        let why = format!("{schema} may not be this session's temporary schema; write pg_temp");
+        walk.opaque(OpaqueReason::Session(why));
+    }
+}
+
 /// Returns true if a relation of any schema has this name, also a temporary or a new one.
 pub(crate) fn is_name_in_use(walk: &Analyzer<'_>, name: &str) -> bool {
     walk.catalog.relations().any(|it| it.name == name)
@@ -204,12 +213,12 @@ pub(crate) fn function(walk: &mut Analyzer<'_>, name: &str, location: i32) -> Ve
     let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
     let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
     let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
-    if elsewhere.is_empty() || !can_qualify(walk) {
+    if elsewhere.is_empty() || walk.in_view() || walk.in_body {
         return Vec::new();
     }
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
     let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
-    if schemas.len() > 1 {
+    if schemas.len() > 1 || !can_qualify(walk) {
         return elsewhere;
     }
     // A name that the catalog does not list on the path is a built-in, or it does not exist.
@@ -237,6 +246,9 @@ impl Analyzer<'_> {
         }
         let name = &relation.relname;
         let is_qualified = !relation.schemaname.is_empty();
+        if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
+            refuse_numbered_temporary(self, &relation.schemaname);
+        }
         let schema = if is_qualified { None } else { schema_of(self, name, found) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
         self.qualified.temporary_uses += usize::from(is_temporary);

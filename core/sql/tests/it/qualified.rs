@@ -160,11 +160,33 @@ fn a_view_cannot_pose_as_a_new_table() {
         "CREATE TEMP TABLE IF NOT EXISTS v AS SELECT 1",
         "CREATE TEMP SEQUENCE IF NOT EXISTS v",
         "PREPARE p AS SELECT 1 INTO TEMP v",
+        "DROP VIEW IF EXISTS pg_temp_999.v; CREATE TEMP TABLE IF NOT EXISTS v ()",
+        "ALTER VIEW IF EXISTS pg_tempx.v RENAME TO w; CREATE TEMP TABLE IF NOT EXISTS v ()",
+        "DROP VIEW v; CREATE TEMP TABLE IF NOT EXISTS v ()",
         "ALTER INDEX v RENAME TO w; CREATE TEMP TABLE v (); ALTER INDEX v RENAME TO x; ALTER INDEX w RENAME TO v",
     ] {
         assert!(is_opaque(between), "{between}");
     }
     assert!(!is_opaque("DROP VIEW v; CREATE TEMP TABLE v ()"), "control");
+}
+
+#[test]
+fn only_the_sessions_own_numbered_schema_can_be_read_and_none_can_be_changed() {
+    let names = NameContext { temp_relations: vec!["mine".into()], ..path(&["pg_temp_3"], &[]) };
+    let is_opaque = |text: &str| !analyze(text, &catalog(), &names).facts().opaque.is_empty();
+    assert!(is_opaque("TABLE pg_temp_4.mine") && !is_opaque("TABLE pg_temp_3.mine"));
+    for text in ["DROP TABLE @.mine", "ALTER TABLE @.mine RENAME TO t", "CREATE TABLE @.t ()"] {
+        assert!(is_opaque(&text.replace('@', "pg_temp_3")), "{text}");
+        assert!(!is_opaque(&text.replace('@', "pg_temp")), "control: {text}");
+    }
+}
+
+#[test]
+fn a_new_relation_that_cannot_be_qualified_counts_as_permanent() {
+    let names = NameContext { temp_relations: vec!["mine".into()], ..path(&["pg_temp"], &[]) };
+    let is_permanent = |text| analyze(text, &catalog(), &names).facts().has_permanent_ddl();
+    assert!(is_permanent("ALTER TABLE mine ENABLE TRIGGER ALL; CREATE TABLE t ()"));
+    assert!(!is_permanent("CREATE TABLE t ()"), "control: this one is forwarded with pg_temp");
 }
 
 #[test]
