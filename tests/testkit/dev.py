@@ -220,9 +220,9 @@ class WritDev:
         return self.run(["psql", self.env["WRIT_LAKE_URL"], "-XAt", "-c", query]).stdout.strip()
 
     def edge_page(self, path):
-        """Returns a page of the edge's HTTP port, such as /metrics."""
+        """Returns a page of the edge's HTTP port, such as /metrics. A restarted edge binds the port before it answers."""
         port = int(self.env["WRIT_EDGE"].split(":")[1]) + 4
-        return urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5).read().decode()
+        return urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=PATIENCE_SECONDS).read().decode()
 
     def pending(self):
         """Returns the pending approval requests."""

@@ -243,7 +243,7 @@ async fn the_work_of_a_lost_worker_is_done_by_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_nobody_takes_hold_up_no_other_question() {
+async fn alone_rows_that_nobody_takes_hold_up_no_other_question() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
     cluster.mount();
     cluster.blind();
