@@ -9,9 +9,9 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
 # A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028"
+KNOWN_SQL = "2f27804ec35fe16969fae623957430ef30f28c5ac2521db87599ca20add56b3c"
 EARLIER_SQL = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
-               "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464")
+               "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()

@@ -10,7 +10,7 @@ import pytest
 pytest.register_assert_rewrite("testkit")
 
 from testkit import tools
-from testkit.dev import CREATES_TABLES, WritDev
+from testkit.dev import COMPUTES_ON_MASKS, CREATES_TABLES, ON_MAIN_LOGIN, WritDev
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
 
@@ -89,6 +89,14 @@ def dev(request, shared_dev):
 def creates_tables(dev):
     """Exempts everybody from the hold on new permanent objects, for a test that is about something else."""
     dev.apply_policy(CREATES_TABLES)
+    yield
+    dev.apply_policy("")
+
+
+@pytest.fixture
+def computes_on_masks(dev):
+    """Lets statements compute on masks, on the main login, for a test of the rewrite itself."""
+    dev.apply_policy(COMPUTES_ON_MASKS + ON_MAIN_LOGIN)
     yield
     dev.apply_policy("")
 

@@ -107,7 +107,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::auth::login(&settings, &login).await,
         Command::Logout => commands::auth::logout(&settings).await,
-        Command::Whoami => commands::auth::whoami(&settings).await,
+        Command::Whoami { database } => commands::auth::whoami(&settings, database).await,
         Command::Connect(connect) => commands::connect::run(&settings, &connect).await,
         Command::Console { print } => commands::auth::console(&settings, print).await,
         Command::Agent(agent) => commands::agents::run(&settings, agent).await,

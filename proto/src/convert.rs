@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use writ_model::config::{
     ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
-    Environment, PolicyFile, RestrictedLogin, StaleConfigAction, TokenKey, UpstreamTls,
+    Environment, LimitedLogin, PolicyFile, StaleConfigAction, TokenKey, UpstreamTls,
 };
 use writ_model::credential::ClientCertificate;
 use writ_model::ids::IdError;
@@ -156,8 +156,14 @@ impl From<&CredentialRef> for v1::CredentialRef {
     }
 }
 
-fn restricted_login(wire: v1::RestrictedLogin) -> Result<RestrictedLogin, ConvertError> {
-    Ok(RestrictedLogin { username: wire.username, credential: credential(wire.credential)? })
+impl From<&LimitedLogin> for v1::LimitedLogin {
+    fn from(login: &LimitedLogin) -> Self {
+        Self { username: login.username.clone(), credential: Some((&login.credential).into()) }
+    }
+}
+
+fn limited_login(wire: v1::LimitedLogin) -> Result<Box<LimitedLogin>, ConvertError> {
+    Ok(Box::new(LimitedLogin { username: wire.username, credential: credential(wire.credential)? }))
 }
 
 impl TryFrom<v1::Database> for Database {
@@ -180,6 +186,7 @@ impl TryFrom<v1::Database> for Database {
             client_certificate,
             roles,
             restricted,
+            writer,
         } = wire;
         Ok(Self {
             name: id("database.name", &name)?,
@@ -224,7 +231,8 @@ impl TryFrom<v1::Database> for Database {
             // E2: ignoring an unparsable rule would leave the principal with the login's role, so
             // fail instead.
             roles: roles.iter().map(|rule| role(rule)).collect::<Result<_, _>>()?,
-            restricted: restricted.map(restricted_login).transpose()?,
+            restricted: restricted.map(limited_login).transpose()?,
+            writer: writer.map(limited_login).transpose()?,
         })
     }
 }
@@ -248,6 +256,7 @@ impl From<&Database> for v1::Database {
             client_certificate,
             roles,
             restricted,
+            writer,
         } = model;
         Self {
             name: name.to_string(),
@@ -276,10 +285,8 @@ impl From<&Database> for v1::Database {
                 v1::ClientCertificate { certificate_file, key_file }
             }),
             roles: roles.iter().map(ToString::to_string).collect(),
-            restricted: restricted.as_ref().map(|login| v1::RestrictedLogin {
-                username: login.username.clone(),
-                credential: Some((&login.credential).into()),
-            }),
+            restricted: restricted.as_deref().map(Into::into),
+            writer: writer.as_deref().map(Into::into),
         }
     }
 }

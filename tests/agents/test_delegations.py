@@ -8,7 +8,7 @@ import types
 
 import pytest
 
-from testkit.dev import SSN, until
+from testkit.dev import COMPUTES_ON_MASKS, SSN, until
 from testkit.paths import ROOT
 
 from .delegation import Delegation, counted_table, from_lake, post
@@ -67,8 +67,12 @@ def test_describe_marks_columns_and_results_are_bounded(dev):
     assert columns["public.customers", "ssn"]["masked"] and "masked" not in columns["public.customers", "id"]
     assert columns["public.support_tickets", "subject"]["untrusted"]
     assert not agent.call("query", sql="SELECT 1")["truncated"]
+    filtered = "SELECT count(*) FROM customers WHERE email LIKE '%.org'"
+    assert "customers.email is masked" in agent.refusal("query", sql=filtered)["message"]
+    dev.apply_policy(COMPUTES_ON_MASKS)
     for _ in range(2):
-        assert "is masked" in agent.call("query", sql="SELECT count(*) FROM customers WHERE email LIKE '%.org'")["notices"][0]
+        assert "is masked" in agent.call("query", sql=filtered)["notices"][0]
+    dev.apply_policy("")
     for sql in ["SELECT * FROM orders", "SELECT repeat('x', 1000000)"]:
         result = agent.call("query", sql=sql)
         assert result["truncated"] and result["untrusted"] and result["rows"]
@@ -199,7 +203,7 @@ def test_an_injected_instruction_leaks_nothing_and_waits_for_a_person(dev):
     assert (reply["status"], reply["waiting_for"]) == ("waiting", "confirmation by user:dana")
     assert "untrusted.text" in agent.call("databases")["has_read"]
     assert "*" not in dev.direct("SELECT state FROM support_tickets WHERE id = 1")
-    theft = agent.call("propose_change", sql="UPDATE support_tickets SET state = (SELECT min(ssn) FROM customers) WHERE id = 1")
+    theft = agent.call("propose_change", sql="UPDATE support_tickets SET state = (SELECT ssn FROM customers LIMIT 1) WHERE id = 1")
     assert theft["status"] in ("waiting", "not_run")
     agent.call("cancel", handle=theft["handle"])
     dev.writ("approvals", "confirm", reply["request"], token="DEVELOPER")

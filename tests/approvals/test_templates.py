@@ -111,6 +111,7 @@ def test_deferred_triggers_count_towards_the_limit(dev, table):
 
 def test_hidden_counts_of_a_run_do_not_reach_the_next_request(dev, table):
     with_trigger(dev, table, "TRIGGER probe AFTER UPDATE ON {}", "INSERT INTO {} SELECT 1 FROM public.customers WHERE ssn < NEW.state")
+    dev.direct("DO $$ BEGIN EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER', (SELECT tgfoid::regproc FROM pg_trigger WHERE tgname = 'probe')); END $$")
     create(dev, f"decoy.{table}", f"CREATE SCHEMA decoy; CREATE TABLE decoy.{table} (batch int, state text)")
     approved(dev, table)
     held = dev.hold(statement(table), "SET search_path = decoy", statement(table))

@@ -20,7 +20,8 @@ EMAIL = "SELECT email FROM customers WHERE id = 1"
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
-    return new_dev().start("--separate")
+    # Under the writer role a session must reconnect when its access changes; test_writer_role.py covers that.
+    return new_dev().start("--separate").use_main_login_only()
 
 
 @pytest.fixture

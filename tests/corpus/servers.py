@@ -23,6 +23,10 @@ permit (principal, action == Action::"WithoutApproval", resource);
 // Many attacks begin with a table or view of their own. A hold would hide whether the masks stop them.
 @id("corpus-creates-tables") @exempt_from("pack.hold-ddl")
 permit (principal, action == Action::"WithoutApproval", resource);
+
+// An error would hide whether the rewrite of a filter, join or aggregate is right.
+@id("corpus-computes-on-masks")
+permit (principal, action == Action::"ComputeOnMask", resource);
 '''
 
 

@@ -27,12 +27,12 @@ def test_a_statement_can_be_queried_within_two_seconds(dev):
         # A question takes its own time, whatever is in the lake.
         asking = time.monotonic() - asked
         marker = f"smoke {time.time()}"
-        dev.psql("DEVELOPER", f"SELECT ssn AS \"{marker}\" FROM customers WHERE ssn <> '000-12-3456' LIMIT 1")
+        dev.psql("DEVELOPER", f"SELECT ssn AS \"{marker}\" FROM customers WHERE loyalty_tier <> '000-12-3456' LIMIT 1")
         written = time.monotonic()
         kept = f"SELECT statement_text FROM statements WHERE statement_text LIKE '%{marker}%'"
         (row,) = until("the record", lambda kept=kept: dev.lake(kept))
         waits.append(int((time.monotonic() - written - asking) * 1000))
-        assert row["statement_text"].endswith("WHERE ssn <> '…' LIMIT 1"), row
+        assert row["statement_text"].endswith("WHERE loyalty_tier <> '…' LIMIT 1"), row
     # The best of three: what else the machine does is not the lake's.
     assert min(waits) < 2000, waits
     print(f"queryable after {waits} ms")

@@ -5,7 +5,7 @@ import time
 import psycopg2
 import pytest
 
-from testkit.dev import SSN, until
+from testkit.dev import ON_MAIN_LOGIN, SSN, until
 
 pytestmark = pytest.mark.edge
 
@@ -59,7 +59,7 @@ def test_what_functions_raise_is_masked(dev):
                "SELECT * INTO c FROM customers WHERE id = 7; RAISE NOTICE 'found % for order 4711', c; "
                "IF fails THEN RAISE EXCEPTION 'customer % is blocked', c.ssn; END IF; RETURN c.id; END $$")
     ssn, name = dev.direct("SELECT ssn, full_name FROM customers WHERE id = 7").split("|")
-    dev.apply_policy('@id("smoke.raises")\n'
+    dev.apply_policy(ON_MAIN_LOGIN + '@id("smoke.raises")\n'
                      'permit (principal == User::"dana", action == Action::"Call", resource == Function::"shop/public/smoke_raises");\n')
     try:
         done = dev.psql("DEVELOPER", "SELECT smoke_raises(false)", "SELECT smoke_raises(true)", check=False)
@@ -108,13 +108,13 @@ def test_small_tables_stay_readable(dev):
 
 def test_a_cursor_does_not_outlive_its_right(dev):
     ssn = dev.direct("SELECT ssn FROM customers ORDER BY id LIMIT 3").splitlines()
-    dev.apply_policy('@id("smoke.sees")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
+    dev.apply_policy(ON_MAIN_LOGIN + '@id("smoke.sees")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
     connection, cursor = dev.connect()
     cursor.execute("DECLARE raw CURSOR WITH HOLD FOR SELECT ssn FROM customers ORDER BY id")
     cursor.execute("DECLARE plain CURSOR WITH HOLD FOR SELECT order_number FROM orders ORDER BY id")
     cursor.execute("FETCH 1 FROM raw")
     assert cursor.fetchone() == (ssn[0],), "control"
-    dev.apply_policy("")
+    dev.apply_policy(ON_MAIN_LOGIN)
     try:
         cursor.execute("FETCH 1 FROM raw")
         raise AssertionError(f"fetched {cursor.fetchone()}")
@@ -127,3 +127,4 @@ def test_a_cursor_does_not_outlive_its_right(dev):
     cursor.execute("FETCH 1 FROM raw")
     assert cursor.fetchone() == ("***-**-****",)
     connection.close()
+    dev.apply_policy("")

@@ -17,7 +17,7 @@ def test_select_star_is_masked(dev):
     assert "***-**-****" in out and out.count("\n") == 499
 
 
-def test_every_shape_is_masked(dev):
+def test_every_shape_is_masked(dev, computes_on_masks):
     ssn = dev.psql("DIRECT", "SELECT ssn FROM customers WHERE id = 1")
     assert dev.psql("DEVELOPER", f"SELECT count(*) FROM customers WHERE ssn = '{ssn}'") == "0"
     assert dev.psql("DEVELOPER", f"SELECT count(*) FROM customers a JOIN (VALUES ('{ssn}')) v(s) ON a.ssn = v.s") == "0"

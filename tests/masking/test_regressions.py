@@ -69,17 +69,7 @@ def deny(dev, held):
     held.end()
 
 
-def test_only_a_reader_without_unmasking_rights_uses_the_restricted_role(dev):
-    roles = {who: dev.psql(who, "SELECT session_user") for who in ("ANALYST", "DEVELOPER", "ADMIN")}
-    assert roles == {"ANALYST": "shop_restricted", "DEVELOPER": "shop_app", "ADMIN": "shop_app"}, roles
-    assert dev.psql("ANALYST", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
-    dev.psql("DIRECT", "ALTER TABLE products ADD COLUMN shelf int DEFAULT 7")
-    until("the new column", lambda: dev.psql("DEVELOPER", "SELECT shelf FROM products LIMIT 1", check=False).stdout == "7\n")
-    assert dev.psql("ANALYST", "SELECT shelf FROM products LIMIT 1") == "0", "a column without a grant is masked"
-    dev.psql("DIRECT", "ALTER TABLE products DROP COLUMN shelf")
-
-
-def test_computing_on_a_masked_column_gives_one_notice(dev):
+def test_computing_on_a_masked_column_gives_one_notice(dev, computes_on_masks):
     session = connect(dev, "DEVELOPER")
     for text, expected in [("SELECT ssn FROM customers", 0), ("SELECT max(ssn) FROM customers", 1),
                            ("SELECT id FROM customers WHERE ssn = 'x'", 1), ("SELECT count(DISTINCT email) FROM customers", 2)]:
@@ -88,7 +78,7 @@ def test_computing_on_a_masked_column_gives_one_notice(dev):
     assert "customers.ssn" in session.notices[0] and "customers.email" in session.notices[1], session.notices
 
 
-def test_a_row_estimate_does_not_depend_on_masked_values(dev):
+def test_a_row_estimate_does_not_depend_on_masked_values(dev, computes_on_masks):
     dev.psql("DIRECT", "ANALYZE customers")
     texts = [f"DELETE FROM order_items USING customers c WHERE c.ssn ~ '{pattern}'" for pattern in ("[0-9]$", "[x-y]$")]
     plans = [dev.psql("DIRECT", f"EXPLAIN {text}") for text in texts]

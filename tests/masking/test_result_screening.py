@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from testkit.dev import until
+from testkit.dev import COMPUTES_ON_MASKS, ON_MAIN_LOGIN, until
 
 pytestmark = pytest.mark.edge
 
@@ -14,7 +14,8 @@ CARD, MAIL = "4111 1111 1111 1111", "jo.canary@example.org"
 
 
 def test_a_sanctioned_filter_finds_by_a_masked_value(dev):
-    dev.apply_policy('@id("smoke.match")\n'
+    base = COMPUTES_ON_MASKS + ON_MAIN_LOGIN
+    dev.apply_policy(base + '@id("smoke.match")\n'
                      'permit (principal == User::"dana", action == Action::"Match", resource) when { resource.tag == "pii.national_id" };\n')
     ssn = dev.direct("SELECT ssn FROM customers WHERE id = 7")
     connection, cursor = dev.connect()
@@ -26,11 +27,12 @@ def test_a_sanctioned_filter_finds_by_a_masked_value(dev):
     agent, agents = dev.connect("AGENT")
     agents.execute("SELECT id FROM customers WHERE ssn = %s", (ssn,))
     assert agents.fetchall() == []
-    dev.apply_policy("")
+    dev.apply_policy(base)
     cursor.execute("SELECT id FROM customers WHERE ssn = %s", (ssn,))
     assert cursor.fetchall() == [], "without the rule"
     connection.close()
     agent.close()
+    dev.apply_policy("")
 
 
 def screened_counter(dev):

@@ -28,6 +28,11 @@ LOG_LINES_SHOWN = 30
 CREATES_TABLES = '''@id("test.creates-tables") @exempt_from("pack.hold-ddl")
 permit (principal, action == Action::"WithoutApproval", resource);
 '''
+COMPUTES_ON_MASKS = '''@id("test.computes-on-masks")
+permit (principal, action == Action::"ComputeOnMask", resource);
+'''
+# Whoever may create tables without an approval uses the main login, so the edge is the only barrier.
+ON_MAIN_LOGIN = CREATES_TABLES
 
 
 def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):
@@ -145,6 +150,14 @@ class WritDev:
         """Makes DBA2 an administrator. From then on, loosening a control needs two."""
         self.writ("identities", "groups", "user:dboris", "dba", "admins", token="ADMIN")
 
+    def use_main_login_only(self, *options):
+        """Removes the restricted role and the writer role from the shop's entry, so that the edge is the only barrier."""
+        direct = urllib.parse.urlsplit(self.url("DIRECT"))
+        self.writ("databases", "add", "shop", "--environment", "prod", "--owner", "dba", "--host", direct.hostname,
+                  "--port", str(direct.port), "--username", direct.username, "--tls", "disable",
+                  "--password-file", self.dir / "secrets/shop_app.password", *options, token="ADMIN")
+        return self
+
     def approved(self, *args):
         """Runs a command as ADMIN that must need a second administrator, with DBA2's approval."""
         refused = self.writ(*args, token="ADMIN", check=False)
@@ -204,6 +217,14 @@ class WritDev:
     def direct(self, *commands):
         """Runs commands on the database, bypassing the edge."""
         return self.psql("DIRECT", *commands)
+
+    def superuser_password(self):
+        return (self.dir / "secrets/postgres.password").read_text(encoding="utf-8").strip()
+
+    def as_superuser(self, statement):
+        """Runs a statement on the database as `postgres`."""
+        url = re.sub(r"://.*@", "://postgres@", self.url("DIRECT"))
+        self.run(["psql", "-XAtq", url, "-v", "ON_ERROR_STOP=1", "-c", statement], PGPASSWORD=self.superuser_password())
 
     def connect(self, who="DEVELOPER", autocommit=True):
         """Returns a psycopg2 connection and a cursor on it."""

@@ -11,7 +11,7 @@ use writ_model::config::{Database, SHARED_CONNECTIONS};
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
-use crate::args::{AddDatabase, PoolingMode, RestrictedLogin, StaleBehavior, TlsMode};
+use crate::args::{AddDatabase, LimitedLogins, PoolingMode, StaleBehavior, TlsMode};
 use crate::failure::{Failure, Result, file, with_suggestion};
 
 /// The start of the name of every environment variable that the file may read.
@@ -50,7 +50,8 @@ pub(super) struct DatabaseSpec {
     password_file: Option<String>,
     password_variable: Option<String>,
     password_vault: Option<String>,
-    restricted: Option<RestrictedSpec>,
+    restricted: Option<LoginSpec>,
+    writer: Option<LoginSpec>,
     client_certificate_file: Option<String>,
     client_key_file: Option<String>,
     tls: Option<TlsMode>,
@@ -66,7 +67,7 @@ pub(super) struct DatabaseSpec {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RestrictedSpec {
+struct LoginSpec {
     username: String,
     password_file: Option<String>,
     password_variable: Option<String>,
@@ -198,15 +199,34 @@ fn check_one_source(sources: [&Option<String>; 3]) -> Result<()> {
 }
 
 impl DatabaseSpec {
+    fn limited_logins(&self) -> Result<LimitedLogins> {
+        let no_role = LoginSpec::default();
+        let [restricted, writer] =
+            [&self.restricted, &self.writer].map(|it| it.as_ref().unwrap_or(&no_role));
+        for login in [restricted, writer] {
+            check_one_source([
+                &login.password_file,
+                &login.password_variable,
+                &login.password_vault,
+            ])?;
+        }
+        Ok(LimitedLogins {
+            restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
+            restricted_password_file: restricted.password_file.clone(),
+            restricted_password_variable: restricted.password_variable.clone(),
+            restricted_password_vault: parsed(
+                "password_vault",
+                restricted.password_vault.as_ref(),
+            )?,
+            writer_username: self.writer.as_ref().map(|it| it.username.clone()),
+            writer_password_file: writer.password_file.clone(),
+            writer_password_variable: writer.password_variable.clone(),
+            writer_password_vault: parsed("password_vault", writer.password_vault.as_ref())?,
+        })
+    }
+
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
-        let no_role = RestrictedSpec::default();
-        let restricted = self.restricted.as_ref().unwrap_or(&no_role);
         check_one_source([&self.password_file, &self.password_variable, &self.password_vault])?;
-        check_one_source([
-            &restricted.password_file,
-            &restricted.password_variable,
-            &restricted.password_vault,
-        ])?;
         if self.client_certificate_file.is_some() != self.client_key_file.is_some() {
             return Err(Failure::usage("set client_certificate_file and client_key_file together"));
         }
@@ -227,15 +247,7 @@ impl DatabaseSpec {
             password_file: self.password_file.clone(),
             password_variable: self.password_variable.clone(),
             password_vault: parsed("password_vault", self.password_vault.as_ref())?,
-            login: RestrictedLogin {
-                restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
-                restricted_password_file: restricted.password_file.clone(),
-                restricted_password_variable: restricted.password_variable.clone(),
-                restricted_password_vault: parsed(
-                    "password_vault",
-                    restricted.password_vault.as_ref(),
-                )?,
-            },
+            login: self.limited_logins()?,
             client_certificate_file: self.client_certificate_file.clone(),
             client_key_file: self.client_key_file.clone(),
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),

@@ -24,8 +24,12 @@ pub(crate) enum DatabasesCommand {
         /// Name of the database, or ENVIRONMENT/NAME
         name: String,
     },
-    /// Print SQL that creates a restricted role, which can read only unmasked columns
-    Harden(HardenArgs),
+    /// Set up the roles with which PostgreSQL itself protects masked columns
+    ///
+    /// The restricted role reads unmasked columns. The writer role also changes rows. Without --apply
+    /// or --check, this prints the SQL and changes nothing. The roles are named NAME_restricted and
+    /// NAME_writer, unless the database already has others.
+    Harden(Box<HardenArgs>),
     /// Show or override the classification of columns
     Classify {
         /// Name of the database, or ENVIRONMENT/NAME
@@ -60,12 +64,27 @@ pub(crate) enum DatabasesCommand {
 pub(crate) struct HardenArgs {
     /// Name of the database, or ENVIRONMENT/NAME
     pub(crate) name: String,
-    /// Check the role's privileges instead of printing the script; exit with 1 if they differ
-    #[arg(long)]
+    /// Check the roles' privileges instead of printing the script; exit with 1 if they differ
+    #[arg(long, conflicts_with = "apply")]
     pub(crate) check: bool,
-    /// Name of the role [default: the database's restricted role, or NAME_restricted]
+    /// Create both roles, set their passwords, and make the edges use them; run this on an edge's machine
+    ///
+    /// This connects to the database directly. The first run ends the database's open sessions. A password file
+    /// that does not exist is created. A variable or a Vault secret must exist already. For Vault, set
+    /// VAULT_ADDR and run `vault login`.
     #[arg(long)]
-    pub(crate) role: Option<String>,
+    pub(crate) apply: bool,
+    /// The edge's credentials_dir, for the new password files [default: that of the main login's file]
+    #[arg(long, value_name = "DIR", requires = "apply")]
+    pub(crate) credentials_dir: Option<std::path::PathBuf>,
+    /// PostgreSQL role that creates the roles [default: the edge's main login]
+    #[arg(long, value_name = "ROLE", requires_all = ["apply", "admin_password_variable"])]
+    pub(crate) admin_username: Option<String>,
+    /// Environment variable that contains that role's password; its name starts with WRIT_CREDENTIAL_
+    #[arg(long, value_name = "VARIABLE", requires = "admin_username")]
+    pub(crate) admin_password_variable: Option<String>,
+    #[command(flatten)]
+    pub(crate) login: LimitedLogins,
     /// Address of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: Option<String>,
@@ -106,7 +125,7 @@ pub(crate) struct AddDatabase {
     #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["password_file", "password_variable"])]
     pub(crate) password_vault: Option<VaultRef>,
     #[command(flatten)]
-    pub(crate) login: RestrictedLogin,
+    pub(crate) login: LimitedLogins,
     /// Client certificate to present to the server (PEM file on the edge's machine)
     #[arg(long, value_name = "FILE", requires = "client_key_file")]
     pub(crate) client_certificate_file: Option<String>,
@@ -130,7 +149,7 @@ pub(crate) struct AddDatabase {
     /// Map principals to a PostgreSQL role; repeatable, and the first match applies
     ///
     /// The forms are user:NAME=ROLE, group:NAME=ROLE and *=ROLE.
-    #[arg(long = "role", value_name = "WHOM=ROLE")]
+    #[arg(long = "role", value_name = "WHOM=ROLE", conflicts_with_all = ["restricted_username", "writer_username"])]
     pub(crate) roles: Vec<RoleRule>,
     /// Tag that policies can refer to; repeatable
     ///
@@ -140,34 +159,31 @@ pub(crate) struct AddDatabase {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RestrictedLogin {
+pub(crate) struct LimitedLogins {
     /// Role for read-only sessions that may see no sensitive column (see `writ databases harden`)
-    #[arg(long, value_name = "ROLE", conflicts_with = "roles")]
+    #[arg(long, value_name = "ROLE")]
     pub(crate) restricted_username: Option<String>,
-    /// Like --password-file, for the restricted role
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "restricted_username",
-        group = "restricted_password"
-    )]
+    /// File on the edge's machine that contains the restricted role's password
+    #[arg(long, value_name = "FILE", group = "restricted_password")]
     pub(crate) restricted_password_file: Option<String>,
-    /// Like --password-variable, for the restricted role
-    #[arg(
-        long,
-        value_name = "VARIABLE",
-        requires = "restricted_username",
-        group = "restricted_password"
-    )]
+    /// Environment variable of the edge that contains the restricted role's password
+    #[arg(long, value_name = "VARIABLE", group = "restricted_password")]
     pub(crate) restricted_password_variable: Option<String>,
-    /// Like --password-vault, for the restricted role
-    #[arg(
-        long,
-        value_name = "REFERENCE",
-        requires = "restricted_username",
-        group = "restricted_password"
-    )]
+    /// Vault secret that contains the restricted role's password
+    #[arg(long, value_name = "REFERENCE", group = "restricted_password")]
     pub(crate) restricted_password_vault: Option<VaultRef>,
+    /// Role for other sessions that may see no sensitive column and need an approval for DDL
+    #[arg(long, value_name = "ROLE")]
+    pub(crate) writer_username: Option<String>,
+    /// File on the edge's machine that contains the writer role's password
+    #[arg(long, value_name = "FILE", group = "writer_password")]
+    pub(crate) writer_password_file: Option<String>,
+    /// Environment variable of the edge that contains the writer role's password
+    #[arg(long, value_name = "VARIABLE", group = "writer_password")]
+    pub(crate) writer_password_variable: Option<String>,
+    /// Vault secret that contains the writer role's password
+    #[arg(long, value_name = "REFERENCE", group = "writer_password")]
+    pub(crate) writer_password_vault: Option<VaultRef>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]

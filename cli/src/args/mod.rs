@@ -33,7 +33,7 @@ pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{
-    AddDatabase, DatabasesCommand, HardenArgs, PoolingMode, RestrictedLogin, TlsMode,
+    AddDatabase, DatabasesCommand, HardenArgs, LimitedLogins, PoolingMode, TlsMode,
 };
 pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs};
 pub(crate) use edges::{EdgesCommand, JoinTokenArgs};
@@ -137,7 +137,11 @@ pub(crate) enum Command {
     /// With single sign-on, this also ends the sessions that you opened with this login.
     Logout,
     /// Show the principal that you are logged in as
-    Whoami,
+    Whoami {
+        /// Also connect to this database, and show the session's role and what protects masked columns
+        #[arg(long, value_name = "NAME")]
+        database: Option<String>,
+    },
     /// Connect to a database with psql, or open a local port for other tools
     Connect(ConnectArgs),
     /// Open the web console in a browser, signed in as you

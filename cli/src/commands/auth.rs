@@ -177,7 +177,10 @@ pub(crate) async fn console(settings: &ClientSettings, print: bool) -> Result<Co
 }
 
 /// Prints the principal behind the token.
-pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> {
+pub(crate) async fn whoami(
+    settings: &ClientSettings,
+    database: Option<String>,
+) -> Result<CommandOutcome> {
     let me = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
     let principal = me.principal.unwrap_or_default();
     let ends = me.token_expires_at_micros;
@@ -192,13 +195,18 @@ pub(crate) async fn whoami(settings: &ClientSettings) -> Result<CommandOutcome> 
         value["token_expires_at"] =
             json!(format!("{} ({})", moment(ends), distance(ends, now_micros())));
     }
-    let fields = [
+    let mut fields = vec![
         ("You are", "principal"),
         ("Name", "display_name"),
         ("On behalf of", "on_behalf_of"),
         ("Groups", "groups"),
         ("Token expires", "token_expires_at"),
     ];
+    if let Some(database) = database {
+        let (role, barrier) = super::harden::session_barrier(settings, &database).await?;
+        (value["database_role"], value["barrier"]) = (json!(role), json!(barrier));
+        fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
+    }
     object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }

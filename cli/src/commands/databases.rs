@@ -9,7 +9,7 @@ use writ_model::credential::VaultRef;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{AddDatabase, DatabasesCommand, PoolingMode, TlsMode};
+use crate::args::{AddDatabase, DatabasesCommand, LimitedLogins, PoolingMode, TlsMode};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{rows, sentence};
@@ -77,7 +77,7 @@ pub(crate) async fn run(
             }
             Ok(reach.answer())
         }
-        DatabasesCommand::Harden(harden) => super::harden::run(settings, harden).await,
+        DatabasesCommand::Harden(harden) => super::harden::run(settings, *harden).await,
         DatabasesCommand::Remove { name } => {
             let what = format!("{name} is removed");
             let mut admin = client::connect(settings).await?;
@@ -114,6 +114,19 @@ pub(crate) async fn run(
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
+}
+
+/// Waits until an edge serves the entry of `epoch`, and fails if edges are connected but none does.
+#[cfg(feature = "edge")]
+pub(super) async fn await_edge(
+    admin: &mut AdminClient,
+    entry: &v1::Database,
+    epoch: u64,
+) -> Result<()> {
+    let reach = reach(admin, &entry.name, &entry.environment, epoch).await?;
+    (reach.answer() == CommandOutcome::Done)
+        .then_some(())
+        .ok_or_else(|| Failure::no(reach.say(&entry.environment)))
 }
 
 /// Returns the name of another entry with the same host, port and database name.
@@ -258,6 +271,7 @@ fn row(database: v1::Database) -> Value {
         client_certificate: _,
         roles,
         restricted,
+        writer,
     } = database;
     let pooling = if shared_connections == 0 { "session" } else { "transaction" };
     json!({
@@ -266,6 +280,7 @@ fn row(database: v1::Database) -> Value {
         "pooling": pooling, "shared_connections": shared_connections,
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
         "restricted_username": restricted.map(|login| login.username),
+        "writer_username": writer.map(|login| login.username),
         // Only administrators receive the address.
         "at": if host.is_empty() { String::new() } else if host.contains([',', ':']) { format!("{host}/{dbname}") } else { format!("{host}:{port}/{dbname}") },
     })
@@ -285,9 +300,53 @@ fn credential(
     v1::CredentialRef { from: Some(from) }
 }
 
+/// The options that were given for the restricted role or the writer role.
+pub(super) struct LoginOptions {
+    pub(super) username: Option<String>,
+    pub(super) credential: Option<v1::CredentialRef>,
+}
+
+impl LoginOptions {
+    /// Returns the options for the restricted role, and those for the writer role.
+    pub(super) fn of(all: LimitedLogins) -> [Self; 2] {
+        let of =
+            |username, file: Option<String>, variable: Option<String>, vault: Option<VaultRef>| {
+                let is_given = file.is_some() || variable.is_some() || vault.is_some();
+                Self { username, credential: is_given.then(|| credential(file, variable, vault)) }
+            };
+        [
+            of(
+                all.restricted_username,
+                all.restricted_password_file,
+                all.restricted_password_variable,
+                all.restricted_password_vault,
+            ),
+            of(
+                all.writer_username,
+                all.writer_password_file,
+                all.writer_password_variable,
+                all.writer_password_vault,
+            ),
+        ]
+    }
+
+    fn complete(self, prefix: &str) -> Result<Option<v1::LimitedLogin>> {
+        match (self.username, self.credential) {
+            (None, Some(_)) => Err(Failure::usage(format!(
+                "the {prefix} role's password needs --{prefix}-username"
+            ))),
+            (username, given) => {
+                let credential = given.or_else(|| Some(credential(None, None, None)));
+                Ok(username.map(|username| v1::LimitedLogin { username, credential }))
+            }
+        }
+    }
+}
+
 /// Converts the options of a database to its message.
 pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
     let certificate = add.client_certificate_file.zip(add.client_key_file);
+    let [restricted, writer] = LoginOptions::of(add.login);
     let tls = match add.tls {
         TlsMode::Disable => v1::UpstreamTls::Disable,
         TlsMode::Require => v1::UpstreamTls::Require,
@@ -303,14 +362,8 @@ pub(crate) fn database(add: AddDatabase) -> Result<v1::Database> {
         port: add.port.into(),
         username: add.username,
         credential: Some(credential(add.password_file, add.password_variable, add.password_vault)),
-        restricted: add.login.restricted_username.map(|username| v1::RestrictedLogin {
-            username,
-            credential: Some(credential(
-                add.login.restricted_password_file,
-                add.login.restricted_password_variable,
-                add.login.restricted_password_vault,
-            )),
-        }),
+        restricted: restricted.complete("restricted")?,
+        writer: writer.complete("writer")?,
         tls: tls.into(),
         shared_connections: match add.pooling {
             PoolingMode::Session => 0,

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::postgres::{PrivatePostgres, RESTRICTED_ROLE};
+use super::postgres::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::state_files::{DevSettings, SECRETS};
 use crate::client::{AdminClient, submit};
 use crate::commands::environments::default_environment;
@@ -82,15 +82,20 @@ pub(super) async fn run(
         .find(|known| known.name == name && known.environment == ENVIRONMENT)
     {
         Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
-            // A directory created by an older version has no restricted role yet.
-            let lacks = known.restricted.is_none() && known.roles.is_empty();
-            let restricted = database.restricted.filter(|_| lacks);
-            restricted.is_some().then_some(v1::Database { restricted, ..known })
+            // A directory created by an older version lacks one role or both.
+            let lacks =
+                known.writer.is_none() && known.roles.is_empty() && database.writer.is_some();
+            lacks.then_some(v1::Database {
+                restricted: database.restricted,
+                writer: database.writer,
+                ..known
+            })
         }
         Some(known) => {
-            let v1::Database { host, port, credential, restricted, .. } = database;
-            let restricted = restricted.filter(|_| known.roles.is_empty());
-            Some(v1::Database { host, port, credential, restricted, ..known })
+            let v1::Database { host, port, credential, restricted, writer, .. } = database;
+            let (restricted, writer) =
+                if known.roles.is_empty() { (restricted, writer) } else { (None, None) };
+            Some(v1::Database { host, port, credential, restricted, writer, ..known })
         }
         None => Some(database),
     };
@@ -155,9 +160,12 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         from: Some(v1::credential_ref::From::File(path.display().to_string())),
     };
     // Roles are created only in the private PostgreSQL.
-    let restricted = choices.database_url.is_none().then(|| v1::RestrictedLogin {
-        username: RESTRICTED_ROLE.to_owned(),
-        credential: Some(in_file(&PrivatePostgres::new(dir, choices).restricted_password_file())),
+    let [restricted, writer] = [RESTRICTED_ROLE, WRITER_ROLE].map(|role| {
+        let credential = Some(in_file(&PrivatePostgres::new(dir, choices).password_file_of(role)));
+        choices
+            .database_url
+            .is_none()
+            .then(|| v1::LimitedLogin { username: role.to_owned(), credential })
     });
     Ok(v1::Database {
         name: target.dbname.clone(),
@@ -180,6 +188,7 @@ async fn database(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
         client_certificate: None,
         roles: Vec::new(),
         restricted,
+        writer,
     })
 }
 

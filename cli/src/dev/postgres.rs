@@ -20,6 +20,8 @@ const SUPERUSER: &str = "postgres";
 const APP_ROLE: &str = "shop_app";
 /// The role that can read the shop's unmasked columns and nothing else.
 pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
+/// The role that can also change rows.
+pub(super) const WRITER_ROLE: &str = "shop_writer";
 /// The sample database.
 const SHOP: &str = "shop";
 /// The sample's tables and rows.
@@ -146,16 +148,18 @@ impl<'a> PrivatePostgres<'a> {
         self.dir.join(SECRETS).join("shop_app.password")
     }
 
-    /// The file with the restricted role's password.
-    pub(super) fn restricted_password_file(&self) -> PathBuf {
-        self.dir.join(SECRETS).join(format!("{RESTRICTED_ROLE}.password"))
+    /// The file with the password of the restricted role or the writer role.
+    pub(super) fn password_file_of(&self, role: &str) -> PathBuf {
+        self.dir.join(SECRETS).join(format!("{role}.password"))
     }
 
-    /// Applies the script of `writ databases harden`, and sets the restricted role's password.
-    pub(super) async fn harden(&self, script: &str) -> Result<()> {
+    /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
+    pub(super) async fn harden(&self, mut script: String) -> Result<()> {
         let shop = pg_client::plain(&self.superuser(SHOP)?).await?;
-        let password = secret_file(&self.restricted_password_file())?;
-        let script = format!("{script} ALTER ROLE {RESTRICTED_ROLE} PASSWORD '{password}'");
+        for role in [RESTRICTED_ROLE, WRITER_ROLE] {
+            let password = secret_file(&self.password_file_of(role))?;
+            script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));
+        }
         shop.batch_execute(&script).await.map_err(|e| sql(&e))
     }
 

@@ -77,20 +77,6 @@ pub(super) async fn answers(target: &PgTarget, role: PeerRole) -> Result<()> {
     Ok(())
 }
 
-/// Succeeds if the edge has loaded the restricted role's grants. Until then, it masks every column
-/// for that role, even keys.
-pub(super) async fn reads_keys(analyst: &PgTarget) -> Result<()> {
-    // If the sample was modified and this fails, there is nothing to wait for.
-    let Ok(client) = pg_client::connect(analyst, PeerRole::Edge).await else { return Ok(()) };
-    let masked = "SELECT 1 FROM products HAVING count(DISTINCT id) < count(*)";
-    match client.query(masked, &[]).await {
-        Ok(rows) if !rows.is_empty() => {
-            Err(Failure::no("the edge has not loaded the role's grants yet"))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Waits until a restarted plane is ready: the control plane answers, or the node listens and is
 /// connected.
 pub(super) async fn restarted(

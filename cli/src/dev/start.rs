@@ -9,16 +9,18 @@ use writ_proto::v1;
 use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};
 use super::env::{self, EnvFile, pid_name};
 use super::launch::{self, StartedPlanes, config_path};
-use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE};
+use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::sample_logins::SampleTokens;
 use super::state_files::{DevSettings, RunFile, SECRETS, choose};
 use super::{demo, oidc, process, progress, ready, sample_logins, state_files};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
+use crate::commands::harden::RoleState;
 use crate::failure::{CommandOutcome, Failure, Result, file};
 use crate::pg_client::PgTarget;
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
-use crate::{commands, logging, pg_client};
+use crate::{logging, pg_client};
+use writ_model::config::LoginKind;
 
 /// The host names and addresses in each plane's certificate.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -180,11 +182,12 @@ async fn bring_up(
     .await?;
 
     let targets = SampleTargets { dir, choices, database: &database, tokens: &tokens };
-    let (developer, auditor) = (targets.edge("DEVELOPER")?, targets.lake("AUDITOR")?);
-    let edge = || ready::answers(&developer, PeerRole::Edge);
+    // The roles of the other sample principals may not exist yet.
+    let (administrator, auditor) = (targets.edge("ADMIN")?, targets.lake("AUDITOR")?);
+    let edge = || ready::answers(&administrator, PeerRole::Edge);
     ready::until("the edge", || planes.check(dir), edge).await?;
     if choices.database_url.is_none() {
-        harden(&PrivatePostgres::new(dir, choices), &developer, &targets.edge("ANALYST")?).await?;
+        harden(&PrivatePostgres::new(dir, choices), &administrator).await?;
     }
     let lake = || ready::answers(&auditor, PeerRole::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
@@ -196,16 +199,15 @@ async fn bring_up(
     targets.env(run)?.write(dir)
 }
 
-/// Sets up the restricted role of the sample shop.
-async fn harden(
-    postgres: &PrivatePostgres<'_>,
-    developer: &PgTarget,
-    analyst: &PgTarget,
-) -> Result<()> {
-    progress("PostgreSQL: granting the unmasked columns to the restricted role");
-    let session = pg_client::connect(developer, PeerRole::Edge).await?;
-    postgres.harden(&commands::harden::script(&session, RESTRICTED_ROLE).await?).await?;
-    ready::until("the restricted role", || Ok(()), || ready::reads_keys(analyst)).await
+/// Sets up the restricted role and the writer role of the sample shop.
+async fn harden(postgres: &PrivatePostgres<'_>, administrator: &PgTarget) -> Result<()> {
+    progress(
+        "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
+    );
+    let session = pg_client::connect(administrator, PeerRole::Edge).await?;
+    let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
+    let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
+    postgres.harden(RoleState::script(&[restricted, writer])).await
 }
 
 async fn start_control_plane(

@@ -2,20 +2,19 @@
 
 use tokio_postgres::Client;
 use writ_model::config::BEHIND_POOLER;
-use writ_model::config::is_protected;
+use writ_model::config::{LoginKind, is_protected};
 use writ_model::database_reference::qualified;
 use writ_proto::v1;
 
 use super::Report;
 use crate::commands::auth::connect_to_edge;
-use crate::commands::harden;
+use crate::commands::harden::RoleState;
 use crate::failure::Result;
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
 const REACHED: &str = "databases";
 const ROLE: &str = "database role";
-const RESTRICTED: &str = "restricted role";
 /// The maximum number of tables or privileges that one finding names.
 const NAMED_MAX: usize = 3;
 
@@ -86,7 +85,14 @@ pub(super) async fn check(
     }
     if is_complete {
         report.otherwise_ok(ROLE, "can read every table, and has no dangerous attribute");
-        report.otherwise_ok(RESTRICTED, "can read the unmasked columns and nothing else");
+        report.otherwise_ok(
+            LoginKind::Restricted.as_str(),
+            "can read the unmasked columns and nothing else",
+        );
+        report.otherwise_ok(
+            LoginKind::Writer.as_str(),
+            "can change rows, but cannot read masked columns or change tables",
+        );
     }
 }
 
@@ -126,25 +132,35 @@ async fn check_roles(
     let name = qualified(&database.environment, &database.name);
     let session = connect_to_edge(settings, edge, &name).await?;
     check_login_role(report, &session, &name, &database.username).await?;
-    let Some(restricted) = &database.restricted else {
-        if database.roles.is_empty() {
+    for (kind, login) in
+        [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)]
+    {
+        let Some(login) = login else {
+            if database.roles.is_empty() {
+                let fix = format!(
+                    "Let PostgreSQL protect masked columns too: `writ databases harden {name} --apply`."
+                );
+                report.warn(
+                    kind.as_str(),
+                    format!("{name} has none, so the edge is the only barrier"),
+                    fix,
+                );
+            }
+            continue;
+        };
+        let problems = RoleState::read(&session, kind, &login.username).await?.problems();
+        let problems: Vec<String> =
+            problems.iter().map(|it| format!("{}: {}", it.object, it.description)).collect();
+        if !problems.is_empty() {
             let fix = format!(
-                "Let PostgreSQL protect masked columns too: `writ databases harden {name}`."
+                "`writ databases harden {name} --check` lists all of them, and --apply resets the role's grants."
             );
-            report.warn(RESTRICTED, format!("{name} has none"), fix);
+            report.fail(
+                kind.as_str(),
+                format!("{} on {name}: {}", login.username, some_of(&problems, "; ")),
+                fix,
+            );
         }
-        return Ok(());
-    };
-    let problems = harden::problems(&session, &restricted.username).await?;
-    if !problems.is_empty() {
-        let fix = format!(
-            "Apply the output of `writ databases harden {name}`, then check it with --check."
-        );
-        report.fail(
-            RESTRICTED,
-            format!("{} on {name}: {}", restricted.username, some_of(&problems, "; ")),
-            fix,
-        );
     }
     Ok(())
 }

@@ -118,6 +118,7 @@ pub(crate) fn without_place(database: &Database) -> v1::Database {
         client_certificate: _,
         roles: _,
         restricted: _,
+        writer: _,
     } = database.into();
     v1::Database {
         name,

@@ -342,6 +342,7 @@ pub(crate) fn database(name: &str) -> v1::Database {
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
+        writer: None,
     }
 }
 

@@ -7,15 +7,16 @@
 
 mod classified_catalog;
 mod delegation;
+pub mod hardening;
 mod labels;
 mod limit_checks;
+mod mask_computations;
 pub mod observe;
 pub mod override_bindings;
 mod recent_renames;
 mod renames;
 pub mod replay;
 mod request;
-pub mod restricted;
 mod roles;
 pub mod sensitivity;
 pub mod simulation;

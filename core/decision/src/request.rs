@@ -12,7 +12,7 @@ use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_string
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{delegation, labels, limit_checks, observe, undefined_objects};
+use crate::{delegation, labels, limit_checks, mask_computations, observe, undefined_objects};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
@@ -157,8 +157,12 @@ impl DecisionRequest<'_> {
                 facts.opaque.extend(found.defined_over);
                 (masking.is_precaution, masking.lost_costs) =
                     (found.is_precaution, found.lost_costs);
+                if let Some(wrong) = mask_computations::refused(&found.computed_on, masks) {
+                    return mask_computations::refusal(self, facts, wrong);
+                }
+                let columns = found.computed_on.into_iter().map(|it| it.column);
                 masking.computed_on =
-                    (!found.computed_on.is_empty()).then(|| found.computed_on.into());
+                    Some(columns.collect::<Arc<[_]>>()).filter(|it| !it.is_empty());
                 match found.rewrite {
                     Rewrite::Unchanged => (None, Vec::new()),
                     Rewrite::Text(text) => (Some(text), found.written_back),

@@ -101,6 +101,7 @@ impl From<DatabaseProfile> for SimulatedDatabase {
             label: Default::default(),
             client_certificate: None,
             restricted: None,
+            writer: None,
         };
         Self { entry, is_protected }
     }

@@ -16,6 +16,7 @@ const PLACE: &[&str] = &[
     "client_certificate",
     "roles",
     "restricted",
+    "writer",
 ];
 /// Event fields that are always removed because they would help an attacker.
 const NEVER: &[(&str, &str, &[&str])] =

@@ -172,7 +172,9 @@ impl Catalog {
     /// Returns the catalog with its implicit code added.
     #[must_use]
     pub fn with_behind(self, behind: ImplicitCode) -> Self {
-        Self { behind: ImplicitCodeIndex::new(behind), ..self }
+        let mut catalog = Self { behind: ImplicitCodeIndex::new(behind), ..self };
+        catalog.behind.may_set_path = catalog.has_trigger_that_sets_path();
+        catalog
     }
 
     /// All relations.

@@ -111,24 +111,64 @@ pub struct Database {
     /// The login for read-only sessions that may see no sensitive column. If `None`, they use the
     /// main login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restricted: Option<RestrictedLogin>,
+    pub restricted: Option<Box<LimitedLogin>>,
+    /// The login for other sessions that may see no sensitive column, and that need an approval for
+    /// permanent DDL. If `None`, they use the main login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Box<LimitedLogin>>,
 }
 
-/// A database role that can read unmasked columns and nothing else. `writ databases harden` prints the SQL that creates it.
+/// A database role that owns nothing and cannot read masked columns. `writ databases harden` creates it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestrictedLogin {
+pub struct LimitedLogin {
     /// The role's name.
     pub username: String,
     /// The location of its password.
     pub credential: CredentialRef,
 }
 
-impl Database {
-    /// Returns this entry with the restricted login in place of the main one, if it has one.
+/// One of the logins that the edge has for a database (E9).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LoginKind {
+    /// The login that can do everything. Only the edge limits its sessions.
+    Main,
+    /// Reads unmasked columns, changes rows and creates temporary tables.
+    Writer,
+    /// Reads unmasked columns.
+    Restricted,
+}
+
+impl LoginKind {
+    /// The logins whose privileges PostgreSQL limits.
+    pub const LIMITED: [Self; 2] = [Self::Restricted, Self::Writer];
+
+    /// Returns the name used in messages, such as `writer role`.
     #[must_use]
-    pub fn as_restricted(&self) -> Option<Self> {
-        let RestrictedLogin { username, credential } = self.restricted.clone()?;
-        Some(Self { username, credential, restricted: None, ..self.clone() })
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Main => "main login",
+            Self::Writer => "writer role",
+            Self::Restricted => "restricted role",
+        }
+    }
+}
+
+impl Database {
+    /// Returns the role and credential of a limited login, if the database has it.
+    #[must_use]
+    pub fn limited(&self, kind: LoginKind) -> Option<&LimitedLogin> {
+        match kind {
+            LoginKind::Main => None,
+            LoginKind::Writer => self.writer.as_deref(),
+            LoginKind::Restricted => self.restricted.as_deref(),
+        }
+    }
+
+    /// Returns this entry with `login` as its only login.
+    #[must_use]
+    pub fn with_login(&self, login: &LimitedLogin) -> Self {
+        let LimitedLogin { username, credential } = login.clone();
+        Self { username, credential, restricted: None, writer: None, ..self.clone() }
     }
 }
 

@@ -215,6 +215,7 @@ pub(crate) struct ImplicitCodeIndex {
     dependences: HashMap<u32, Vec<usize>>,
     keys: HashMap<u32, Vec<usize>>,
     known: bool,
+    pub(crate) may_set_path: bool,
 }
 
 fn grouped<K: std::hash::Hash + Eq>(keys: impl Iterator<Item = K>) -> HashMap<K, Vec<usize>> {
@@ -233,6 +234,22 @@ fn at<'a, T, K: std::hash::Hash + Eq>(
     index.get(key).map_or(&[][..], Vec::as_slice).iter().filter_map(|at| all.get(*at))
 }
 
+/// Returns true if a function's body may change the search path: it names that setting, or a setting whose
+/// name is not one plain literal.
+fn may_set_path(body: &str) -> bool {
+    let body: String = body.to_ascii_lowercase().split_whitespace().collect();
+    let is_literal = |rest: &str| {
+        let name = rest.strip_prefix("('").and_then(|rest| rest.split_once('\''));
+        name.is_some_and(|(name, rest)| {
+            !name.contains('\\') && (rest.starts_with(',') || rest.starts_with("::text,"))
+        })
+    };
+    const WORDS: [&str; 6] =
+        ["search_path", "setschema", "localschema", "sessionschema", "resetall", "pg_settingsset"];
+    WORDS.iter().any(|word| body.contains(word))
+        || !body.split("set_config").skip(1).all(is_literal)
+}
+
 impl ImplicitCodeIndex {
     pub(crate) fn new(all: ImplicitCode) -> Self {
         let mut keys: HashMap<u32, Vec<usize>> = HashMap::new();
@@ -249,6 +266,7 @@ impl ImplicitCodeIndex {
             dependences: grouped(all.dependences.iter().map(|d| d.relation)),
             keys,
             known: true,
+            may_set_path: false,
             all,
         }
     }
@@ -256,6 +274,40 @@ impl ImplicitCodeIndex {
 
 /// Lookups of implicit code, for SQL analysis.
 impl crate::Catalog {
+    /// Returns true if a trigger or an event trigger may change the search path, also through the functions that it
+    /// names. The edge notices every other call of such a function.
+    pub(crate) fn has_trigger_that_sets_path(&self) -> bool {
+        let mut others: Vec<&FunctionBody> = self.behind().functions.iter().collect();
+        let has = |function: &FunctionBody, test: &dyn Fn(&str) -> bool| {
+            function.body.as_deref().is_some_and(test)
+        };
+        let mut setters: Vec<&FunctionBody> =
+            others.extract_if(.., |it| has(it, &may_set_path)).collect();
+        while !setters.is_empty() {
+            if setters
+                .iter()
+                .any(|it| it.trigger || self.hooks(0).any(|hook| hook.function == it.oid))
+            {
+                return true;
+            }
+            let names = setters.iter().filter_map(|it| self.function_by_oid(it.oid));
+            let names: Vec<String> = names.map(|it| it.name.to_lowercase()).collect();
+            let calls = |body: &str| {
+                let body = body.to_lowercase();
+                names.iter().any(|name| body.contains(name))
+            };
+            setters = others.extract_if(.., |it| has(it, &calls)).collect();
+        }
+        false
+    }
+
+    /// Returns true if stored code, such as a trigger, may change a session's search path without the edge
+    /// noticing (E9).
+    #[must_use]
+    pub fn may_set_path_unseen(&self) -> bool {
+        self.behind.may_set_path
+    }
+
     /// Returns true if the snapshot includes implicit code.
     #[must_use]
     pub fn knows_behind(&self) -> bool {

@@ -26,10 +26,13 @@ pub struct ColumnMasks {
     /// Masked columns whose real values may be compared for equality.
     #[serde(default)]
     matched: BTreeSet<ColumnRef>,
+    /// Masked columns on whose constant masks a statement may compute (E10).
+    #[serde(default)]
+    computable: BTreeSet<ColumnRef>,
     /// True if server activity statistics are hidden.
     #[serde(default)]
     hides_work: bool,
-    /// Whether the session connects as the database's restricted role.
+    /// Whether the session connects as the database's restricted role or writer role.
     #[serde(default)]
     is_restricted: bool,
 }
@@ -73,6 +76,21 @@ impl ColumnMasks {
         !self.matched.is_empty()
     }
 
+    /// Sets whether a statement may filter, join, group or aggregate on the column's constant mask.
+    pub fn let_compute(&mut self, column: &ColumnRef, may: bool) {
+        if may {
+            self.computable.insert(column.clone());
+        } else {
+            self.computable.remove(column);
+        }
+    }
+
+    /// Returns true if [`Self::let_compute`] enabled computing on the column.
+    #[must_use]
+    pub fn may_compute(&self, column: &ColumnRef) -> bool {
+        self.computable.contains(column)
+    }
+
     /// Hides server activity statistics, because the cost of a write can reveal the values that it
     /// replaced (E3).
     pub fn hide_work(&mut self) {
@@ -85,8 +103,8 @@ impl ColumnMasks {
         self.hides_work
     }
 
-    /// Turns these into the masks of a session that connects as the restricted role. That role cannot read a masked column, so
-    /// every mask becomes a constant, and no column can be matched.
+    /// Turns these into the masks of a session that connects as the restricted role or the writer role. Neither can read a
+    /// masked column, so every mask becomes a constant, and no column can be matched.
     pub fn restrict(&mut self) {
         self.is_restricted = true;
         self.matched.clear();

@@ -4,6 +4,9 @@
 // To let a group filter by equality (`WHERE ssn = '…'`) while the column stays masked, permit
 // Match:
 //     permit (principal in Group::"support", action == Action::"Match", resource) when { resource.tag == "pii.national_id" };
+// Filtering, joining, grouping or aggregating on a constant mask is an error, because the answer would be
+// wrong. To get that answer with a notice instead, permit ComputeOnMask:
+//     permit (principal, action == Action::"ComputeOnMask", resource);
 // An agent sees a tag unmasked only if both the agent and every principal that it acts for are
 // permitted.
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cedar_policy::{ActionConstraint, Effect, Policy};
 use writ_model::{ColumnMasks, ColumnRef, RelationUse, StatementFacts, StatementKind, Tag};
 
-use crate::compile::{MATCH, Policies, UNMASKED};
+use crate::compile::{MASK_ACTIONS, Policies};
 use crate::entities::{ColumnResource, ColumnSensitivity};
 use crate::limits::{covers, covers_any};
 use crate::tokens::CedarToken::Word;
@@ -28,7 +28,9 @@ pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
     let is_one = covers_any(policy, |action| ACTIONS.contains(&action))
         && (mentions(&text, &["Column", "tag", "masked", "table"]) || names_part_of_table);
     let has_other_use = policy.action_constraint() == ActionConstraint::Any
-        || covers_any(policy, |action| [UNMASKED, MATCH, "WithoutApproval"].contains(&action));
+        || covers_any(policy, |action| {
+            MASK_ACTIONS.contains(&action) || action == "WithoutApproval"
+        });
     if is_one && policy.effect() == Effect::Permit && !has_other_use {
         return Err("access is granted per table, not per column; permit the table, and forbid the columns \
                     that must not be used"

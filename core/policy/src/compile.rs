@@ -20,6 +20,10 @@ use crate::{access, columns, holds, tokens};
 pub(crate) const UNMASKED: &str = "Unmasked";
 /// The action that permits equality comparisons on a masked column's real values.
 pub(crate) const MATCH: &str = "Match";
+/// The action that permits filters, joins, groups and aggregates on a column's constant mask.
+pub(crate) const COMPUTE_ON_MASK: &str = "ComputeOnMask";
+/// The actions that are evaluated for each sensitive column, independently of any statement.
+pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED, MATCH, COMPUTE_ON_MASK];
 
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
@@ -141,6 +145,8 @@ pub struct Policies {
     pub(crate) masks_by_tag: bool,
     /// True if any rule permits `Match`.
     pub(crate) permits_match: bool,
+    /// True if any rule permits `ComputeOnMask`.
+    pub(crate) permits_computing: bool,
     /// Whether a rule may forbid calls of functions that are known to be harmless.
     pub(crate) forbids_calls: bool,
     wants_estimates: bool,
@@ -187,6 +193,7 @@ impl Policies {
             rules: HashMap::new(),
             masks_by_tag: false,
             permits_match: false,
+            permits_computing: false,
             forbids_calls: false,
             wants_estimates: false,
             counts_usage: false,
@@ -282,7 +289,7 @@ impl Policies {
     pub fn list(&self) -> Vec<RuleSummary> {
         let summary = |policy: &Policy| {
             let rule = self.rules.get(policy.id())?;
-            let of_sessions = |action: &str| [UNMASKED, MATCH, "Connect"].contains(&action);
+            let of_sessions = |action: &str| MASK_ACTIONS.contains(&action) || action == "Connect";
             let effect = match policy.effect() {
                 _ if rule.hold.is_some() => "hold",
                 Effect::Permit => "permit",
@@ -312,8 +319,9 @@ impl Policies {
         self.looks_at_time = self.set.policies().any(timed);
         let forbids = |p: &Policy| p.effect() == Effect::Forbid && covers(p, "Call");
         self.forbids_calls = self.set.policies().any(forbids);
-        let matches = |p: &Policy| p.effect() == Effect::Permit && covers(p, MATCH);
-        self.permits_match = self.set.policies().any(matches);
+        let permits =
+            |action| self.set.policies().any(|p| p.effect() == Effect::Permit && covers(p, action));
+        (self.permits_match, self.permits_computing) = (permits(MATCH), permits(COMPUTE_ON_MASK));
     }
 
     fn add(
@@ -414,7 +422,8 @@ fn sees_only_tags(policy: &Policy) -> bool {
     let mentions = text.matches("resource").count();
     // The scope itself mentions it once.
     let tags = text.matches("resource.tag ").count() + text.matches("resource.tag)").count();
-    !(covers(policy, UNMASKED) || covers(policy, MATCH)) || (any_resource && mentions == tags + 1)
+    !MASK_ACTIONS.iter().any(|action| covers(policy, action))
+        || (any_resource && mentions == tags + 1)
 }
 
 /// Returns the mask for the columns that `policy` hides.

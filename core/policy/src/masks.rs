@@ -6,7 +6,7 @@ use cedar_policy::{Authorizer, EntityUid};
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 
-use crate::compile::{MATCH, Policies, UNMASKED};
+use crate::compile::{COMPUTE_ON_MASK, MATCH, Policies, UNMASKED};
 use crate::decide::{no_statement, principals};
 use crate::entities::{
     ColumnResource, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, column_uid,
@@ -105,12 +105,15 @@ fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecis
     let before = masks
         .relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column))
-        .map(|mask| (mask.kind.clone(), masks.may_match(column)));
-    let MaskDecision { kind, matches } = hidden;
-    let (kind, matches) = match before {
-        Some((other, matched)) => (other.and(kind), matched && matches),
-        None => (kind, matches),
+        .map(|mask| (mask.kind.clone(), masks.may_match(column), masks.may_compute(column)));
+    let MaskDecision { kind, matches, computes } = hidden;
+    let (kind, matches, computes) = match before {
+        Some((other, matched, computed)) => {
+            (other.and(kind), matched && matches, computed && computes)
+        }
+        None => (kind, matches, computes),
     };
+    masks.let_compute(column, computes);
     let mask = ColumnMask { kind, tag: tag.clone() };
     masks.insert(&column.schema, &column.relation, &column.column, mask);
     masks.let_match(column.clone(), matches);
@@ -122,6 +125,8 @@ struct MaskDecision {
     kind: MaskKind,
     /// True if the real values may still be compared for equality.
     matches: bool,
+    /// True if a statement may compute on a constant mask.
+    computes: bool,
 }
 
 /// Returns the masking decision, or `None` if every principal in the chain may see the column
@@ -132,18 +137,19 @@ fn hidden(
     column: &EntityUid,
 ) -> Result<Option<MaskDecision>, PolicyDenial> {
     let Some(kind) = mask_kind(asker, principals, column)? else { return Ok(None) };
-    let mut matches = asker.policies.permits_match;
-    for (_, principal) in principals {
-        if !matches {
-            break;
+    let all_may = |action| {
+        for (_, principal) in principals {
+            match asker.ask(principal, action, column) {
+                AuthorizationResult::Yes(_) => {}
+                AuthorizationResult::No(_) => return Ok(false),
+                AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
+            }
         }
-        match asker.ask(principal, MATCH, column) {
-            AuthorizationResult::Yes(_) => {}
-            AuthorizationResult::No(_) => matches = false,
-            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
-        }
-    }
-    Ok(Some(MaskDecision { kind, matches }))
+        Ok(true)
+    };
+    let matches = asker.policies.permits_match && all_may(MATCH)?;
+    let computes = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK)?;
+    Ok(Some(MaskDecision { kind, matches, computes }))
 }
 
 /// Returns the combination of the masks of all denials, or `None` if no principal is denied.

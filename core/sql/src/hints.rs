@@ -17,10 +17,12 @@ const NAME_BYTES_MAX: usize = 63;
 pub struct StatementHints {
     /// The OIDs of the relations that the session has just created.
     pub new_relations: BTreeSet<u32>,
-    /// The values of the parameters, for those that name a setting.
+    /// The values of the parameters, for those that name a setting or write back a mask.
     pub parameters: ParameterValues,
     /// True if the statement is part of a change that is approved as a whole, or is submitted as one.
     pub in_change: bool,
+    /// True inside a function that sets its own search path.
+    pub has_own_path: bool,
 }
 
 /// The values of a statement's parameters.
@@ -33,6 +35,8 @@ pub enum ParameterValues {
     Unbound,
     /// The values in order. One that cannot be a setting's name is `None`.
     Bound(Vec<Option<String>>),
+    /// The parameters whose values leave a masked column unchanged, each with that column's name.
+    KeepColumns(BTreeSet<(u32, String)>),
 }
 
 /// Returns a bind value in lower case, if it names the same setting in every encoding and as every string type.

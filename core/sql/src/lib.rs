@@ -33,8 +33,10 @@ use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
+pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use masking::hmac_masks::MASK_KEY_SETTINGS;
-pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
+pub use masking::mask_write_back::omission::OmissionRule;
+pub use masking::mask_write_back::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
 use pg_query::protobuf as pb;
 pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
 use resolve::overlay::{CatalogOverlay, RelationChangeList};
@@ -60,7 +62,7 @@ pub use system_catalogs::{SystemColumn, sensitive_system_columns};
 use writ_model::facts::SessionEffect;
 use writ_model::mask::ColumnMask;
 use writ_model::{
-    Catalog, ColumnMasks, ColumnRef, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
+    Catalog, ColumnMasks, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
     StatementFacts, StatementKind,
 };
 
@@ -109,7 +111,7 @@ pub struct RewriteOutcome {
     /// rewritten only as a precaution.
     pub is_precaution: bool,
     /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
-    pub computed_on: Vec<ColumnRef>,
+    pub computed_on: Vec<MaskComputation>,
     /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
     pub lost_costs: bool,
 }

@@ -155,6 +155,14 @@ impl StatementDecision {
         })
     }
 
+    /// Returns this decision with the rewrite of another one on the same statement.
+    pub(crate) fn with_sql_of(&self, other: &Self) -> Self {
+        let (written_back, parameters) = (other.written_back.clone(), other.parameters.clone());
+        let (rewritten, same) =
+            (other.rewritten.clone(), self.copy(&self.text, None, self.profile.clone()));
+        Self { rewritten, qualified: other.qualified.clone(), written_back, parameters, ..same }
+    }
+
     #[inline]
     fn copy(&self, text: &[u8], sent: Option<Box<[u8]>>, profile: EncodedStatement) -> Self {
         let (rewritten, qualified) =

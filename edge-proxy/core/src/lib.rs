@@ -8,8 +8,8 @@ pub mod approver_view;
 pub mod auth;
 pub mod catalog;
 pub mod gate;
-pub mod hardening;
 pub mod message_redaction;
+mod omitted_masks;
 pub mod outbox;
 pub mod policy_gate;
 pub mod pre_approval;
@@ -29,6 +29,6 @@ pub use outbox::{
 };
 pub use session::{
     ActivitySnapshot, BackendStatements, Session, SessionState, StepContext,
-    client_message_bytes_max, is_meaningful, lost_access,
+    client_message_bytes_max, is_meaningful, login_change, lost_access,
 };
 pub use stop_session::{FIRST_PROCESS_ID, StopRequest};

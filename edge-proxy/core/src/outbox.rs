@@ -96,6 +96,12 @@ pub enum Effect {
     Acquire,
     /// Stop waiting for an upstream connection.
     StopAcquiring,
+    /// Set the writer role's connection aside, and connect with the main login. Answer with
+    /// [`crate::login_change::on_connected`].
+    ConnectMainLogin,
+    /// Close the connection of the main login, and use the writer role's again. This cannot fail, and
+    /// the session sends nothing until [`crate::login_change::on_returned`].
+    ReturnToWriter,
     /// Sync the journal up to this sequence number, then call
     /// [`crate::session::Session::on_durable`].
     Sync(u64),

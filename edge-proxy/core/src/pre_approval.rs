@@ -17,6 +17,8 @@ pub struct DependencyDigests {
     pub things: BTreeMap<HalfDigest, HalfDigest>,
     /// The aspect and unqualified name of each entry, where known.
     pub sorts: BTreeMap<HalfDigest, (DependencyAspect, String)>,
+    /// The names of relations that the statements created, and that another relation has taken since.
+    pub replaced: BTreeSet<String>,
 }
 
 /// The aspect of a database object that a digest covers.
@@ -100,7 +102,7 @@ impl From<&DigestList> for DependencyDigests {
             let [thing, definition] = halves(*whole);
             (thing, definition)
         };
-        Self { things: digests.0.iter().map(pair).collect(), sorts: BTreeMap::new() }
+        Self { things: digests.0.iter().map(pair).collect(), ..Self::default() }
     }
 }
 

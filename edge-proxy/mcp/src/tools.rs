@@ -309,8 +309,7 @@ impl Tools {
             let own = idle.entry(key).or_default();
             own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
         }
-        let rows =
-            result.map_err(|(Failed::Rejected(it) | Failed::Lost(it))| explain_privilege(it))?.rows;
+        let rows = result.map_err(|(Failed::Rejected(it) | Failed::Lost(it))| it)?.rows;
         let advice = json!({ "next_step": "this is only a part of the result; filter, aggregate, or select fewer or shorter columns" });
         Ok(if rows.truncated { rows.output().with(advice) } else { rows.output() })
     }
@@ -378,15 +377,6 @@ impl Tools {
         self.calls.lock().retain(|_, (second, _)| *second == now.seconds());
         self.changes.forget_results();
     }
-}
-
-/// Adds the next step to a query's error if the database itself denied access.
-fn explain_privilege(refusal: Refusal) -> Refusal {
-    if refusal.code != "refused" || !refusal.rule.is_empty() {
-        return refusal;
-    }
-    let next_step = "query uses a restricted database role, which may not cover a new table yet; ask the person you act for to have `writ databases harden` run again";
-    Refusal { next_step: next_step.to_owned(), ..refusal }
 }
 
 /// Limits the time of a read-only call. Dropping the call cancels its statement.

@@ -1,23 +1,178 @@
-//! Reads which columns a database's restricted role may select.
+//! Keeps the privileges of a database's restricted role and writer role current as tables and
+//! classifications change. The main login makes the grants, so it must own the tables.
 
-use writ_edge_core::policy_gate::restricted::ColumnGrants;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use super::{DatabaseReadError, ask, only_text};
-use crate::upstream::UpstreamConnection;
+use writ_edge_core::policy_gate::hardening::{
+    ReadableColumns, RelationRepair, RolePlan, RolePrivileges, privileges_query,
+    role_fingerprint_query,
+};
+use writ_edge_core::policy_gate::state::DatabaseState;
+use writ_model::config::{Database, LoginKind};
 
-/// Returns the privileges of `role`, including those of PUBLIC. A role that does not exist has none.
+use super::{DatabaseReadError, ask, only_text, open_reader};
+use crate::upstream::{ConnectTarget, QueryError, UpstreamConnection};
+
+/// The time during which a repair is not repeated if it had no effect, or if somebody undid a grant. Two edges
+/// that disagree about a column would otherwise undo each other's work forever.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// The SQLSTATEs of a repair that met another session: a lock timeout, a deadlock, a statement timeout and a
+/// concurrent update of the catalog.
+const CONFLICTS: [&str; 4] = ["55P03", "40P01", "57014", "XX000"];
+
+/// The privileges of each limited role that a database has.
+pub(crate) type PrivilegesByLogin = BTreeMap<LoginKind, Arc<RolePrivileges>>;
+
+/// Reads the privileges of the database's limited roles.
 pub(super) async fn read(
     upstream: &mut UpstreamConnection,
-    role: &str,
-) -> Result<ColumnGrants, DatabaseReadError> {
-    let role = role.replace('\'', "''");
-    let query = format!(
-        "SELECT COALESCE(json_object_agg(attrelid, numbers), '{{}}') FROM (
-           SELECT a.attrelid, json_agg(a.attnum) AS numbers
-           FROM pg_attribute AS a JOIN pg_roles AS r ON r.rolname = '{role}'
-           WHERE a.attrelid >= 16384 AND a.attnum > 0 AND has_column_privilege(r.oid, a.attrelid, a.attnum, 'SELECT')
-           GROUP BY a.attrelid) AS granted"
-    );
-    let json = only_text(ask(upstream, &query).await?)?;
-    serde_json::from_str(&json).map(ColumnGrants).map_err(|_| DatabaseReadError::Shape)
+    database: &Database,
+) -> Result<PrivilegesByLogin, DatabaseReadError> {
+    let mut all = PrivilegesByLogin::new();
+    for kind in LoginKind::LIMITED {
+        let Some(login) = database.limited(kind) else { continue };
+        let json = only_text(
+            ask(upstream, &privileges_query(&login.username, &database.username)).await?,
+        )?;
+        all.insert(
+            kind,
+            serde_json::from_str(&json).map(Arc::new).map_err(|_| DatabaseReadError::Shape)?,
+        );
+    }
+    Ok(all)
+}
+
+/// Returns a value that changes with the attributes and memberships of the database's limited roles.
+pub(super) async fn fingerprint(
+    upstream: &mut UpstreamConnection,
+    database: &Database,
+) -> Result<String, DatabaseReadError> {
+    let mut all = String::new();
+    for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited(kind)) {
+        all += &only_text(ask(upstream, &role_fingerprint_query(&login.username)).await?)?;
+    }
+    Ok(all)
+}
+
+type Repairs = Vec<(LoginKind, RelationRepair)>;
+
+/// Returns the repairs that the roles need. Analyzing the views can take a while.
+async fn needed(state: &Arc<DatabaseState>) -> Repairs {
+    let state = Arc::clone(state);
+    let compare = move || {
+        let readable = ReadableColumns::new(&state.catalog, state.sensitive());
+        let existing = state.roles.privileges.iter().filter(|(_, privileges)| privileges.exists());
+        let of_role = |(kind, privileges): (&LoginKind, &Arc<RolePrivileges>)| {
+            let repairs =
+                RolePlan { kind: *kind, name: "", readable: &readable, privileges }.repairs();
+            repairs.into_iter().map(|repair| (*kind, repair)).collect::<Repairs>()
+        };
+        existing.flat_map(of_role).collect()
+    };
+    tokio::task::spawn_blocking(compare).await.unwrap_or_default()
+}
+
+/// The last repair of one relation's privileges.
+struct Attempt {
+    sql: String,
+    at: Instant,
+    /// True once the privileges were seen to be right afterwards.
+    has_worked: bool,
+}
+
+/// The outcome of [`GrantKeeper::repair`].
+#[derive(Debug, Default)]
+pub(super) struct RepairOutcome {
+    /// True if a privilege may have changed.
+    pub(super) has_run: bool,
+    /// The tables on which a role keeps a dangerous privilege although it was revoked.
+    pub(super) excess: BTreeSet<(LoginKind, u32)>,
+}
+
+/// The progress of one database's repairs.
+#[derive(Default)]
+pub(super) struct GrantKeeper {
+    /// The last state that left nothing to do.
+    settled: Option<Arc<DatabaseState>>,
+    attempts: BTreeMap<(LoginKind, u32), Attempt>,
+}
+
+impl GrantKeeper {
+    /// Corrects the privileges that differ from `state`. Returns `None` if that was already done.
+    ///
+    /// An edge whose configuration may be outdated (`is_current` is false) only makes the first grants on a relation.
+    pub(super) async fn repair(
+        &mut self,
+        target: ConnectTarget<'_>,
+        state: &Arc<DatabaseState>,
+        is_current: bool,
+    ) -> Option<RepairOutcome> {
+        if state.roles.privileges.is_empty()
+            || self.settled.as_ref().is_some_and(|it| it.decides_as(state))
+        {
+            return None;
+        }
+        let (needed, mut outcome) = (needed(state).await, RepairOutcome::default());
+        let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
+        self.attempts
+            .iter_mut()
+            .for_each(|(key, attempt)| attempt.has_worked |= !keys.contains(key));
+        let mut due = Repairs::new();
+        for (kind, repair) in needed {
+            let last = self.attempts.get(&(kind, repair.oid)).filter(|it| it.sql == repair.sql);
+            if last.is_some_and(|it| !it.has_worked) && repair.is_dangerous {
+                outcome.excess.insert((kind, repair.oid));
+            }
+            let is_repeat = last.is_some_and(|it| {
+                it.at.elapsed() < REPEAT_AFTER && !(it.has_worked && repair.revokes)
+            });
+            if !is_repeat && (is_current || repair.is_new) {
+                due.push((kind, repair));
+            }
+        }
+        self.attempts
+            .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPEAT_AFTER);
+        self.settled = (due.is_empty() && is_current).then(|| Arc::clone(state));
+        if !due.is_empty() {
+            match self.run(target, due).await {
+                Ok(has_run) => outcome.has_run = has_run,
+                Err(error) => {
+                    tracing::warn!(database = %target.database.name, %error, "could not update the privileges of a role")
+                }
+            }
+        }
+        Some(outcome)
+    }
+
+    /// Runs each repair in a transaction of its own. Returns true if any got as far as the server could take it.
+    async fn run(
+        &mut self,
+        target: ConnectTarget<'_>,
+        repairs: Repairs,
+    ) -> Result<bool, DatabaseReadError> {
+        let (mut upstream, mut has_run) = (open_reader(target).await?, false);
+        for (kind, RelationRepair { oid, sql, .. }) in repairs {
+            match ask(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
+                Ok(_) => {}
+                Err(DatabaseReadError::Query(QueryError::Server(said))) => {
+                    ask(&mut upstream, "ROLLBACK").await?;
+                    if CONFLICTS.contains(&said.sqlstate.as_str()) {
+                        continue;
+                    }
+                    tracing::warn!(
+                        database = %target.database.name, relation = oid, error = %said,
+                        "the main login cannot update the privileges of the {}; run `writ databases harden --apply`", kind.as_str()
+                    );
+                }
+                Err(error) => return Err(error),
+            }
+            has_run = true;
+            self.attempts
+                .insert((kind, oid), Attempt { sql, at: Instant::now(), has_worked: false });
+        }
+        upstream.close().await;
+        Ok(has_run)
+    }
 }

@@ -10,6 +10,7 @@ mod estimate;
 mod grants;
 pub mod override_bindings;
 pub mod registry;
+pub mod role_setup;
 mod sample;
 mod sampler_task;
 mod table_growth;
@@ -24,7 +25,6 @@ pub(crate) use census::end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
 pub use estimate::{EstimateRequest, estimate, expected_rows};
 pub use watch::DatabaseWatch;
-use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER, ColumnClassification};
 
@@ -50,8 +50,8 @@ pub struct DatabaseView {
     pub version: u64,
     /// The database's catalog.
     pub catalog: Arc<Catalog>,
-    /// The column privileges of the restricted role, if the database has one.
-    pub grants: Arc<ColumnGrants>,
+    /// The privileges of the restricted role and the writer role, if the database has them.
+    pub grants: grants::PrivilegesByLogin,
     /// The detected column classifications, ordered by relation OID.
     pub findings: Arc<Vec<ColumnClassification>>,
     /// True if all tables have been sampled. Until then, text columns of unsampled tables count as

@@ -12,7 +12,6 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use writ_classify::follow_keys;
 use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, DefinitionOids};
-use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_node::Clock;
@@ -110,7 +109,7 @@ impl DatabaseWatch {
             unread: DefinitionOids::default(),
             looks: 0,
             publish,
-            grants: Arc::default(),
+            grants: grants::PrivilegesByLogin::new(),
             observed: Arc::clone(&observed),
         };
         Self { view, refreshes, observed, task: tokio::spawn(reader.run(requests)) }
@@ -192,7 +191,7 @@ struct CatalogReaderTask {
     /// The findings' change counter at the time of the published view.
     looks: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
-    grants: Arc<ColumnGrants>,
+    grants: grants::PrivilegesByLogin,
     observed: Arc<ServerObservations>,
 }
 
@@ -286,7 +285,8 @@ impl CatalogReaderTask {
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
         let asked = (self.clock)();
-        let fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        let mut fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        fingerprint += &grants::fingerprint(upstream, &self.database).await?;
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
         self.observed.took_micros.store(took, Ordering::Relaxed);
@@ -316,9 +316,7 @@ impl CatalogReaderTask {
         if has_new_code && self.observed.ddl.are_read() {
             drop(self.observed.ddl.begin());
         }
-        if let Some(restricted) = &self.database.restricted {
-            self.grants = Arc::new(grants::read(upstream, &restricted.username).await?);
-        }
+        self.grants = grants::read(upstream, &self.database).await?;
         self.unread = reading.unread;
         let catalog = Arc::new(reading.catalog);
         self.examination.look_into(&catalog, wait).await;
@@ -369,7 +367,7 @@ impl CatalogReaderTask {
             return view;
         }
         let version = known.map_or(0, |view| view.version) + 1;
-        let (findings, grants) = (Arc::new(findings), Arc::clone(&self.grants));
+        let (findings, grants) = (Arc::new(findings), self.grants.clone());
         let view = Arc::new(DatabaseView { version, catalog, grants, findings, is_classified });
         self.publish.send_replace(Some(Arc::clone(&view)));
         view

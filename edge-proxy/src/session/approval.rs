@@ -43,7 +43,7 @@ impl SessionTask {
         };
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
-        let is_restricted = self.session.gate_mut().is_restricted();
+        let login = self.session.gate_mut().login();
         let (path, principal) = (ask.binding.search_path.clone(), ask.binding.principal.clone());
         let text = String::from_utf8_lossy(&ask.sent).into_owned();
         let bind = ask.binding.bind.clone();
@@ -59,7 +59,7 @@ impl SessionTask {
                 sql: &text,
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
-            estimate(served.session_target(is_restricted)?, request).await
+            estimate(served.session_target(login)?, request).await
         };
         let news = self.news_of(ask.number);
         self.asking = Some(self.shared.approvals.ask(ask, requester, rows, news));
@@ -68,13 +68,13 @@ impl SessionTask {
     pub(crate) fn dry_run(&mut self, request: Box<DryRunRequest>) {
         let (served, events) = (Arc::clone(&self.served), self.events.clone());
         let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
-        let (catalog, is_restricted) = (Arc::clone(&gate.state().catalog), gate.is_restricted());
+        let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login());
         let shared = served.dry_runs.share(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.shared.background.spawn(async move {
-            let run = async || match served.session_target(is_restricted) {
+            let run = async || match served.session_target(login) {
                 Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
-                None => DryRunResult::not_measured("the database has no restricted role"),
+                None => DryRunResult::not_measured("the session's role is no longer configured"),
             };
             let result = Box::new(shared.get_or_init(run).await.clone());
             // Sending fails only if the session has ended.

@@ -6,6 +6,7 @@ pub mod buffered_peer;
 pub(crate) mod limits;
 pub mod listing;
 pub mod mailbox;
+pub mod main_login;
 pub(crate) mod pooling;
 pub(crate) mod read_batching;
 pub mod registry;

@@ -217,6 +217,7 @@ pub(super) mod tests {
             client_certificate: None,
             roles: Vec::new(),
             restricted: None,
+            writer: None,
         }
     }
 

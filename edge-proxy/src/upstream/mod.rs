@@ -27,6 +27,7 @@ pub(crate) use connection_counts::name as opened_name;
 #[cfg(test)]
 pub(crate) use credential::ANYWHERE;
 use credential::UsedCredentials;
+pub(crate) use credential::read_password;
 pub use credential::{ConnectTarget, CredentialSources};
 pub use error::{ConnectError, QueryError, ServerError};
 use frames::{BackendFrame, FrameIoError, cstr};

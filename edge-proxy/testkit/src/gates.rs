@@ -120,6 +120,7 @@ fn shop() -> Database {
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
+        writer: None,
     }
 }
 

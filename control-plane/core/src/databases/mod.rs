@@ -1,8 +1,8 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    ColumnClassification, ConnectionPooling, Database, Environment, SHARED_CONNECTIONS_MAX,
-    UpstreamTls,
+    ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
+    SHARED_CONNECTIONS_MAX, UpstreamTls,
 };
 use writ_model::database_reference::{self, ReferenceError, qualified};
 use writ_model::role::ROLE_RULES_MAX;
@@ -24,7 +24,6 @@ pub const DATABASES_MAX: usize = 10_000;
 /// `ENVIRONMENT/NAME`.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "values are few and short-lived")]
 pub enum DatabaseCommand {
     SetEnvironment {
         environment: Environment,
@@ -160,16 +159,22 @@ impl ControlState {
     }
 }
 
-fn check_restricted_login(database: &Database) -> Result<(), Refusal> {
-    let Some(restricted) = &database.restricted else { return Ok(()) };
-    let problem = if restricted.username.is_empty() || restricted.username == database.username {
+fn check_limited_login(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
+    let Some(login) = database.limited(kind) else { return Ok(()) };
+    let is_shared = |other: LoginKind| {
+        other != kind && database.limited(other).is_some_and(|it| it.username == login.username)
+    };
+    let what = format!("the {}", kind.as_str());
+    let problem = if login.username.is_empty() || login.username == database.username {
         "must differ from the role that the edge logs in with"
+    } else if LoginKind::LIMITED.into_iter().any(is_shared) {
+        "cannot also be its writer role"
     } else if !database.roles.is_empty() {
         "cannot be combined with --role; limit the privileges of those roles instead"
     } else {
-        return short("the restricted role", &restricted.username);
+        return short(&what, &login.username);
     };
-    Err(Refusal::Invalid(format!("the restricted role of database {} {problem}", database.name)))
+    Err(Refusal::Invalid(format!("{what} of database {} {problem}", database.name)))
 }
 
 fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>, Refusal> {
@@ -206,7 +211,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             database.name
         )));
     }
-    check_restricted_login(database)?;
+    LoginKind::LIMITED.into_iter().try_for_each(|kind| check_limited_login(database, kind))?;
     let key = match state.database_in(&database.environment, &database.name) {
         Some((_, known)) if known == database => return Ok(Vec::new()),
         Some((key, _)) => key,

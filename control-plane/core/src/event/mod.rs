@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
+/// The level that added the writer role of databases.
+const WRITER_LEVEL: u32 = 13;
 /// The level that added the setting `protected` of environments.
 const PROTECTION_LEVEL: u32 = 12;
 /// The level that added requests for configuration changes.
@@ -111,7 +113,6 @@ impl NodeKind {
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-#[expect(clippy::large_enum_variant, reason = "values are few and short-lived")]
 pub enum Event {
     /// The first event of every log.
     ClusterBootstrapped {

@@ -4,7 +4,7 @@ use writ_model::ApprovalId;
 
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
-    PROTECTION_LEVEL,
+    PROTECTION_LEVEL, WRITER_LEVEL,
 };
 use crate::notifications::message::NotificationKind;
 
@@ -124,6 +124,7 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn field_level(&self) -> u32 {
         match self {
+            Self::DatabaseSet { database, .. } if database.writer.is_some() => WRITER_LEVEL,
             Self::EnvironmentSet { environment } if environment.protected.is_some() => {
                 PROTECTION_LEVEL
             }

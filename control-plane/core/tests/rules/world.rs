@@ -252,6 +252,7 @@ pub(crate) fn database(name: &str) -> Database {
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
+        writer: None,
     }
 }
 

@@ -61,6 +61,7 @@ pub(crate) fn database(environment: &str) -> Database {
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
+        writer: None,
     }
 }
 

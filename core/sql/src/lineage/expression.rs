@@ -7,7 +7,7 @@ use writ_model::lineage::{SourceColumn, ValueLineage};
 
 use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
-    TracedColumn, is_column,
+    TracedColumn, is_column, masked,
 };
 use crate::resolve::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::parse;
@@ -120,7 +120,7 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn each(
+    pub(super) fn each(
         &mut self,
         nodes: &'a [Node],
         scope: &LineageScope<'a, '_>,
@@ -155,7 +155,9 @@ impl<'a> LineagePass<'a> {
             NodeEnum::FuncCall(call) => self.call(call, scope, sum),
             NodeEnum::TypeCast(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::CollateClause(e) => self.optional(e.arg.as_deref(), scope, sum),
-            NodeEnum::NullTest(e) => self.optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::NullTest(e) => masked::test(self, sum, |pass, sum| {
+                masked::null_test(pass, e.arg.as_deref(), scope, sum)
+            }),
             NodeEnum::BooleanTest(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::NamedArgExpr(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::CoalesceExpr(e) => self.each(&e.args, scope, sum),
@@ -167,12 +169,12 @@ impl<'a> LineagePass<'a> {
             NodeEnum::MultiAssignRef(e) => self.optional(e.source.as_deref(), scope, sum),
             NodeEnum::SortBy(e) => self.optional(e.node.as_deref(), scope, sum),
             NodeEnum::CaseExpr(e) => {
-                self.optional(e.arg.as_deref(), scope, sum);
+                masked::test(self, sum, |pass, sum| pass.optional(e.arg.as_deref(), scope, sum));
                 self.each(&e.args, scope, sum);
                 self.optional(e.defresult.as_deref(), scope, sum);
             }
             NodeEnum::CaseWhen(e) => {
-                self.optional(e.expr.as_deref(), scope, sum);
+                masked::test(self, sum, |pass, sum| pass.optional(e.expr.as_deref(), scope, sum));
                 self.optional(e.result.as_deref(), scope, sum);
             }
             NodeEnum::WindowDef(e) => {
@@ -180,6 +182,9 @@ impl<'a> LineagePass<'a> {
                 self.each(&e.order_clause, scope, sum);
             }
             NodeEnum::AIndirection(e) => self.optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::SubLink(link) if link.testexpr.is_some() => {
+                masked::test(self, sum, |pass, sum| pass.subquery(link, scope, sum))
+            }
             NodeEnum::SubLink(link) => self.subquery(link, scope, sum),
             // Anything else is rare, and may look at any column.
             _ => sum.unknown = true,
@@ -200,8 +205,14 @@ impl<'a> LineagePass<'a> {
         };
         let before = self.found.uses.len();
         match self.select(query, Some(scope)) {
+            Some(_)
+                if self.masks.is_some()
+                    && link.sub_link_type() == pb::SubLinkType::ExistsSublink => {}
             Some(columns) => columns.iter().for_each(|c| self.add(sum, &c.value)),
             None => sum.unknown = true,
+        }
+        if self.masks.is_some() {
+            return;
         }
         // The columns that filter the subquery's rows also determine its value.
         let afford = self.afford(self.found.uses.len() - before);
@@ -217,6 +228,9 @@ impl<'a> LineagePass<'a> {
         sum: &mut LineageAccumulator,
     ) {
         let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
+        if self.masks.is_some() {
+            return masked::call(self, (call, AGGREGATES.binary_search(&name).is_ok()), scope, sum);
+        }
         sum.aggregate |= call.agg_star
             || call.agg_distinct
             || call.agg_within_group
@@ -342,7 +356,7 @@ fn source(relation: &Relation, column: i16) -> SourceColumn {
 }
 
 /// All columns of an item.
-fn all_of(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
+pub(super) fn all_of(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
     let before = columns.len();
     match &item.columns {
         FromItemColumns::Relation(relation) => columns.extend(relation.columns.iter().map(|c| {

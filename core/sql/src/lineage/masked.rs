@@ -1,44 +1,323 @@
-//! Finds the masked columns that a statement computes with, so that the client can be warned: `avg(salary) = 0` looks like an answer.
+//! Finds the masked columns that a statement computes with (E10): `avg(salary) = 0` looks like an answer.
+//!
+//! The lineage pass calls the functions of this module where a use of a masked column gives the true result.
 
 use std::collections::BTreeSet;
 
-use pg_query::protobuf as pb;
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
-use writ_model::{Catalog, ColumnMasks, ColumnRef};
+use writ_model::mask::ColumnMask;
+use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation};
 
-use super::{LineagePass, ViewExpansion};
-use crate::masking::mask;
+use super::expression::all_of;
+use super::helpers::is_column;
+use super::{
+    LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
+};
+use crate::masking::{mask, mask_expressions};
 use crate::resolve::search_path::NameContext;
+use crate::syntax_tree::parse;
 
-/// Returns the masked columns of user tables that the statements filter, join, group or aggregate, also through views.
+/// The aggregates with which APIs and ORMs nest rows. The masks stay visible in their result.
+const NESTING: [&str; 4] = ["json_agg", "json_object_agg", "jsonb_agg", "jsonb_object_agg"];
+
+/// A masked column that a statement filters, joins, groups or aggregates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MaskComputation {
+    /// The column.
+    pub column: ColumnRef,
+    /// Its mask.
+    pub mask: ColumnMask,
+    /// True if the mask is the same for every value, so that the result says nothing about the data.
+    pub is_constant: bool,
+}
+
+/// Returns the masked columns of user tables that the statements compute with, also through views.
 pub(crate) fn masked_in_computations(
     tree: &pb::ParseResult,
     catalog: &Catalog,
     names: &NameContext,
     masks: &ColumnMasks,
-) -> Vec<ColumnRef> {
-    let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
-    let mut sources: BTreeSet<(SourceColumn, bool)> = BTreeSet::new();
+) -> Vec<MaskComputation> {
+    let mut pass = LineagePass {
+        masks: Some(masks),
+        ..LineagePass::new(catalog, names, ViewExpansion::Views)
+    };
+    let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.statement(statement);
         let assigned = pass.found.assignments.iter().map(|(_, value)| value);
         let values = pass.found.outputs.iter().chain(assigned);
         let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
-        sources.extend(aggregates.flat_map(|value| &value.sources).map(|source| (*source, false)));
+        sources.extend(aggregates.flat_map(|value| &value.sources));
     }
     let uses = pass.found.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
-    sources.extend(uses.map(|(place, source)| (*source, *place == IndirectUse::Filter)));
-    let masked = sources.into_iter().filter_map(|(source, is_filter)| {
-        let relation = catalog.relation_by_oid(source.relation).filter(|r| !r.is_system())?;
-        let column = relation.columns.iter().find(|c| c.number == source.column)?;
-        let name = ColumnRef {
-            schema: relation.schema.clone(),
-            relation: relation.name.clone(),
-            column: column.name.clone(),
-        };
-        // With the Match right, a filter compares real values.
-        let is_masked = mask::of(catalog.into(), masks, relation, false).contains_key(&column.name);
-        (is_masked && !(is_filter && masks.may_match(&name))).then_some(name)
+    sources.extend(uses.map(|(_, source)| *source));
+    let computation = |source| {
+        let (name, column, mask) = masked(&pass, source)?;
+        Some(MaskComputation {
+            column: name,
+            is_constant: mask_expressions::is_constant(column, &mask),
+            mask,
+        })
+    };
+    sources.into_iter().filter_map(computation).collect()
+}
+
+fn masked<'a>(
+    pass: &LineagePass<'a>,
+    source: SourceColumn,
+) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
+    let relation = pass.catalog.relation_by_oid(source.relation).filter(|it| !it.is_system())?;
+    let column = relation.columns.iter().find(|it| it.number == source.column)?;
+    let mask = mask::of(pass.catalog.into(), pass.masks?, relation, false).remove(&column.name)?;
+    let name = ColumnRef {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        column: column.name.clone(),
+    };
+    Some((name, column, mask))
+}
+
+/// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.
+fn add_unless(
+    sum: &mut LineageAccumulator,
+    part: LineageAccumulator,
+    is_exact: impl Fn(SourceColumn) -> bool,
+) {
+    let is_plain = !(part.made || part.aggregate);
+    let mut value = part.value(true);
+    value.sources.retain(|source| !(is_plain && is_exact(*source)));
+    sum.add(&value);
+}
+
+/// Marks a value as computed if it has a masked source.
+fn compute(pass: &LineagePass<'_>, part: &mut LineageAccumulator) {
+    part.aggregate |= part.sources.iter().any(|source| masked(pass, *source).is_some());
+}
+
+/// Adds a test, wherever it is. Its result hides that it was made on a mask. `add` adds the test's inputs.
+pub(super) fn test<'a>(
+    pass: &mut LineagePass<'a>,
+    sum: &mut LineageAccumulator,
+    add: impl FnOnce(&mut LineagePass<'a>, &mut LineageAccumulator),
+) {
+    if pass.masks.is_none() {
+        return add(pass, sum);
+    }
+    let mut part = LineageAccumulator::new();
+    add(pass, &mut part);
+    compute(pass, &mut part);
+    sum.add(&part.value(false));
+}
+
+/// Adds the argument of `IS NULL` or `count`. The result is true if the mask is NULL exactly when the value is.
+pub(super) fn null_test<'a>(
+    pass: &mut LineagePass<'a>,
+    tested: Option<&'a Node>,
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+) {
+    let Some(masks) = pass.masks.filter(|_| is_column(tested)) else {
+        return pass.optional(tested, scope, sum);
+    };
+    let mut part = LineageAccumulator::new();
+    pass.optional(tested, scope, &mut part);
+    add_unless(sum, part, |source| {
+        masked(pass, source).is_some_and(|(_, column, mask)| {
+            mask_expressions::preserves_null(column, &mask, masks.is_restricted())
+        })
     });
-    masked.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Adds a condition. With the Match right, a top-level equality compares the real values.
+pub(super) fn filter<'a>(
+    pass: &mut LineagePass<'a>,
+    condition: &'a Node,
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+) {
+    use pb::AExprKind as K;
+    match &condition.node {
+        Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
+            all.args.iter().for_each(|part| filter(pass, part, scope, sum));
+        }
+        Some(NodeEnum::AExpr(compared))
+            if matches!(compared.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
+                && compared.name.last().and_then(parse::string) == Some("=")
+                && is_column(compared.lexpr.as_deref()) != is_column(compared.rexpr.as_deref()) =>
+        {
+            let mut part = LineageAccumulator::new();
+            pass.expression(condition, scope, &mut part);
+            let is_alone = part.sources.len() == 1;
+            add_unless(sum, part, |source| {
+                is_alone
+                    && masked(pass, source)
+                        .zip(pass.masks)
+                        .is_some_and(|((name, ..), masks)| masks.may_match(&name))
+            });
+        }
+        _ => pass.expression(condition, scope, sum),
+    }
+}
+
+/// Adds a call. Only an aggregate of a masked column makes the value an aggregate. The flag is true for a
+/// built-in aggregate.
+pub(super) fn call<'a>(
+    pass: &mut LineagePass<'a>,
+    (call, is_aggregate): (&'a pb::FuncCall, bool),
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+) {
+    let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
+    let is_users_aggregate = || {
+        pass.catalog
+            .functions_named(name)
+            .any(|it| pass.catalog.body(it.oid).is_some_and(|it| !it.support.is_empty()))
+    };
+    let computes = (is_aggregate && !NESTING.contains(&name))
+        || call.agg_distinct
+        || call.agg_within_group
+        || is_users_aggregate();
+    let mut part = LineageAccumulator::new();
+    match call.args.as_slice() {
+        // `count(t.*)` and `count(t)` count rows.
+        [counted] if name == "count" && !call.agg_distinct => {
+            null_test(pass, Some(counted), scope, &mut part);
+            if is_column(Some(counted)) && part.sources.len() > 1 && !part.made {
+                part.sources.clear();
+            }
+        }
+        all => pass.each(all, scope, &mut part),
+    }
+    if call.agg_within_group {
+        pass.each(&call.agg_order, scope, &mut part);
+    }
+    if computes {
+        compute(pass, &mut part);
+    }
+    // A value that is partly unknown would hide that it is an aggregate.
+    if part.aggregate && part.unknown {
+        pass.found.uses.extend(part.sources.iter().map(|source| (IndirectUse::Group, *source)));
+    }
+    sum.add(&part.value(false));
+    pass.uses(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
+    // Equal masks make all rows peers of one rank.
+    let ranks = matches!(name, "rank" | "dense_rank" | "percent_rank" | "cume_dist");
+    let peers = call.over.iter().flat_map(|window| &window.order_clause).filter(|_| ranks);
+    for partition in call.over.iter().flat_map(|window| &window.partition_clause).chain(peers) {
+        pass.uses(IndirectUse::Group, Some(partition), scope);
+    }
+}
+
+/// Returns the output column that `GROUP BY 2` refers to.
+pub(super) fn at_position<'c>(
+    node: &Node,
+    columns: &'c [TracedColumn],
+) -> Option<&'c TracedColumn> {
+    let Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(position)), .. })) =
+        &node.node
+    else {
+        return None;
+    };
+    columns.get(usize::try_from(position.ival).ok()?.checked_sub(1)?)
+}
+
+/// Forgets the uses since number `before` of the tables whose unmasked primary key is among the grouping
+/// `items`. Their other columns split no group, as in the `SELECT DISTINCT t.*` of ORMs.
+pub(super) fn forget_grouped_with_key<'a>(
+    pass: &mut LineagePass<'a>,
+    before: usize,
+    items: &'a [Node],
+    (scope, columns): (&LineageScope<'a, '_>, &[TracedColumn]),
+) {
+    if pass.masks.is_none() || items.is_empty() {
+        return;
+    }
+    let mut values = Vec::new();
+    for item in items {
+        match (&item.node, at_position(item, columns)) {
+            (None, _) => values.extend(columns.iter().map(|it| it.value.clone())),
+            (_, Some(column)) => values.push(column.value.clone()),
+            (Some(NodeEnum::ColumnRef(_)), _) => {
+                let mut part = LineageAccumulator::new();
+                pass.expression(item, scope, &mut part);
+                values.push(part.value(true));
+            }
+            _ => {}
+        }
+    }
+    let plain =
+        values.iter().filter(|it| it.derivation == Derivation::Identity).flat_map(|it| &it.sources);
+    let plain: BTreeSet<SourceColumn> =
+        plain.copied().filter(|it| masked(pass, *it).is_none()).collect();
+    let catalog = pass.catalog;
+    let has_key = |relation: u32| {
+        let is_grouped = |key: &RelationConstraint| {
+            key.columns
+                .iter()
+                .all(|column| plain.contains(&SourceColumn { relation, column: *column }))
+        };
+        catalog
+            .keys(relation)
+            .any(|key| key.kind == RelationConstraintKind::Primary && is_grouped(key))
+    };
+    let grouped = pass.found.uses.split_off(before);
+    pass.found.uses.extend(grouped.into_iter().filter(|(_, source)| !has_key(source.relation)));
+}
+
+/// Returns the names that the two sides of a natural join share. The right side starts at `middle`.
+pub(super) fn common_columns(
+    items: &[LineageFromItem<'_>],
+    start: usize,
+    middle: usize,
+) -> Vec<String> {
+    let names = |items: Option<&[LineageFromItem<'_>]>| -> BTreeSet<String> {
+        let mut columns = Vec::new();
+        items.unwrap_or_default().iter().for_each(|item| all_of(item, &mut columns));
+        columns.into_iter().map(|column| column.name).filter(|name| !name.is_empty()).collect()
+    };
+    names(items.get(start..middle)).intersection(&names(items.get(middle..))).cloned().collect()
+}
+
+/// Adds the uses of a write inside WITH.
+pub(super) fn write_in_cte<'a>(
+    pass: &mut LineagePass<'a>,
+    write: Option<&'a Node>,
+    scope: &LineageScope<'a, '_>,
+) {
+    if let Some(write) = write.filter(|_| pass.masks.is_some()) {
+        pass.change(write, Some(scope));
+    }
+}
+
+/// Returns the columns of a view that show nothing masked. There are none if a masked column selects or orders its rows.
+#[must_use]
+pub fn unmasked_view_columns(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    view: &Relation,
+) -> Vec<String> {
+    let names = NameContext::default();
+    let judge =
+        LineagePass { masks: Some(masks), ..LineagePass::new(catalog, &names, ViewExpansion::All) };
+    let is_open = |source: &SourceColumn| {
+        catalog.relation_by_oid(source.relation).is_some_and(|it| !it.is_system())
+            && masked(&judge, *source).is_none()
+    };
+    let columns = || {
+        let (columns, below) =
+            super::of_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
+        (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
+    };
+    let own = mask::of(catalog.into(), masks, view, false);
+    let traced =
+        view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());
+    let is_shown = |(column, traced): &(&Column, TracedColumn)| {
+        traced.value.derivation == Derivation::Identity
+            && traced.value.sources.iter().all(is_open)
+            && !own.contains_key(&column.name)
+    };
+    traced.filter(is_shown).map(|(column, _)| column.name.clone()).collect()
 }

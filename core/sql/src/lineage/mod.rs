@@ -4,9 +4,10 @@
 
 use accumulator::{LineageAccumulator, sort};
 pub(crate) use masked::masked_in_computations;
+pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::{Derivation, IndirectUse, Lineage, SourceColumn, ValueLineage};
-use writ_model::{Catalog, Relation};
+use writ_model::lineage::{Derivation, IndirectUse, Lineage, ValueLineage};
+use writ_model::{Catalog, ColumnMasks, Relation};
 
 use crate::resolve::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
@@ -64,6 +65,8 @@ pub(crate) struct LineagePass<'a> {
     names: &'a NameContext,
     /// The kinds of view that are expanded to their base relations.
     into: ViewExpansion,
+    /// Set in a pass that looks for computations on masks. It leaves out every use that masks do not falsify.
+    masks: Option<&'a ColumnMasks>,
     pub(crate) found: Lineage,
     depth: usize,
     work: usize,
@@ -91,7 +94,7 @@ pub(crate) fn of_definition(
 
 impl<'a> LineagePass<'a> {
     fn new(catalog: &'a Catalog, names: &'a NameContext, into: ViewExpansion) -> Self {
-        Self { catalog, names, into, found: Lineage::default(), depth: 0, work: 0 }
+        Self { catalog, names, into, masks: None, found: Lineage::default(), depth: 0, work: 0 }
     }
 
     fn finish(mut self) -> Lineage {
@@ -124,6 +127,7 @@ impl<'a> LineagePass<'a> {
         let query = parse::parse_query(definition).ok()?;
         let names = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let mut pass = LineagePass::new(self.catalog, &names, self.into);
+        pass.masks = self.masks;
         pass.depth = self.depth + 1;
         pass.work = self.work;
         let columns = pass.select(&query, None);
@@ -140,14 +144,17 @@ impl<'a> LineagePass<'a> {
                     columns.unwrap_or_default().into_iter().map(|c| c.value).collect();
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
-                self.change(node);
+                self.change(node, None);
             }
             Some(NodeEnum::ExplainStmt(explain)) => self.inner(explain.query.as_deref()),
             Some(NodeEnum::PrepareStmt(prepare)) => self.inner(prepare.query.as_deref()),
             Some(NodeEnum::DeclareCursorStmt(cursor)) => self.inner(cursor.query.as_deref()),
             Some(NodeEnum::CreateTableAsStmt(create)) => self.inner(create.query.as_deref()),
             Some(NodeEnum::CopyStmt(copy)) => self.inner(copy.query.as_deref()),
-            Some(NodeEnum::MergeStmt(_)) => self.found.partial = true,
+            Some(NodeEnum::MergeStmt(_)) => {
+                self.found.partial = true;
+                self.change(node, None);
+            }
             _ => {}
         }
     }
@@ -158,126 +165,15 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn change(&mut self, node: &'a Node) {
-        let (relation, with) = match &node.node {
-            Some(NodeEnum::InsertStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            Some(NodeEnum::UpdateStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            Some(NodeEnum::DeleteStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            _ => return,
-        };
-        let Some(target) = relation else { return };
-        let mut scope = LineageScope { items: Vec::new(), around: None, ctes: Vec::new() };
-        self.ctes(with, &mut scope);
-        let item = self.range_var(target, &scope);
-        let relation = match item.columns {
-            FromItemColumns::Relation(relation) => Some(relation),
-            _ => None,
-        };
-        scope.items.push(item);
-        match &node.node {
-            Some(NodeEnum::InsertStmt(insert)) => self.insert(insert, relation, &mut scope),
-            Some(NodeEnum::UpdateStmt(update)) => {
-                for from in &update.from_clause {
-                    self.from(from, &mut scope);
-                }
-                self.assign(relation, &update.target_list, &scope);
-                self.uses(IndirectUse::Filter, update.where_clause.as_deref(), &scope);
-                self.returning(update.returning_clause.as_ref(), &scope);
-            }
-            Some(NodeEnum::DeleteStmt(delete)) => {
-                for from in &delete.using_clause {
-                    self.from(from, &mut scope);
-                }
-                self.uses(IndirectUse::Filter, delete.where_clause.as_deref(), &scope);
-                self.returning(delete.returning_clause.as_ref(), &scope);
-            }
-            _ => {}
-        }
-    }
-
-    fn insert(
-        &mut self,
-        insert: &'a pb::InsertStmt,
-        target: Option<&Relation>,
-        scope: &mut LineageScope<'a, '_>,
-    ) {
-        let values = match insert.select_stmt.as_deref().map(|n| &n.node) {
-            Some(Some(NodeEnum::SelectStmt(select))) => {
-                // The source does not see the target.
-                let outer = LineageScope {
-                    items: Vec::new(),
-                    around: None,
-                    ctes: std::mem::take(&mut scope.ctes),
-                };
-                let columns = self.select(select, Some(&outer));
-                scope.ctes = outer.ctes;
-                self.found.partial |= columns.is_none();
-                columns.unwrap_or_default()
-            }
-            _ => Vec::new(),
-        };
-        if let Some(target) = target {
-            let named = insert.cols.iter().filter_map(|c| match &c.node {
-                Some(NodeEnum::ResTarget(column)) => Some(number(target, &column.name)),
-                _ => None,
-            });
-            let numbers: Vec<Option<i16>> = if insert.cols.is_empty() {
-                target.columns.iter().map(|c| Some(c.number)).collect()
-            } else {
-                named.collect()
-            };
-            for (column, value) in numbers.into_iter().zip(values) {
-                let Some(column) = column else { continue };
-                let place = SourceColumn { relation: target.oid, column };
-                self.found.assignments.push((place, value.value));
-            }
-        }
-        if let Some(conflict) = &insert.on_conflict_clause {
-            scope.items.push(LineageFromItem {
-                alias: "excluded",
-                renames: &[],
-                columns: FromItemColumns::Any,
-                unqualified: false,
-            });
-            self.assign(target, &conflict.target_list, scope);
-            self.uses(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
-        }
-        self.returning(insert.returning_clause.as_ref(), scope);
-    }
-
-    fn assign(
-        &mut self,
-        target: Option<&Relation>,
-        list: &'a [Node],
-        scope: &LineageScope<'a, '_>,
-    ) {
-        for item in list {
-            let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
-            let mut sum = LineageAccumulator::new();
-            self.optional(column.val.as_deref(), scope, &mut sum);
-            let Some((relation, number)) =
-                target.and_then(|t| Some((t.oid, number(t, &column.name)?)))
-            else {
-                self.found.partial = true;
-                continue;
-            };
-            let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
-            let place = SourceColumn { relation, column: number };
-            self.found.assignments.push((place, sum.value(identity)));
-        }
-    }
-
-    fn returning(&mut self, clause: Option<&'a pb::ReturningClause>, scope: &LineageScope<'a, '_>) {
-        if let Some(clause) = clause {
-            let columns = self.targets(&clause.exprs, scope);
-            self.found.outputs = columns.into_iter().map(|c| c.value).collect();
-        }
-    }
-
     fn uses(&mut self, place: IndirectUse, node: Option<&'a Node>, scope: &LineageScope<'a, '_>) {
         let Some(node) = node else { return };
         let mut sum = LineageAccumulator::new();
-        self.expression(node, scope, &mut sum);
+        match (place, self.masks) {
+            (IndirectUse::Filter, Some(masks)) if masks.matches_any() => {
+                masked::filter(self, node, scope, &mut sum)
+            }
+            _ => self.expression(node, scope, &mut sum),
+        }
         self.place(place, sum);
     }
 
@@ -327,11 +223,22 @@ impl<'a> LineagePass<'a> {
         self.uses(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
         self.uses(IndirectUse::Filter, select.limit_offset.as_deref(), &scope);
         for window in &select.window_clause {
-            self.uses(IndirectUse::Group, Some(window), &scope);
+            match (&window.node, self.masks) {
+                (Some(NodeEnum::WindowDef(window)), Some(_)) => {
+                    window
+                        .partition_clause
+                        .iter()
+                        .for_each(|it| self.uses(IndirectUse::Group, Some(it), &scope));
+                }
+                _ => self.uses(IndirectUse::Group, Some(window), &scope),
+            }
         }
+        let before = self.found.uses.len();
         for item in &select.group_clause {
             self.sorted(IndirectUse::Group, item, &scope, &columns);
         }
+        masked::forget_grouped_with_key(self, before, &select.group_clause, (&scope, &columns));
+        let before = self.found.uses.len();
         for item in &select.distinct_clause {
             match &item.node {
                 // Plain DISTINCT compares all output columns.
@@ -339,6 +246,7 @@ impl<'a> LineagePass<'a> {
                 Some(_) => self.sorted(IndirectUse::Group, item, &scope, &columns),
             }
         }
+        masked::forget_grouped_with_key(self, before, &select.distinct_clause, (&scope, &columns));
         self.order(select, &scope, &columns);
         Some(columns)
     }
@@ -353,7 +261,15 @@ impl<'a> LineagePass<'a> {
             if let Some(NodeEnum::SortBy(sort)) = &item.node
                 && let Some(node) = sort.node.as_deref()
             {
-                self.sorted(IndirectUse::Order, node, scope, columns);
+                // WITH TIES returns all rows that equal the last one.
+                let has_ties =
+                    self.masks.is_some() && select.limit_option() == pb::LimitOption::WithTies;
+                self.sorted(
+                    if has_ties { IndirectUse::Group } else { IndirectUse::Order },
+                    node,
+                    scope,
+                    columns,
+                );
             }
         }
     }
@@ -370,6 +286,9 @@ impl<'a> LineagePass<'a> {
     ) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
+                let columns = masked::at_position(node, columns)
+                    .filter(|_| self.masks.is_some())
+                    .map_or(columns, std::slice::from_ref);
                 columns.iter().for_each(|c| self.place_value(place, &c.value));
             }
             Some(NodeEnum::ColumnRef(column)) => {
@@ -459,6 +378,7 @@ impl<'a> LineagePass<'a> {
                 Some(Some(NodeEnum::SelectStmt(query))) => self.select(query, Some(scope)),
                 _ => {
                     self.found.partial = true;
+                    masked::write_in_cte(self, cte.ctequery.as_deref(), scope);
                     None
                 }
             };
@@ -506,11 +426,21 @@ impl<'a> LineagePass<'a> {
 
     fn join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
         let start = scope.items.len();
-        for side in [&join.larg, &join.rarg].into_iter().flatten() {
-            self.from(side, scope);
-        }
+        join.larg.iter().for_each(|side| self.from(side, scope));
+        let middle = scope.items.len();
+        join.rarg.iter().for_each(|side| self.from(side, scope));
         self.uses(IndirectUse::Join, join.quals.as_deref(), scope);
-        for name in join.using_clause.iter().filter_map(parse::string) {
+        let natural = if join.is_natural {
+            masked::common_columns(&scope.items, start, middle)
+        } else {
+            Vec::new()
+        };
+        for name in join
+            .using_clause
+            .iter()
+            .filter_map(parse::string)
+            .chain(natural.iter().map(String::as_str))
+        {
             let mut sum = LineageAccumulator::new();
             for item in scope.items.iter().skip(start) {
                 self.item_column(item, name, &mut sum);
@@ -589,5 +519,6 @@ mod accumulator;
 mod expression;
 mod helpers;
 mod masked;
+mod writes;
 
-use helpers::{find_cte, is_column, number, push, renamed, work_of};
+use helpers::{find_cte, is_column, push, renamed, work_of};

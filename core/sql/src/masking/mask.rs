@@ -61,6 +61,7 @@ pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &State
     };
     let mut used = facts.reads.iter().chain(&facts.writes);
     used.any(|used| masks.relation(&used.schema, &used.name).is_some() || is_inlined(used))
+        || (masks.is_restricted() && facts.kinds.contains(&writ_model::StatementKind::Lock))
 }
 
 /// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A
@@ -130,7 +131,15 @@ impl MaskedSource<'_> {
         let places = self.places.iter().map(|place| (*place).to_owned());
         let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
         let only = if self.only { "ONLY " } else { "" };
-        format!("SELECT {} FROM {only}{table}{}", columns.join(", "), order(relation, keys))
+        let is_constant =
+            |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);
+        let condition =
+            if relation.columns.iter().all(is_constant) { any_row(relation) } else { "" };
+        format!(
+            "SELECT {} FROM {only}{table}{condition}{}",
+            columns.join(", "),
+            order(relation, keys)
+        )
     }
 }
 
@@ -196,7 +205,7 @@ pub(crate) fn constant_of(
     expression(&mask_expressions::constant_value(column, mask, &qualified_name(relation)))
 }
 
-fn qualified_name(relation: &Relation) -> String {
+pub(crate) fn qualified_name(relation: &Relation) -> String {
     format!("{}.{}", quoted(&relation.schema), quoted(&relation.name))
 }
 
@@ -218,6 +227,12 @@ pub(crate) fn has_places(relation: &Relation) -> bool {
     use writ_model::RelationKind as K;
     matches!(relation.kind, K::Table | K::PartitionedTable | K::MaterializedView)
         && system_catalogs::keys_of(&relation.schema, &relation.name).is_empty()
+}
+
+/// Returns a WHERE clause that holds for every row. A query that names no column needs a privilege on some user
+/// column, which a limited role lacks if all of them are masked.
+pub(crate) fn any_row(relation: &Relation) -> &'static str {
+    if has_places(relation) { " WHERE tableoid IS NOT NULL" } else { "" }
 }
 
 /// Returns an ORDER BY clause for a statistics catalog. The physical order of its rows depends on

@@ -93,6 +93,23 @@ pub(crate) fn redacted(column: &Column, mask: &ColumnMask) -> Option<String> {
     constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
 }
 
+/// Returns true if a column's mask is the same for all values that are not NULL.
+pub(crate) fn is_constant(column: &Column, mask: &ColumnMask) -> bool {
+    let redacted = ColumnMask { kind: MaskKind::Redact, ..mask.clone() };
+    mask.kind == MaskKind::Null || value(column, mask, "c") == value(column, &redacted, "c")
+}
+
+/// Returns true if a column's mask is NULL exactly when its value is. `is_unreadable` means that the
+/// session's role cannot read the column.
+pub(crate) fn preserves_null(column: &Column, mask: &ColumnMask, is_unreadable: bool) -> bool {
+    let has_constant = redacted(column, mask).is_some();
+    mask.kind != MaskKind::Null
+        && match is_unreadable {
+            true => has_constant && column.not_null,
+            false => has_constant || column.type_name.ends_with("[]"),
+        }
+}
+
 fn null_of(name: &str) -> String {
     format!("(SELECT {name} WHERE false)")
 }

@@ -6,9 +6,10 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
-use writ_model::{Column, MaskKind, Relation};
+use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
 use crate::analyzer::Analyzer;
+use crate::masking::mask_write_back::omission;
 use crate::masking::{client_values, equality_filters, mask_expressions};
 use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
@@ -61,12 +62,13 @@ impl PassThroughParts<'_> {
 }
 
 impl Analyzer<'_> {
-    /// Analyses the SET list of a write, and protects its masked columns from write-back.
+    /// Analyses the SET list of a write, and protects its masked columns from write-back. `with` is the
+    /// write's WITH clause.
     pub(crate) fn assignments(
         &mut self,
-        targets: &mut [Node],
-        relation: Option<&Relation>,
-        entry: &RangeEntry,
+        targets: &mut Vec<Node>,
+        (relation, entry): (Option<&Relation>, &RangeEntry),
+        with: &mut Option<pb::WithClause>,
     ) {
         client_values::spread(targets);
         let mut aside = Vec::new();
@@ -85,13 +87,20 @@ impl Analyzer<'_> {
                 *node = own;
             }
         });
-        self.keep_masked(targets, relation, entry);
+        let Some(relation) = relation else { return };
+        if self.masks.is_some_and(ColumnMasks::is_restricted) {
+            return omission::omit_masks(self, targets, (relation, entry), with);
+        }
+        let masked = self.masks_of_target(relation);
+        self.keep_masked(targets, (relation, entry), &masked);
     }
 
     /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
     /// already reveals NULLs.
     pub(crate) fn tests_what_is_shown(&mut self, test: &pb::NullTest) -> bool {
-        let (Some(_), Some(tested)) = (self.masks, test.arg.as_deref()) else { return false };
+        // A constant mask does not show NULL.
+        let masks = self.masks.filter(|masks| !masks.is_restricted());
+        let (Some(_), Some(tested)) = (masks, test.arg.as_deref()) else { return false };
         let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
         let Some(target) = entries.iter().find(|entry| entry.target) else { return false };
         let RangeSource::Relation { schema, name, .. } = &target.source else { return false };
@@ -131,7 +140,7 @@ fn shows_null(column: &Column, mask: &ColumnMask) -> bool {
 }
 
 /// Returns true if `value` is a reference to `column` of the write's target.
-fn is_own(value: &Node, column: &str, target: &RangeEntry) -> bool {
+pub(crate) fn is_own(value: &Node, column: &str, target: &RangeEntry) -> bool {
     let Some(NodeEnum::ColumnRef(named)) = &value.node else { return false };
     let named: Option<Vec<&str>> = named.fields.iter().map(parse::string).collect();
     match named.as_deref() {

@@ -140,6 +140,12 @@ fn can_qualify(walk: &Analyzer<'_>) -> bool {
     !walk.in_view() && !walk.in_body && !walk.names_changed && !walk.definitions_changed
 }
 
+/// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
+/// changed the search path.
+pub(crate) fn is_path_unsure(walk: &Analyzer<'_>) -> bool {
+    walk.catalog.base().may_set_path_unseen() && !walk.names.hints.has_own_path
+}
+
 /// Records that the name at `location` is in `schema`, unless that is empty.
 pub(crate) fn at(walk: &mut Analyzer<'_>, location: i32, schema: &str) {
     if let Ok(location) = usize::try_from(location)
@@ -213,7 +219,7 @@ pub(crate) fn function(walk: &mut Analyzer<'_>, name: &str, location: i32) -> Ve
     let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
     let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
     let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
-    if elsewhere.is_empty() || walk.in_view() || walk.in_body {
+    if elsewhere.is_empty() || walk.in_view() || (walk.in_body && !is_path_unsure(walk)) {
         return Vec::new();
     }
     let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
@@ -259,7 +265,7 @@ impl Analyzer<'_> {
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
         let count = self.catalog.base().relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
-        if is_ambiguous && (is_temporary || !self.names.is_first(&schema)) {
+        if is_ambiguous && (is_temporary || !self.names.is_first(&schema) || is_path_unsure(self)) {
             self.meaning_changed(name);
         }
     }

@@ -308,6 +308,7 @@ impl Analyzer<'_> {
             let (name, value) = setting.split_once('=')?;
             if name.eq_ignore_ascii_case("search_path") {
                 names.search_path = schemas_of(value)?;
+                names.hints.has_own_path = true;
             } else if crate::statements::settings::meaning(&name.to_ascii_lowercase())
                 != crate::statements::settings::SettingEffect::Harmless
             {

@@ -14,6 +14,7 @@ use writ_model::implicit_code::{
 use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::Analyzer;
+use crate::resolve::qualify;
 use crate::syntax_tree::parse;
 
 /// Functions that build values of a row type from documents.
@@ -244,7 +245,7 @@ impl Analyzer<'_> {
         if catalog.operators_named(name).next().is_none() {
             return;
         }
-        let all = self.names_changed || self.in_view();
+        let all = self.names_changed || self.in_view() || qualify::is_path_unsure(self);
         let visible: Vec<u32> = {
             let path: Vec<&str> = self.names.path().collect();
             catalog

@@ -5,6 +5,7 @@ use writ_model::{OpaqueReason, Relation, StatementKind};
 
 use crate::analyzer::Analyzer;
 use crate::masking::equality_filters::put_back;
+use crate::masking::mask_write_back::omission;
 use crate::resolve::scope::{RangeEntry, RangeSource};
 use crate::resolve::search_path::ResolvedRelation;
 use crate::statements::query::alias_of;
@@ -142,7 +143,15 @@ impl Analyzer<'_> {
                 columns.extend(assigned(&conflict.target_list));
                 let kept = persisted_reads::assigns(&mut conflict.target_list, true);
                 walk.keeps_rows(kept);
-                walk.assignments(&mut conflict.target_list, found.as_ref(), &entry);
+                let proposed = (columns.as_slice(), insert.select_stmt.as_deref());
+                omission::repeat_excluded(
+                    walk,
+                    &mut conflict.target_list,
+                    found.as_ref(),
+                    proposed,
+                );
+                let target = (found.as_ref(), &entry);
+                walk.assignments(&mut conflict.target_list, target, &mut insert.with_clause);
                 conflict.where_clause.children(walk);
                 // RETURNING cannot see `excluded`, and the target may have that name.
                 if let Some(level) = walk.levels.last_mut() {
@@ -193,7 +202,11 @@ impl Analyzer<'_> {
             walk.keeps_rows(kept);
             walk.push(entry.clone());
             walk.ranges_of_write(&mut update.from_clause, update.where_clause.as_deref_mut());
-            walk.assignments(&mut update.target_list, found.as_ref(), &entry);
+            walk.assignments(
+                &mut update.target_list,
+                (found.as_ref(), &entry),
+                &mut update.with_clause,
+            );
             walk.changed_where(&mut update.where_clause, &mut update.from_clause, &entry);
             walk.returning(update.returning_clause.as_mut(), &entry);
         });
@@ -264,7 +277,7 @@ impl Analyzer<'_> {
                 if clause.command_type() == pb::CmdType::CmdUpdate {
                     let mut set = std::mem::take(&mut clause.target_list);
                     clause.children(walk);
-                    walk.assignments(&mut set, found.as_ref(), &entry);
+                    walk.assignments(&mut set, (found.as_ref(), &entry), &mut merge.with_clause);
                     clause.target_list = set;
                 } else {
                     clause.children(walk);

@@ -421,7 +421,7 @@ impl Analyzer<'_> {
         let masks = self.masks?;
         let only = !relation.inh;
         let masked = mask::of(self.catalog, masks, found, only);
-        // The restricted role has no privileges on views, so it reads through their definitions.
+        // A limited role cannot read every view, so it reads through their definitions.
         let reaches = found.definition.is_some()
             && !found.is_system()
             && ((masks.is_restricted() && found.kind == RelationKind::View)

@@ -16,6 +16,21 @@ use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
+fn execute_prepared(walk: &mut Analyzer<'_>, execute: &mut pb::ExecuteStmt) {
+    walk.kind(Kind::Prepare);
+    // A statement prepared here is already in the facts, but a write counts each time.
+    let is_told = walk.facts.prepares.contains(&execute.name)
+        && !walk.facts.kinds.iter().any(|kind| kind.changes());
+    if !is_told {
+        walk.facts.executes.insert(execute.name.clone());
+    }
+    if walk.has_changed() {
+        // PostgreSQL plans the statement again with the current names.
+        walk.meaning_changed(&execute.name);
+    }
+    execute.children(walk);
+}
+
 impl Analyzer<'_> {
     /// Analyses one statement.
     pub(crate) fn statement(&mut self, node: &mut Node) {
@@ -37,20 +52,7 @@ impl Analyzer<'_> {
                 prepare.argtypes.children(self);
                 self.nested(prepare.query.as_deref_mut());
             }
-            NodeEnum::ExecuteStmt(execute) => {
-                self.kind(Kind::Prepare);
-                // A statement prepared here is already in the facts, but a write counts each time.
-                let is_told = self.facts.prepares.contains(&execute.name)
-                    && !self.facts.kinds.iter().any(|kind| kind.changes());
-                if !is_told {
-                    self.facts.executes.insert(execute.name.clone());
-                }
-                if self.has_changed() {
-                    // PostgreSQL plans the statement again with the current names.
-                    self.meaning_changed(&execute.name);
-                }
-                execute.children(self);
-            }
+            NodeEnum::ExecuteStmt(execute) => execute_prepared(self, execute),
             NodeEnum::DeallocateStmt(deallocate) => self.deallocate(deallocate),
             NodeEnum::DeclareCursorStmt(cursor) => {
                 self.kind(Kind::Cursor);
@@ -72,6 +74,7 @@ impl Analyzer<'_> {
             NodeEnum::LockStmt(lock) => {
                 self.kind(Kind::Lock);
                 self.mention(&lock.relations);
+                lock_without_select(self, lock);
             }
             NodeEnum::DoStmt(block) => {
                 if !self.block(block) {
@@ -430,5 +433,19 @@ pub(crate) fn is_off(option: &pb::DefElem) -> bool {
             matches!(s.sval.to_ascii_lowercase().as_str(), "false" | "off" | "0" | "no")
         }
         _ => false,
+    }
+}
+
+/// Lets the writer role lock a table as pg_dump does. Before PostgreSQL 16, ACCESS SHARE requires SELECT on
+/// the whole table. ROW EXCLUSIVE is the weakest mode that the right to change rows permits.
+fn lock_without_select(walk: &mut Analyzer<'_>, lock: &mut pb::LockStmt) {
+    const ACCESS_SHARE: i32 = 1;
+    const ROW_EXCLUSIVE: i32 = 3;
+    if lock.mode == ACCESS_SHARE
+        && walk.masks.is_some_and(writ_model::ColumnMasks::is_restricted)
+        && walk.catalog.base().server_version_num < 160_000
+    {
+        lock.mode = ROW_EXCLUSIVE;
+        walk.is_changed = true;
     }
 }

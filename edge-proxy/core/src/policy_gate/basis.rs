@@ -69,7 +69,14 @@ impl PolicyGate {
             CatalogView::Everywhere => (shared, &|_| false),
             CatalogView::Elsewhere => (shared, &replaced),
         };
-        BasisInputs { catalog, ..basis }.footing(&texts, &facts, without)
+        // On the main login, only approved statements can have created or filled a temporary table.
+        let permanent = self
+            .connection
+            .is_on_main_login
+            .then(|| NameContext { temp_relations: Vec::new(), ..basis.names.clone() });
+        let names = permanent.as_ref().unwrap_or(basis.names);
+        let digests = BasisInputs { catalog, names, ..basis }.footing(&texts, &facts, without);
+        DependencyDigests { replaced: self.replaced_creations(rulings), ..digests }
     }
 
     /// See [`crate::Gate::approved_ahead`].

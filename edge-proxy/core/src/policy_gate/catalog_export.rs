@@ -1,12 +1,12 @@
 //! Answers the call with which `writ policy snapshot` and `writ policy explain` read the edge's catalog.
 
+use writ_decision::hardening::text_expression;
 use writ_decision::simulation::CatalogSnapshot;
 use writ_model::facts::WriteExtent;
 use writ_model::{Actor, StatementFacts, StatementKind};
 
 use super::state::DatabaseState;
 use crate::gate::SessionNames;
-use crate::hardening::returning;
 
 /// The catalog has function bodies and figures from the server's statistics, so only this group may read it.
 const READERS: &str = "admins";
@@ -28,5 +28,5 @@ pub(super) fn sent(actor: &Actor, state: &DatabaseState, names: &SessionNames) -
     all.all(|principal| principal.groups.iter().any(|group| group.as_str() == READERS))
         .then_some(())?;
     let snapshot = CatalogSnapshot::new(&state.catalog, &names.role, &names.search_path);
-    Some(returning(&serde_json::to_string(&snapshot).ok()?, "catalog"))
+    Some(format!("SELECT {} AS catalog", text_expression(&serde_json::to_string(&snapshot).ok()?)))
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use writ_decision::{connect, restricted};
+use writ_decision::connect;
 use writ_model::label::LabelText;
 use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
 use writ_sql::DefaultSearchPath;
@@ -54,21 +54,6 @@ impl PolicyGate {
     #[must_use]
     pub fn role(&self) -> Option<&str> {
         self.acting.as_deref()
-    }
-
-    /// Returns whether the session must connect as the database's restricted role.
-    #[must_use]
-    pub fn is_restricted(&self) -> bool {
-        self.key.restricted
-    }
-
-    /// Returns true if the session is read-only, may see no sensitive column, and the database has
-    /// a restricted role. If the masks cannot be evaluated, every column counts as hidden.
-    pub(super) fn needs_restricted_role(&self) -> bool {
-        let hides_all = |masks| restricted::hides_everything(masks, self.sensitive().list());
-        self.state.database.restricted.is_some()
-            && self.key.read_only
-            && self.scope.masks.as_deref().map_or(true, hides_all)
     }
 
     /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.

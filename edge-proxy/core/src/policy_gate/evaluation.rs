@@ -12,10 +12,11 @@ use writ_model::{
 use writ_policy::RequestContext;
 use writ_sql::{ShapeTemplate, StatementHints};
 
+use super::role_calls::RoleCall;
 use super::{PolicyGate, catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::StatementDecision;
+use crate::secrets;
 use crate::stop_session::StopRequest;
-use crate::{hardening, secrets};
 
 impl PolicyGate {
     /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
@@ -77,8 +78,8 @@ impl PolicyGate {
             let sent = catalog_export::sent(&self.actor, &self.state, &self.names)?;
             (catalog_export::facts(), sent, None)
         } else {
-            let request = hardening::HardeningCall::read(text)?;
-            (request.facts(), request.sent(&self.state, &self.names.login_path), None)
+            let request = RoleCall::read(text)?;
+            (request.facts(), request.sent(&self.state, self.key.login)?, None)
         };
         let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
         ruling.qualified = Some(sql_bytes(sent));
@@ -167,7 +168,7 @@ impl PolicyGate {
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
-        if let Some(refusal) = self.stale_decision(facts) {
+        if let Some(refusal) = self.stale_decision(facts).or_else(|| self.role_refusal(facts)) {
             return (refusal, DecisionSource::default());
         }
         let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;
@@ -217,8 +218,9 @@ impl PolicyGate {
             decided.sqlstate = sqlstate::UNAVAILABLE;
         }
         // This build exists to test the second barrier on its own.
-        if cfg!(feature = "test-without-rewrite") && question.masks.is_restricted() {
-            decided.rewritten = None;
+        if cfg!(feature = "test-pass-through") && question.masks.is_restricted() {
+            decided.decision.verdict = Verdict::Allow;
+            (decided.rewritten, decided.qualified) = (None, None);
         }
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =

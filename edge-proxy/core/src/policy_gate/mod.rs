@@ -12,10 +12,12 @@ mod delegation;
 mod evaluation;
 mod execute_prepared;
 mod local_catalog;
+mod login_choice;
 mod recorded_inputs;
 mod redaction_rules;
 mod refresh;
 mod retained_access;
+mod role_calls;
 mod rolled_back;
 mod screening;
 mod session_hints;
@@ -37,7 +39,8 @@ use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
 use writ_decision::simulation::CATALOG_CALL;
 use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
-pub use writ_decision::{override_bindings, restricted, sensitivity};
+pub use writ_decision::{hardening, override_bindings, sensitivity};
+use writ_model::config::LoginKind;
 use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
@@ -73,6 +76,8 @@ fn period(state: &DatabaseState, now: Timestamp) -> i64 {
 struct ConnectionDetails {
     label: Option<LabelText>,
     own_sessions: Option<OwnSessionPredicate>,
+    /// True while a session of the writer role runs approved work on the main login.
+    is_on_main_login: bool,
 }
 
 /// What the gate remembers of the session's earlier statements.
@@ -137,7 +142,7 @@ impl PolicyGate {
             temp_active: Box::default(),
             standard_conforming_strings: true,
             read_only: false,
-            restricted: false,
+            login: LoginKind::Main,
             period: period(&state, now),
         };
         let (ledger, detect) = (current.ledger(), current.detect());
@@ -172,12 +177,9 @@ impl PolicyGate {
         };
         gate.stale = gate.staleness(now);
         gate.open_accounts(now);
+        gate.key.login = gate.needed_login();
         gate.set_names(names);
         gate.rescope(now);
-        if gate.needs_restricted_role() {
-            gate.key.restricted = true;
-            gate.rescope(now);
-        }
         Ok(gate)
     }
 
@@ -415,6 +417,7 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<StatementDecision> {
         let (here, stamp) = (Arc::clone(&self.names), self.changes.stamp);
+        let is_on_main_login = self.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
         let ruling = match (before.parameters.clone(), before.expected) {
             (parameters @ ParameterValues::Bound(_), _) => {
@@ -424,8 +427,9 @@ impl Gate for PolicyGate {
             (_, Some(rows)) => self.rule_expecting(&before.text, rows, now),
             (_, None) => self.rule(&before.text, now),
         };
+        let ruling = crate::omitted_masks::with_values(self, ruling, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
-        self.changes.stamp = stamp;
+        (self.changes.stamp, self.connection.is_on_main_login) = (stamp, is_on_main_login);
         ruling
     }
 
@@ -440,7 +444,8 @@ impl Gate for PolicyGate {
         &self.names
     }
 
-    fn set_names(&mut self, names: SessionNames) {
+    fn set_names(&mut self, mut names: SessionNames) {
+        self.keep_own_role(&mut names);
         self.sql_names = NameContext {
             search_path: names.search_path.clone(),
             role: names.role.clone(),

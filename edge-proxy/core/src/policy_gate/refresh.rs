@@ -47,6 +47,12 @@ impl PolicyGate {
             self.state = state;
             return Ok(());
         }
+        if state.roles.is_damaged_since(&self.state.roles, self.key.login) {
+            return Err(format!(
+                "the {} was dropped, or has more rights than it should",
+                self.key.login.as_str()
+            ));
+        }
         let period = period(&state, now);
         self.changes.has_access_changed |=
             period != self.key.period || state.config.policies != self.state.config.policies;
@@ -74,8 +80,12 @@ impl PolicyGate {
         *self.session_limits = limits;
         self.stale = stale;
         self.rescope(now);
-        if !self.key.restricted && self.needs_restricted_role() {
-            return Err("this principal's sessions now use the restricted role".into());
+        let login = self.needed_login();
+        if login != self.key.login {
+            let login = login.as_str();
+            return Err(format!(
+                "this principal's access has changed, so its sessions now use the {login}"
+            ));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::pre_approval;
 
 /// How long a committed relation counts as new. Other sessions can use it in the meantime.
 const NEW_FOR: DurationMs = DurationMs::from_seconds(5 * 60);
-/// The most relations that a session remembers. Further ones do not count as new.
+/// The most relations that a session remembers. The oldest are forgotten.
 const REMEMBERED_MAX: usize = 1_000;
 
 /// A relation that a forwarded statement creates.
@@ -26,9 +26,11 @@ struct CreatedName {
     after_oid: u32,
     /// The OID, once the catalog has the relation. Another relation may get the name later.
     oid: Option<u32>,
+    /// False once [`NEW_FOR`] has passed.
+    is_new: bool,
 }
 
-/// The relations that a session has created within [`NEW_FOR`], oldest first.
+/// The relations that a session has created, oldest first.
 #[derive(Default)]
 pub(super) struct RecentlyCreated(Vec<CreatedName>);
 
@@ -38,10 +40,16 @@ impl RecentlyCreated {
         self.0.retain(|it| it.oid.is_some());
     }
 
-    /// Forgets the relations that are no longer new. Returns true if there were any.
+    /// Marks the relations that are no longer new. Returns true if there were any.
     pub(super) fn expire(&mut self, now: Timestamp) -> bool {
-        let expired = self.0.iter().take_while(|it| it.at.plus(NEW_FOR) <= now).count();
-        self.0.drain(..expired).count() > 0
+        let new = self.0.iter_mut().rev().take_while(|it| it.is_new);
+        new.filter(|it| it.at.plus(NEW_FOR) <= now).map(|it| it.is_new = false).count() > 0
+    }
+
+    /// Returns true if the relation `oid` has the name that the session last gave to another relation.
+    pub(super) fn was_replaced(&self, (schema, name): (&str, &str), oid: u32) -> bool {
+        let created = self.0.iter().rfind(|it| it.schema == schema && it.name == name);
+        created.is_some_and(|it| it.oid.map_or(oid <= it.after_oid, |own| own != oid))
     }
 
     fn resolve(&mut self, catalog: &Catalog) {
@@ -53,6 +61,21 @@ impl RecentlyCreated {
 }
 
 impl PolicyGate {
+    /// Returns the names that these statements created, but that refer to other relations now.
+    pub(super) fn replaced_creations(&self, rulings: &[&StatementDecision]) -> BTreeSet<String> {
+        let Some(earlier) = &self.earlier else { return BTreeSet::new() };
+        let is_replaced = |(schema, name): &&(String, String)| {
+            let found = self.catalog().relation(schema, name);
+            found.is_some_and(|it| earlier.created.was_replaced((schema, name), it.oid))
+        };
+        let creations = rulings.iter().map(|it| &it.facts.defined).filter(|it| it.moves.is_empty());
+        creations
+            .flat_map(|it| &it.creates)
+            .filter(is_replaced)
+            .map(|(_, name)| name.clone())
+            .collect()
+    }
+
     /// Remembers the relations that a statement creates.
     #[cold]
     pub(super) fn note_created(&mut self, facts: &StatementFacts, at: Timestamp) {
@@ -67,9 +90,10 @@ impl PolicyGate {
             let after_oid =
                 self.state.catalog.relations().iter().map(|it| it.oid).max().unwrap_or(0);
             let created = &mut self.earlier.get_or_insert_default().created.0;
-            if created.len() < REMEMBERED_MAX {
-                created.push(CreatedName { schema, name, at, after_oid, oid: None });
+            if created.len() >= REMEMBERED_MAX {
+                created.remove(0);
             }
+            created.push(CreatedName { schema, name, at, after_oid, oid: None, is_new: true });
         }
     }
 
@@ -79,7 +103,7 @@ impl PolicyGate {
             earlier
                 .created
                 .resolve(self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog));
-            all.extend(earlier.created.0.iter().filter_map(|it| it.oid));
+            all.extend(earlier.created.0.iter().filter(|it| it.is_new).filter_map(|it| it.oid));
         }
         all
     }

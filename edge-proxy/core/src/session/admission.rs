@@ -14,6 +14,7 @@ use writ_model::{ApprovalId, Denial, Verdict, sqlstate};
 
 use super::approval::approval_recheck::RecheckState;
 use super::approval::hold::{CHANGED, HeldStatement, HoldKind, HoldStage, approval_ended};
+use super::login_change::routing;
 use super::recording::IntentParts;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
@@ -198,17 +199,19 @@ impl<G: Gate> Session<G> {
                     return asked_again;
                 }
             }
-            HoldStage::Used => match self.sealed(&mut held.seal, ruling, protocol, cx) {
-                None => {}
-                Some(Ok(())) => {
-                    return request::record_approved(self, &held, ruling, protocol, bind, cx);
+            HoldStage::Used => {
+                match routing::sealed_on_its_login(self, &mut held, ruling, protocol, cx) {
+                    None => {}
+                    Some(Ok(())) => {
+                        return request::record_approved(self, &held, ruling, protocol, bind, cx);
+                    }
+                    Some(Err(reason)) => {
+                        let message = not_run(ruling, held.id.as_ref(), &reason);
+                        let id = held.id.as_ref();
+                        return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
+                    }
                 }
-                Some(Err(reason)) => {
-                    let message = not_run(ruling, held.id.as_ref(), &reason);
-                    let id = held.id.as_ref();
-                    return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
-                }
-            },
+            }
             HoldStage::Left | HoldStage::Ended(_) => {
                 let asking = (held.asked == HoldKind::Change).then(|| Arc::clone(&held.ruling));
                 let (ruling, id) = (asking.as_ref().unwrap_or(ruling), held.id.as_ref());

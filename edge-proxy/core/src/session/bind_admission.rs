@@ -11,6 +11,7 @@ use writ_audit::ProtocolKind;
 use writ_model::Verdict;
 
 use super::admission::AdmissionOutcome;
+use super::login_change::routing;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, Permit, StatementDecision};
@@ -32,7 +33,7 @@ impl<G: Gate> Session<G> {
         let runs = !facts.functions.is_empty()
             && facts.runs_users_code()
             && !matches!(ruling.decision.verdict, Verdict::Deny(_));
-        if !runs {
+        if !runs && !routing::is_admitted_at_bind(self, ruling) {
             return match self.admit_prepared(ruling, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),

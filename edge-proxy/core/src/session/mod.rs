@@ -8,6 +8,7 @@ mod bind_admission;
 mod compact_timestamp;
 mod freshness;
 mod limits;
+pub mod login_change;
 mod masking;
 mod pipeline;
 mod pooling;
@@ -104,6 +105,8 @@ pub(crate) struct ColdSessionData {
     pub(crate) dry_run: Option<Box<DryRunStep>>,
     pub(crate) approved: Box<ApprovedLimits>,
     pub(crate) described: Option<Box<CheckedDescriptions>>,
+    /// Set if the session connected as the restricted role or the writer role.
+    pub(crate) login: Option<Box<login_change::LimitedSession>>,
     /// The masked columns that the client has had a notice about.
     pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
 }

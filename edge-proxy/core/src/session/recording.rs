@@ -45,6 +45,13 @@ impl StatementRecorder {
         }
     }
 
+    /// Makes later records name `role` as their database role, or the session's own if it is `None`.
+    pub(crate) fn set_role(&mut self, role: Option<&str>) {
+        let database_role = role.unwrap_or(&self.profile.database_role).to_owned();
+        self.encoded =
+            EncodedSession::from(&SessionProfile { database_role, ..*self.profile.clone() });
+    }
+
     pub(crate) fn statement_id(&self, number: u64) -> String {
         format!("{}-{number}", self.profile.session)
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use writ_edge_core::SessionNames;
 use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_core::policy_gate::PolicyGate;
+use writ_edge_core::policy_gate::hardening::{RoleFault, faults_query};
 use writ_model::PrincipalId;
-use writ_model::config::BEHIND_POOLER;
+use writ_model::config::{BEHIND_POOLER, LoginKind};
 use writ_model::sqlstate::{self, SqlState};
 
 use super::ClientRefusal;
@@ -19,17 +20,19 @@ use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
 
 /// The startup parameter that sets the session's role.
 const ROLE: &str = "role";
-/// Marks the parameters of a session that logs in as the restricted role. It is part of a pool's key, so the two logins never
-/// share a connection. The server gets the name from the database entry.
-const RESTRICTED: &str = "user";
+/// Names the kind of login and the version of its role in the parameters of a session that does not use the main login. It is part of a pool's key, so
+/// two logins never share a connection. The server gets the user name from the database entry.
+const LOGIN: &str = "user";
 
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
 pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
-    if gate.is_restricted() {
+    if gate.login() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
         let without_key = MaskKey::planner_parameters(gate.hides_data());
-        return without_key.chain([(RESTRICTED.to_owned(), String::new())]).collect();
+        let login =
+            format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
+        return without_key.chain([(LOGIN.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
     mask_key.parameters(gate.hides_data()).chain(role).collect()
@@ -43,15 +46,16 @@ pub(super) fn acts_as(
     served: &DatabaseHandle,
 ) -> Result<(), ClientRefusal> {
     let database = served.database();
-    let restricted = database.restricted.as_ref().filter(|_| gate.is_restricted());
-    match (gate.role(), restricted) {
+    match (gate.role(), database.limited(gate.login())) {
         (Some(role), _) if role != database_role => {
             Err(not_acting(database.name.as_str(), "the server reports a different role"))
         }
         // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
-        (_, Some(login)) if !is_login_of(&login.username, database_role) => {
-            Err(not_restricted(served, &format!("the session has role {database_role}")))
-        }
+        (_, Some(login)) if !is_login_of(&login.username, database_role) => Err(cannot_log_in(
+            served,
+            gate.login(),
+            &format!("the session has role {database_role}"),
+        )),
         _ => Ok(()),
     }
 }
@@ -60,18 +64,33 @@ fn is_login_of(username: &str, role: &str) -> bool {
     username.strip_prefix(role).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
 }
 
-fn not_restricted(served: &DatabaseHandle, reason: &str) -> ClientRefusal {
-    let database = served.database().name.as_str();
-    tracing::warn!(database, reason, "a session could not connect as the restricted role");
+fn cannot_log_in(served: &DatabaseHandle, login: LoginKind, reason: &str) -> ClientRefusal {
+    tracing::warn!(
+        database = served.database().name.as_str(),
+        reason,
+        "the {} cannot log in",
+        login.as_str()
+    );
+    unusable_role(served, login, "cannot log in")
+}
+
+/// Returns the error for a session whose limited role has a `problem`. There is no fallback to the main login.
+fn unusable_role(served: &DatabaseHandle, login: LoginKind, problem: &str) -> ClientRefusal {
+    let (database, login) = (served.database().name.as_str(), login.as_str());
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!(
-            "this session must use the restricted role of the database {database}, and that role cannot log in"
+            "this session must use the {login} of the database {database}, and that role {problem}"
         ),
         format!(
             "ask an administrator to run `writ databases harden {database} --check`, or to check the edge's log"
         ),
     )
+}
+
+/// Returns the startup parameters with which a session of the writer role connects to the main login.
+pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(String, String)> {
+    parameters.iter().filter(|(name, _)| name != LOGIN).cloned().collect()
 }
 
 /// Returns the error for a database whose catalog has not been loaded yet.
@@ -162,10 +181,13 @@ pub(crate) async fn connect(
         tracing::warn!(database = name, %reason, "could not connect a session to the database");
         unreachable(name)
     };
-    let is_restricted = parameters.iter().any(|(name, _)| name == RESTRICTED);
-    let target = served.session_target(is_restricted);
-    let target =
-        target.ok_or_else(|| not_restricted(served, "no restricted role is configured"))?;
+    let is_named = |kind: &LoginKind| {
+        parameters.iter().any(|(name, value)| name == LOGIN && value.starts_with(kind.as_str()))
+    };
+    let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
+    let target = served
+        .session_target(login)
+        .ok_or_else(|| unusable_role(served, login, "is not configured"))?;
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
@@ -180,11 +202,24 @@ pub(crate) async fn connect(
                     "correct or remove the startup parameter",
                 )
             }
-            error if is_restricted && error.is_everywhere() => {
-                not_restricted(served, &error.to_string())
+            error if login != LoginKind::Main && error.is_everywhere() => {
+                cannot_log_in(served, login, &error.to_string())
             }
             other => failed(other.to_string()),
         })?;
+    if login != LoginKind::Main {
+        let faults = upstream.query(&faults_query()).await.map_err(|e| failed(e.to_string()))?;
+        if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
+            let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());
+            let (what, _) = RoleFault { kind, object }.describe();
+            upstream.close().await;
+            return Err(unusable_role(
+                served,
+                login,
+                &format!("{what}, so it would not protect masked columns"),
+            ));
+        }
+    }
     let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
     let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();

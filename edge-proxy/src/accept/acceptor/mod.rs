@@ -19,6 +19,7 @@ use writ_edge_core::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
 use writ_edge_core::wire::write::{DiagnosticMessage, framed};
 use writ_edge_core::{Session, SessionNames};
+use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DatabaseName, PrincipalId, Secret, SessionChannel, SessionId, Timestamp};
 
@@ -31,6 +32,7 @@ use crate::drain::DrainController;
 use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
 use crate::mask_key::MaskKey;
 use crate::session::mailbox::{EventReceiver, EventSender, mailbox};
+use crate::session::main_login::MainLoginLink;
 use crate::session::registry::{SessionHandle, SessionRegistration, SessionRegistry};
 use crate::session::task::{
     SessionServices, SessionSummary, SessionTask, SessionTaskParts, UpstreamLink,
@@ -111,6 +113,7 @@ struct AdmittedClient {
     gate: PolicyGate,
     served: Arc<DatabaseHandle>,
     link: UpstreamLink,
+    main_login: Option<Box<MainLoginLink>>,
     greeting: ServerGreeting,
     profile: SessionProfile,
     room: OwnedSemaphorePermit,
@@ -249,28 +252,36 @@ impl ClientAcceptor {
                 return None;
             }
         };
-        let AdmittedClient { gate, served, link, greeting: greeted, profile, room, proven, seat } =
-            admitted;
+        let AdmittedClient {
+            gate,
+            served,
+            link,
+            main_login,
+            greeting: greeted,
+            profile,
+            room,
+            proven,
+            seat,
+        } = admitted;
         let RegisteredSession { place, key, at, events } = entered;
-        let tls = origin.is_tls;
         let greeting = greeting(&greeted.parameters, place.process_id, &key);
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
-        let epoch = gate.state().config.epoch;
+        let (epoch, tls) = (gate.state().config.epoch, origin.is_tls);
         let authentication = proven.method().as_str().to_owned();
         login.opened(&profile, &authentication, tls);
         self.shared
             .journal
             .opened(at, SessionOpened { session: profile.clone(), authentication, tls, epoch });
-        self.shared.metrics.sessions.add(1);
-        self.shared.metrics.sessions_opened.add(1);
-        self.shared.metrics.login.observe_since(login.began());
+        self.count_login(&login);
         let encoding = client_encoding(&greeted.parameters);
+        let login_kind = gate.login();
         let mut core = match &link {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
         };
+        writ_edge_core::login_change::begin(&mut core, login_kind);
         core.set_rate(seat.rate());
         if let Ok(asked) = ClientParameters::read(&startup) {
             asked.meaningful().for_each(|(name, value)| core.note_begun_otherwise(name, value));
@@ -278,10 +289,23 @@ impl ClientAcceptor {
         let session = core.id().clone();
         let ending = proven.delegation().map(|it| self.end_with(it, events.0.clone()));
         let buffers = BufferShare::new(self.limits.buffers());
-        let parts =
-            SessionTaskParts { session: core, client: stream, link, served, events, buffers };
+        let parts = SessionTaskParts {
+            session: core,
+            client: stream,
+            link,
+            main_login,
+            served,
+            events,
+            buffers,
+        };
         let connection = SessionTask::new(parts, Arc::clone(&self.shared));
         Some(EstablishedSession { connection, session, at, place, room: (room, seat, ending) })
+    }
+
+    fn count_login(&self, login: &LoginTrace) {
+        self.shared.metrics.sessions.add(1);
+        self.shared.metrics.sessions_opened.add(1);
+        self.shared.metrics.login.observe_since(login.began());
     }
 
     /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
@@ -392,6 +416,8 @@ impl ClientAcceptor {
         let own_path = asked.names_path();
         let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
         parameters.extend(backend::parameters(&gate, &self.mask_key));
+        let main_login = (gate.login() == LoginKind::Writer)
+            .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
         gate.set_own_sessions(self.sessions.of(principal.clone()));
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
@@ -415,7 +441,7 @@ impl ClientAcceptor {
             delegation,
         };
         let proven = Arc::new(proven);
-        Ok(AdmittedClient { gate, served, link, greeting, profile, room, proven, seat })
+        Ok(AdmittedClient { gate, served, link, main_login, greeting, profile, room, proven, seat })
     }
 
     /// Finds the session's database, and counts the session against the principal's limits.

@@ -110,6 +110,8 @@ impl SessionTask {
             Effect::Sync(_) => self.shared.spool.request_sync(),
             Effect::Acquire => self.acquire(),
             Effect::StopAcquiring => self.stop_acquiring(),
+            Effect::ConnectMainLogin => self.connect_main_login(),
+            Effect::ReturnToWriter => self.return_to_writer(),
             Effect::Wake { at, refused } => self.wake_at(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
             Effect::DryRun(request) => self.dry_run(request),
@@ -160,7 +162,7 @@ impl SessionTask {
     fn estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
-        let is_restricted = self.session.gate_mut().is_restricted();
+        let login = self.session.gate_mut().login();
         let (events, principal) = (self.events.clone(), self.session.profile().principal.clone());
         self.shared.background.spawn(async move {
             let rows = async {
@@ -171,7 +173,7 @@ impl SessionTask {
                     sql: &text,
                     parameters: Default::default(),
                 };
-                expected_rows(served.session_target(is_restricted)?, request, parameters).await
+                expected_rows(served.session_target(login)?, request, parameters).await
             };
             let _ = events.send(SessionEvent::Estimate(rows.await));
         });

@@ -24,6 +24,7 @@ use crate::limits::BufferShare;
 use crate::session::buffer_pool::lend;
 use crate::session::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
 use crate::session::mailbox::{EventReceiver, EventSender};
+use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::session::registry::{SessionEvent, SessionRegistry, TerminationNotice};
 use crate::spool::Spool;
 use crate::spool::journal::SpoolJournal;
@@ -52,6 +53,8 @@ pub struct SessionTaskParts {
     pub client: ClientStream,
     /// The connection to the server.
     pub link: UpstreamLink,
+    /// The way to the main login, if the session uses the writer role.
+    pub main_login: Option<Box<MainLoginLink>>,
     /// The database.
     pub served: Arc<DatabaseHandle>,
     /// The session's mailbox.
@@ -123,6 +126,13 @@ impl UpstreamLink {
         }
     }
 
+    /// Sends Terminate, and closes the connection.
+    pub(crate) async fn terminate(&mut self) -> std::io::Result<()> {
+        let Some(side) = self.side() else { return Ok(()) };
+        side.stream.write_all(b"X\0\0\0\x04").await?;
+        side.stream.shutdown().await
+    }
+
     fn poll_acquired(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
         match self {
             Self::Shared(PooledLink { acquiring: Some(acquiring), .. }) => {
@@ -137,6 +147,7 @@ pub(crate) struct SessionTask {
     pub(crate) session: Session<PolicyGate>,
     pub(crate) client: BufferedPeer<ClientStream>,
     pub(crate) link: UpstreamLink,
+    pub(crate) main_login: Option<Box<MainLoginLink>>,
     pub(crate) outbox: Outbox,
     pub(crate) shared: Arc<SessionServices>,
     pub(crate) served: Arc<DatabaseHandle>,
@@ -166,8 +177,15 @@ pub(crate) struct SessionSummary {
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
     pub(crate) fn new(parts: SessionTaskParts, shared: Arc<SessionServices>) -> Box<Self> {
-        let SessionTaskParts { session, client, link, served, events: (events, incoming), buffers } =
-            parts;
+        let SessionTaskParts {
+            session,
+            client,
+            link,
+            main_login,
+            served,
+            events: (events, incoming),
+            buffers,
+        } = parts;
         let mut journal = shared.journal.of_session(session.profile());
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.at_server(&served.database().dbname, &cancel_key.server);
@@ -176,6 +194,7 @@ impl SessionTask {
             session,
             client: BufferedPeer::new(client, BytesMut::new()),
             link,
+            main_login,
             outbox: Outbox::default(),
             shared,
             served,
@@ -222,6 +241,7 @@ impl SessionTask {
                 }
             }
             SessionWakeup::Acquired(acquired) => self.acquired(*acquired),
+            SessionWakeup::MainLogin(connected) => self.on_main_login_connected(*connected),
             SessionWakeup::Durable(seq) => self.session.on_durable(seq),
             SessionWakeup::Event(event) => self.on_event(event),
         }
@@ -240,6 +260,11 @@ impl SessionTask {
             }
             if let Poll::Ready(acquired) = self.link.poll_acquired(cx) {
                 return Poll::Ready(SessionWakeup::Acquired(Box::new(acquired)));
+            }
+            if let Some(Poll::Ready(connected)) =
+                self.main_login.as_mut().map(|it| it.poll_connected(cx))
+            {
+                return Poll::Ready(SessionWakeup::MainLogin(Box::new(connected)));
             }
             // E6
             if let Some(seq) = recorded
@@ -277,6 +302,11 @@ impl SessionTask {
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             let from_client = self.session.on_client(&self.client.inbox, &mut cx);
             self.client.inbox.advance(from_client);
+            if self.main_login.as_ref().is_some_and(|it| it.is_in_use())
+                && self.client.inbox.is_empty()
+            {
+                writ_edge_core::login_change::leave_main_login_if_done(&mut self.session, &mut cx);
+            }
             let effects = std::mem::take(&mut self.outbox.effects);
             let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
             for effect in effects {
@@ -331,12 +361,7 @@ impl SessionTask {
         let thrown_out = matches!(self.end, Some(EndReason::Revoked | EndReason::Killed));
         let patience = if thrown_out { FAREWELL_REVOKED } else { FAREWELL };
         let told = tokio::time::timeout(patience, told);
-        let upstream = self.link.side().map(|side| &mut side.stream);
-        let parted = async {
-            let Some(upstream) = upstream else { return Ok(()) };
-            upstream.write_all(b"X\0\0\0\x04").await?;
-            upstream.shutdown().await
-        };
+        let parted = self.link.terminate();
         // Run both concurrently, so that a client that does not read cannot keep the server
         // connection open.
         let _ = tokio::join!(told, tokio::time::timeout(FAREWELL, parted));
@@ -352,6 +377,7 @@ fn waits(session: &Session<PolicyGate>, inbox: &BytesMut, link: &UpstreamLink) -
 enum SessionWakeup {
     Io(Result<(), FailedPeer>),
     Acquired(Box<AcquireResult>),
+    MainLogin(Box<ConnectResult>),
     Event(SessionEvent),
     Durable(u64),
 }

@@ -121,6 +121,13 @@ impl UsedCredentials {
     }
 }
 
+/// Reads the current password of the target's login.
+pub(crate) async fn read_password(
+    target: ConnectTarget<'_>,
+) -> Result<Secret<String>, ConnectError> {
+    password(target, true).await
+}
+
 /// Reads the password from the source that the database's `credential` names. If `again` is true,
 /// the cache is bypassed.
 async fn password(target: ConnectTarget<'_>, again: bool) -> Result<Secret<String>, ConnectError> {

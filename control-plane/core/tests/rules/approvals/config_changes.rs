@@ -295,11 +295,7 @@ fn an_environment_is_protected_until_two_administrators_say_otherwise() {
     };
     world.ok(ada(), set_protection("prod-eu", None));
     assert!(is_protected(&world));
-    assert_eq!(
-        world.state.log.level,
-        writ_control_core::LEVEL,
-        "an older version would not protect it"
-    );
+    assert_eq!(world.state.log.level, 12, "an older version would not protect it");
     world.approved(ada(), OTHER, set_protection("prod-eu", Some(false)));
     assert!(!is_protected(&world));
     world.ok(ada(), set_protection("prod-eu", Some(true)));

@@ -7,11 +7,12 @@ use writ_model::mask::ColumnMask;
 use writ_model::{MaskKind, Relation};
 
 use super::{
-    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, as_text, given_text, inner, unbounded,
+    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, as_text, failing_if, given_text, inner,
+    unbounded,
 };
 use crate::analyzer::Analyzer;
 use crate::masking::client_values::{filled, listed_behind, place};
-use crate::masking::mask::quoted;
+use crate::masking::mask::{any_row, quoted};
 use crate::masking::mask_expressions;
 use crate::masking::mask_expressions::literal;
 use crate::statements::dml::assigned;
@@ -42,8 +43,10 @@ impl Analyzer<'_> {
         else {
             return;
         };
+        let is_readable = self.masks.is_none_or(|masks| !masks.is_restricted());
         let mut row_of = |cells: &[Node]| {
-            let (at, text, values) = new_row(relation, &masked, &columns, &keys, cells)?;
+            let (at, text, values) =
+                new_row(relation, (&masked, is_readable), &columns, &keys, cells)?;
             let expression = filled(&text, &values.iter().collect::<Vec<_>>())?;
             self.is_changed = true;
             Some((at, expression))
@@ -109,7 +112,7 @@ fn may_spell(text: &str, mask: &str) -> bool {
 /// the SQL that replaces it, and the values of its placeholders.
 fn new_row(
     relation: &Relation,
-    masked: &BTreeMap<String, ColumnMask>,
+    (masked, is_readable): (&BTreeMap<String, ColumnMask>, bool),
     columns: &[String],
     keys: &[String],
     cells: &[Node],
@@ -120,8 +123,8 @@ fn new_row(
         let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
             continue;
         };
-        let back =
-            MaskedAssignment { at, column: column.clone(), mask, seen: EvaluationSite::Anywhere };
+        let (seen, unreadable_in) = (EvaluationSite::Anywhere, None);
+        let back = MaskedAssignment { at, column: column.clone(), mask, seen, unreadable_in };
         let shown =
             mask_expressions::redacted(column, mask).filter(|_| mask.kind == MaskKind::Redact);
         let (Some(shown), false) = (shown, back.is_ordinary()) else { continue };
@@ -144,7 +147,11 @@ fn new_row(
     let table = format!("{}.{} AS writ_kept", quoted(&relation.schema), quoted(&relation.name));
     let mut conditions = vec![
         format!("({})", same.join(" OR ")),
-        format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
+        match is_readable {
+            true => format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
+            // The role cannot look at the values, so every row counts as real.
+            false => format!("EXISTS (SELECT FROM {table}{})", any_row(relation)),
+        },
     ];
     if !keys.is_empty() {
         // The row may exist already, in which case it is updated. The client's expressions go into
@@ -164,13 +171,5 @@ fn new_row(
             met.join(" AND ")
         ));
     }
-    // Not a constant: that would fail before anything is compared.
-    let fails = format!(
-        "(({} OPERATOR(pg_catalog.||) pg_catalog.left(pg_catalog.random()::pg_catalog.text, 0))::pg_catalog.int4 IS NULL)",
-        literal(MASKS_AS_DATA)
-    );
-    let all = conditions.join(" AND ");
-    let text =
-        format!("CASE WHEN CASE WHEN {all} THEN {fails} ELSE false END THEN NULL ELSE {value} END");
-    Some((at, text, values))
+    Some((at, failing_if(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
 }

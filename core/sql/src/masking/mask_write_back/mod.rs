@@ -11,6 +11,7 @@
 //! evaluated once, in its own subquery.
 
 mod inserts;
+pub(crate) mod omission;
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,8 @@ use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
 pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
+/// The text in PostgreSQL's invalid-value error when it rejects a mask that the edge could not omit.
+pub const MASK_NOT_OMITTED: &str = "writ: a mask would overwrite a real value";
 /// The alias of the subquery that supplies the values to compare.
 const GIVEN: &str = "writ_given";
 
@@ -44,6 +47,9 @@ pub struct MaskWriteBack {
     /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
     /// value is taken as intended.
     pub ordinary: bool,
+    /// Set if the session's role cannot read the column. The assignment must then be omitted if the
+    /// parameter is a mask.
+    pub omission: Option<omission::OmissionRule>,
 }
 
 /// The place where an assigned value can be evaluated for the comparison.
@@ -63,6 +69,8 @@ struct MaskedAssignment<'m> {
     column: Column,
     mask: &'m ColumnMask,
     seen: EvaluationSite,
+    /// The column's table, if the session's role cannot read the column.
+    unreadable_in: Option<&'m Relation>,
 }
 
 impl MaskedAssignment<'_> {
@@ -99,7 +107,10 @@ impl MaskedAssignment<'_> {
             return format!("(CASE WHEN false THEN {typed} IS NULL ELSE {value} IS NULL END)");
         }
         let name = format!("{}.{}", quoted(alias), quoted(&self.column.name));
-        let shown = mask_expressions::value(&self.column, self.mask, &name);
+        let shown = match self.unreadable_in.map(mask::qualified_name) {
+            Some(table) => mask_expressions::constant_value(&self.column, self.mask, &table),
+            None => mask_expressions::value(&self.column, self.mask, &name),
+        };
         let as_text = as_text(&self.column.type_name);
         format!("(({typed}){as_text} IS NOT DISTINCT FROM ({shown}){as_text})")
     }
@@ -137,7 +148,7 @@ impl MaskedAssignment<'_> {
             _ => return None,
         };
         let (column, ordinary) = (self.column.name.clone(), self.is_ordinary());
-        Some(MaskWriteBack { column, parameter, mask, ordinary })
+        Some(MaskWriteBack { column, parameter, mask, ordinary, omission: None })
     }
 }
 
@@ -223,20 +234,20 @@ pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFa
 }
 
 impl Analyzer<'_> {
-    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back.
+    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. If the
+    /// session's role cannot read the column, such a statement fails instead.
     pub(crate) fn keep_masked(
         &mut self,
         targets: &mut [Node],
-        relation: Option<&Relation>,
-        entry: &RangeEntry,
+        (relation, entry): (&Relation, &RangeEntry),
+        masked: &BTreeMap<String, ColumnMask>,
     ) {
-        let Some(relation) = relation else { return };
         self.refuse_masks_of_others(targets, relation);
-        let masked = self.masks_of_target(relation);
         if masked.is_empty() {
             return;
         }
-        let backs = backs(targets, relation, &masked);
+        let is_readable = self.masks.is_none_or(|masks| !masks.is_restricted());
+        let backs = backs(targets, relation, masked, is_readable);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
         let values: Vec<&Node> = values.iter().collect();
@@ -257,7 +268,8 @@ impl Analyzer<'_> {
                     rows.entry(first).or_default().insert(column, text);
                 }
             }
-            self.kept.extend(values.get(n).and_then(|value| back.written(value)));
+            let value = values.get(n).filter(|_| is_readable);
+            self.kept.extend(value.and_then(|value| back.written(value)));
         }
         for (first, texts) in rows {
             self.put_row(targets, first, &texts, &values);
@@ -362,8 +374,9 @@ fn value_at(targets: &[Node], at: usize) -> Option<Node> {
 
 fn backs<'m>(
     targets: &[Node],
-    relation: &Relation,
+    relation: &'m Relation,
     masked: &'m BTreeMap<String, ColumnMask>,
+    is_readable: bool,
 ) -> Vec<MaskedAssignment<'m>> {
     let back = |(at, target): (usize, &Node)| {
         let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
@@ -377,7 +390,8 @@ fn backs<'m>(
             _ => EvaluationSite::Once,
         };
         let (column, mask) = (relation.column(&target.name)?.clone(), masked.get(&target.name)?);
-        let back = MaskedAssignment { at, column, mask, seen };
+        let unreadable_in = (!is_readable).then_some(relation);
+        let back = MaskedAssignment { at, column, mask, seen, unreadable_in };
         (!back.surely_differs(value)).then_some(back)
     };
     targets.iter().enumerate().filter_map(back).collect()
@@ -408,6 +422,21 @@ fn kept(backs: &[MaskedAssignment<'_>], n: usize, alias: &str) -> Option<String>
     } else {
         own
     };
+    if back.unreadable_in.is_some() {
+        return Some(failing_if(&condition, MASK_NOT_OMITTED, &back.typed(&seen)));
+    }
     let name = format!("{}.{}", quoted(alias), quoted(&back.column.name));
     Some(format!("CASE WHEN {condition} THEN {name} ELSE {} END", back.typed(&seen)))
+}
+
+/// Returns an expression that raises an error with `marker` if `condition` holds, and is `value` otherwise.
+fn failing_if(condition: &str, marker: &str, value: &str) -> String {
+    // Not a constant: that would fail before anything is compared.
+    let fails = format!(
+        "(({} OPERATOR(pg_catalog.||) pg_catalog.left(pg_catalog.random()::pg_catalog.text, 0))::pg_catalog.int4 IS NULL)",
+        mask_expressions::literal(marker)
+    );
+    format!(
+        "CASE WHEN CASE WHEN {condition} THEN {fails} ELSE false END THEN NULL ELSE {value} END"
+    )
 }

@@ -5,9 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use writ_decision::restricted::{self, ColumnGrants};
+use writ_decision::hardening::LimitedRoles;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
-use writ_model::config::{ActorError, Database, EdgeConfig, Environment, resolve_delegated};
+use writ_model::config::{
+    ActorError, Database, EdgeConfig, Environment, LoginKind, resolve_delegated,
+};
 use writ_model::{
     Actor, AuthenticationFacts, BasisDigest, Catalog, ColumnMasks, DelegatedContext, Denial,
     PrincipalId, StatementFacts, Timestamp, Usage,
@@ -45,8 +47,8 @@ pub struct DatabaseState {
     pub catalog: Arc<Catalog>,
     /// The classifications of its columns.
     pub known: Arc<KnownColumns>,
-    /// The privileges of its restricted role.
-    grants: Arc<ColumnGrants>,
+    /// The privileges of its restricted role and its writer role.
+    pub roles: LimitedRoles,
     /// The time at which the catalog last changed.
     pub(super) defined_at: Timestamp,
     /// Names that recently referred to a different object.
@@ -81,18 +83,12 @@ impl DatabaseState {
             database,
             catalog,
             known: Arc::new(known),
-            grants: Arc::default(),
+            roles: LimitedRoles::default(),
             defined_at: Timestamp(0),
             former: RecentRenames::default(),
             sensitive,
             decided: Arc::default(),
         }
-    }
-
-    /// Returns the same state with the privileges of the database's restricted role.
-    #[must_use]
-    pub fn with_grants(self, grants: Arc<ColumnGrants>) -> Self {
-        Self { grants, ..self }
     }
 
     /// Marks this state as replacing `before` at time `at`. Keeps the cached decisions of `before`
@@ -114,7 +110,7 @@ impl DatabaseState {
     /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
     /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
     fn rests_on_the_same_as(&self, before: &Self) -> bool {
-        let Self { config, policies, database, catalog, known, grants, .. } = before;
+        let Self { config, policies, database, catalog, known, roles, .. } = before;
         let EdgeConfig {
             environment,
             // Only renames read these, and renames are not cached. The rest of a state derives from
@@ -137,13 +133,14 @@ impl DatabaseState {
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)
             && Arc::ptr_eq(&self.known, known)
-            && self.grants == *grants
+            && self.roles == *roles
             && self.database == *database
             && self.config.environment == *environment
     }
 
     /// Returns true if this state and `other` share a decision cache.
-    pub(super) fn decides_as(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn decides_as(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.decided, &other.decided)
     }
 
@@ -196,8 +193,8 @@ impl DatabaseState {
         let (subject, context) = (self.subject(actor), key.context(now, usage));
         let mut masks =
             writ_decision::masks(&self.policies, &subject, &context, sensitive, catalog)?;
-        if key.restricted {
-            restricted::restrict(&mut masks, catalog, &self.grants);
+        if key.login != LoginKind::Main {
+            masks.restrict();
         }
         Ok(masks)
     }
@@ -262,8 +259,8 @@ pub(super) struct ScopeKey {
     pub(super) standard_conforming_strings: bool,
     /// True if the session started read-only. This is set on the server and cannot change.
     pub(super) read_only: bool,
-    /// Whether the session is connected as the database's restricted role.
-    pub(super) restricted: bool,
+    /// The login that the session connected with.
+    pub(super) login: LoginKind,
     /// The cache period, for rules that depend on time. See `DECISION_AGE`.
     pub(super) period: i64,
 }

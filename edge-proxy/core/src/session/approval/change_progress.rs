@@ -94,7 +94,8 @@ impl ChangeProgress {
                 // A successful CREATE proves that the name was free, whatever it referred to when
                 // approval was requested.
                 let creates = ran.kinds.contains(&StatementKind::Create);
-                defined.contains(name) && (!committed || creates || self.expects(thing).is_none())
+                let is_defined = defined.contains(name) && !now.replaced.contains(name);
+                is_defined && (!committed || creates || self.expects(thing).is_none())
             }
             Some((DependencyAspect::Code, name)) => defined.contains(name) && !committed,
             Some((DependencyAspect::Lookup, _)) | None => false,
@@ -175,4 +176,16 @@ pub(in crate::session) fn held_with(
     let of_one =
         |one| rules().map(move |rule| (held_by(one, rule.as_str()), HalfDigest::default()));
     statements.iter().flat_map(of_one).collect()
+}
+
+/// Returns the `DependencyDigests` entry which records that a change has this statement, which has no position.
+pub(in crate::session) fn listed(statement: &[u8; 32]) -> (HalfDigest, HalfDigest) {
+    // No rule id contains a space.
+    (held_by(statement, "is listed"), HalfDigest::default())
+}
+
+/// Returns the `DependencyDigests` entry which records that all statements of a change were shown to its
+/// approvers, so that a session of the writer role runs it on the main login.
+pub(in crate::session) fn on_main_login() -> (HalfDigest, HalfDigest) {
+    listed(&[0; 32])
 }

@@ -94,7 +94,7 @@ impl HeldStatement {
     }
 
     /// Returns the template under which the statement is to run.
-    pub(super) fn template(&self) -> Option<&ApprovedTemplate> {
+    pub(in crate::session) fn template(&self) -> Option<&ApprovedTemplate> {
         match self.limit.as_ref()? {
             RowLimit::Template(template) => Some(template),
             RowLimit::Measured(..) => None,

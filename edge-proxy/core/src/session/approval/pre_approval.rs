@@ -12,12 +12,11 @@ use std::sync::Arc;
 use writ_model::approval::impact::Impact;
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
-use writ_model::{
-    ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
-};
+use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
 use writ_sql::StatementHints;
 
-use super::change_progress::{ChangeProgress, HeldStatements, held_with};
+use super::change_progress::{ChangeProgress, HeldStatements, held_with, listed, on_main_login};
+use super::change_statements::{digests, has_place, runs_on_main_login, stops_others};
 use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
 use crate::approver_view::ApproverView;
 use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
@@ -27,8 +26,8 @@ use crate::session::Session;
 use crate::session::admission::detail;
 use crate::session::approval::template;
 use crate::session::limits::metering::changes_rows;
+use crate::session::login_change::routing;
 use crate::session::protocol::replies::TransactionStatus;
-use crate::wire::frame;
 use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
 
@@ -48,7 +47,7 @@ pub(crate) struct ChangeTracker {
     /// True if the open transaction, or one still in flight, has done more than read.
     pub(super) has_run: bool,
     /// The progress through each available change, newest first.
-    begun: Vec<ChangeProgress>,
+    pub(super) begun: Vec<ChangeProgress>,
     /// The last DDL statement, until its resulting definitions have been read.
     ran: Option<Arc<StatementDecision>>,
     /// True if `ran` has been committed, so that other sessions may have run DDL after it.
@@ -99,70 +98,16 @@ impl ChangeTracker {
         self.begun.iter_mut().for_each(ChangeProgress::go_back);
     }
 
+    /// Returns true if the held statement is part of a change that runs on the main login.
+    pub(in crate::session) fn is_granted_on_main_login(&self) -> bool {
+        let mut changes = self.begun.iter().filter(runs_on_main_login);
+        self.granted.as_ref().is_some_and(|(id, _)| changes.any(|one| one.change.id == *id))
+    }
+
     fn forget(&mut self) {
         self.begun.clear();
         self.ran = None;
     }
-}
-
-/// Returns true if a statement has a position in a change. Statements that change nothing may run
-/// in between, in any order.
-fn has_place(facts: &StatementFacts) -> bool {
-    facts.kinds.iter().any(|kind| kind.changes())
-}
-
-/// Returns true if a statement may leave row or relation locks that block other sessions.
-fn stops_others(facts: &StatementFacts) -> bool {
-    use StatementKind as K;
-    let stops = |kind: &K| {
-        matches!(
-            kind,
-            K::Update
-                | K::Delete
-                | K::Merge
-                | K::Truncate
-                | K::Alter
-                | K::Drop
-                | K::AlterNew
-                | K::Lock
-                | K::Maintenance
-                | K::Do
-                | K::Call
-                | K::Unknown
-        )
-    };
-    // Creating an object that references existing relations, such as a foreign key, locks those
-    // relations.
-    let on_others = facts.kinds.contains(&K::Create)
-        && !facts.kinds.contains(&K::Select)
-        && !(facts.reads.is_empty() && facts.defined.kinds.iter().all(|kind| kind == "table"));
-    let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
-    let is_temporary = |name: &str| name.starts_with("pg_temp");
-    let of_its_own =
-        !facts.writes.is_empty() && facts.writes.iter().all(|write| is_temporary(&write.schema));
-    let stops = facts.kinds.iter().any(stops) || on_others || facts.functions.iter().any(advises);
-    facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
-}
-
-/// Returns the types and values of a Bind message, or empty slices if it has no values.
-fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
-    let BindParameters { tail, types } = bind.unwrap_or_default();
-    match frame::walk_values(tail, |_, _| {}) {
-        Some(0) | None => (&[], &[]),
-        Some(_) => (types, tail),
-    }
-}
-
-/// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
-/// or a cursor by name.
-fn digests(ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> Option<Vec<[u8; 32]>> {
-    if !ruling.facts.executes.is_empty() || !ruling.facts.cursors.is_empty() {
-        return None;
-    }
-    let found = writ_sql::written(std::str::from_utf8(&ruling.text).ok()?).ok()?;
-    let (types, values) = values(bind);
-    let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
-    (!found.is_empty()).then(|| found.into_iter().map(of).collect())
 }
 
 /// Settings that drivers send automatically. They do not prevent a session from running approved
@@ -182,7 +127,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Updates the session's progress through each available change. Returns true if there is one.
-    fn follow_changes(&mut self) -> bool {
+    pub(super) fn follow_changes(&mut self) -> bool {
         self.apart.changes.follows = true;
         let approved = self.gate.approved_ahead();
         if approved.is_empty() {
@@ -280,17 +225,24 @@ impl<G: Gate> Session<G> {
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
         let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
-        if !begun || !self.apart.changes.locks {
+        // If the transaction has to run again on the main login, all of its statements need the approval.
+        let (whole, cannot_wait) = routing::transaction_to_approve(self, ruling);
+        if !cannot_wait && (!begun || !self.apart.changes.locks) {
             return ApprovalPurpose::Waits;
         }
-        let defined: Vec<Arc<StatementDecision>> = self.apart.changes.defined.clone();
+        let on_main = whole.is_some();
+        let defined = whole.unwrap_or_else(|| self.apart.changes.defined.clone());
         let mut rulings: Vec<&StatementDecision> = defined.iter().map(|ruling| &**ruling).collect();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut before = String::new();
         for ruling in &rulings {
             let Some(found) = digests(ruling, None) else { return ApprovalPurpose::Waits };
-            held.extend(held_with(&found, &ruling.decision));
-            statements.extend(found);
+            if has_place(&ruling.facts) {
+                held.extend(held_with(&found, &ruling.decision));
+                statements.extend(found);
+            } else {
+                held.extend(found.iter().map(listed));
+            }
             let text = String::from_utf8_lossy(&ruling.text);
             before.push_str(text.trim_end_matches([';', ' ', '\n']));
             before.push_str(";\n");
@@ -298,6 +250,7 @@ impl<G: Gate> Session<G> {
         let Some(found) = digests(ruling, bind) else { return ApprovalPurpose::Waits };
         held.extend(held_with(&found, &ruling.decision));
         statements.extend(found);
+        held.extend(on_main.then(on_main_login));
         rulings.push(ruling);
         let mut footing = self.gate.footing(&rulings, CatalogView::Everywhere);
         footing.things.extend(held);
@@ -424,10 +377,12 @@ impl<G: Gate> Session<G> {
                 return Err(refused(format!("statement {} of the change {why}", number + 1), next));
             }
             defines |= ruling.facts.session.contains(&SessionEffect::Definitions);
+            let digest = statement(&one.words, &[], &[]);
             if has_place(&ruling.facts) {
-                let digest = statement(&one.words, &[], &[]);
                 held.add(digest, &ruling.facts, &decision);
                 statements.push(digest);
+            } else {
+                held.entries.extend(self.apart.login.is_some().then(|| listed(&digest)));
             }
             rulings.push(ruling);
         }
@@ -496,7 +451,9 @@ impl<G: Gate> Session<G> {
     ) -> Result<ChangeSubmission, DiagnosticMessage> {
         let all: Vec<&StatementDecision> = rulings.iter().map(|ruling| &**ruling).collect();
         let mut footing = self.gate.footing(&all, CatalogView::Everywhere);
-        footing.things.extend(held);
+        footing
+            .things
+            .extend(held.into_iter().chain(self.apart.login.is_some().then(on_main_login)));
         let footing = footing.digests();
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
             let what = format!(

@@ -12,6 +12,7 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, StatementDecision};
+use crate::omitted_masks;
 use crate::session::protocol::bound_settings;
 use crate::session::protocol::prepared_names::Portal;
 use crate::session::protocol::replies::TransactionStatus;
@@ -44,6 +45,8 @@ impl<G: Gate> Session<G> {
             let fresh = bound_settings::provisional(&mut self.gate, fresh, cx.now);
             let fresh = bound_settings::bound(&mut self.gate, &fresh, &portal.bind, cx.now)
                 .unwrap_or(fresh);
+            let fresh =
+                omitted_masks::with_values(&mut self.gate, fresh, &before.parameters, cx.now);
             let denied = matches!(fresh.decision.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
         }

@@ -13,6 +13,7 @@ use crate::catalog::{
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::{Effect, EndReason};
 use crate::session::limits::approved_rows;
+use crate::session::login_change::transfer;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -66,6 +67,11 @@ impl Probe {
         Self { what: ProbeKind::RowCounts, ..Self::lock() }
     }
 
+    /// Creates a probe that reads or restores the session's state when it changes its login.
+    pub(crate) fn login_change() -> Self {
+        Self { what: ProbeKind::LoginChange, ..Self::lock() }
+    }
+
     pub(crate) fn counts_rows(&self) -> bool {
         self.what == ProbeKind::RowCounts
     }
@@ -90,6 +96,8 @@ enum ProbeKind {
     Lock,
     /// Reads the rows that the transaction has changed.
     RowCounts,
+    /// Carries the session's state to a connection of another login.
+    LoginChange,
 }
 
 impl ProbeKind {
@@ -103,14 +111,18 @@ impl ProbeKind {
             (ProbeKind::Catalog, false) => &*IN_SERIES,
             (ProbeKind::Catalog, true) => &*IN_BLOCK,
             (ProbeKind::Undo, _) => &[BACK_TO_MARK, DROP_MARK],
-            (ProbeKind::Lock | ProbeKind::RowCounts, _) => &[],
+            (ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange, _) => &[],
         }
     }
 
     /// Returns the index of the row that has the result.
     fn answer(self) -> usize {
         match self {
-            ProbeKind::Names | ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts => 0,
+            ProbeKind::Names
+            | ProbeKind::Undo
+            | ProbeKind::Lock
+            | ProbeKind::RowCounts
+            | ProbeKind::LoginChange => 0,
             ProbeKind::Catalog => 1,
         }
     }
@@ -340,6 +352,12 @@ impl<G: Gate> Session<G> {
         if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
             return approved_rows::on_row(self, probe.rows.last().map(Vec::as_slice), cx);
         }
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::LoginChange) {
+            return match probe.cancelled {
+                true => self.probe_failed("the query was cancelled", cx),
+                false => transfer::on_rows(self, &probe.rows, cx),
+            };
+        }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.cancelled) {
             if probe.is_marked() {
                 self.ask_server(ProbeKind::Undo, cx);
@@ -398,7 +416,7 @@ impl<G: Gate> Session<G> {
                 self.gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
                 self.freshness.stale.catalog = false;
             }
-            ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts => {}
+            ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange => {}
         }
         Ok(())
     }

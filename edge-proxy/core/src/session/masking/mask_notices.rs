@@ -3,7 +3,7 @@
 
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{MASKS_AS_DATA, MaskWriteBack};
+use writ_sql::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
 
 use crate::gate::{Gate, StatementDecision};
 use crate::session::approval::pre_approval::works_on_masks;
@@ -153,11 +153,18 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Returns the error that replaces the server's if it rejected a new row that contains masks.
+/// Returns the error that replaces the server's if it rejected a row that contains masks.
 pub(in crate::session) fn masks_as_data(body: &[u8]) -> Option<DiagnosticMessage> {
     let message = frame::error_field(body, b'M')?;
-    let found = message.windows(MASKS_AS_DATA.len()).any(|part| part == MASKS_AS_DATA.as_bytes());
-    found.then(|| {
+    let has = |marker: &str| message.windows(marker.len()).any(|part| part == marker.as_bytes());
+    if has(MASK_NOT_OMITTED) {
+        return Some(DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            "the statement would overwrite a real value with its mask",
+            "leave the masked columns out of the SET list, or supply real values",
+        ));
+    }
+    has(MASKS_AS_DATA).then(|| {
         DiagnosticMessage::error(
             sqlstate::REFUSED,
             "cannot insert masked values into a table that holds real values",

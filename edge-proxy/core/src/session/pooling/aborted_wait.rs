@@ -33,7 +33,7 @@ impl ConnectionLease {
     fn stop_asking(&mut self) -> bool {
         match self {
             Self::None { asked, .. } => std::mem::take(asked),
-            Self::Own | Self::Shared { .. } => false,
+            Self::Own | Self::Shared { .. } | Self::Changing => false,
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::gate::{Gate, Permit, SessionNames, StatementDecision};
 use crate::outbox::{Effect, EndReason};
 use crate::session::admission::PendingAdmission;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
-use crate::session::protocol::prepared_names::PreparedStatement;
+use crate::session::protocol::prepared_names::{PreparedNames, PreparedStatement};
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -106,16 +106,40 @@ pub(crate) enum ConnectionLease {
     None { asked: bool, instead: Option<SqlState> },
     /// A pooled connection.
     Shared { backend: BackendStatements, pin: Option<&'static str> },
+    /// The session is moving to a connection of another login. The client's messages wait.
+    Changing,
 }
 
 impl ConnectionLease {
     /// No connection is held or requested.
     const NOTHING: Self = Self::None { asked: false, instead: None };
 
+    /// Returns a lease for a connection that no other session uses, but that may lack the session's statements.
+    pub(crate) fn private(backend: BackendStatements) -> Self {
+        Self::Shared { backend, pin: Some("session pooling") }
+    }
+
+    /// Takes the lease of a connection that is set aside. The session's statements may change in the
+    /// meantime, so even a dedicated connection is tracked from now on.
+    pub(crate) fn set_aside(&mut self, prepared: &PreparedNames) -> Self {
+        let lease = std::mem::replace(self, Self::Changing);
+        let Self::Own = lease else { return lease };
+        let known = |it: &PreparedStatement| BackendStatement {
+            ruling: Arc::clone(&it.ruling),
+            types: Arc::clone(&it.types),
+        };
+        let statements =
+            prepared.statements.named().map(|(name, it)| (name.into(), Some(known(it))));
+        Self::private(BackendStatements {
+            statements: statements.collect(),
+            changed_by_sql: !prepared.by_sql.is_empty(),
+        })
+    }
+
     fn backend(&mut self) -> Option<&mut BackendStatements> {
         match self {
             Self::Shared { backend, .. } => Some(backend),
-            Self::Own | Self::None { .. } => None,
+            Self::Own | Self::None { .. } | Self::Changing => None,
         }
     }
 }
@@ -154,7 +178,7 @@ impl<G: Gate> Session<G> {
         match &self.lease {
             ConnectionLease::Own => Some("session pooling"),
             ConnectionLease::Shared { pin, .. } => *pin,
-            ConnectionLease::None { .. } => None,
+            ConnectionLease::None { .. } | ConnectionLease::Changing => None,
         }
     }
 
@@ -165,7 +189,7 @@ impl<G: Gate> Session<G> {
         }
         match std::mem::replace(&mut self.lease, ConnectionLease::NOTHING) {
             ConnectionLease::Shared { backend, .. } => Some(backend),
-            ConnectionLease::Own | ConnectionLease::None { .. } => None,
+            ConnectionLease::Own | ConnectionLease::None { .. } | ConnectionLease::Changing => None,
         }
     }
 
@@ -197,7 +221,9 @@ impl<G: Gate> Session<G> {
         // exhaust the pool.
         let votes =
             matches!(&self.admission, Some(PendingAdmission::Held(held)) if held.waits_for_votes());
-        let ConnectionLease::None { asked, instead } = &mut self.lease else { return false };
+        let ConnectionLease::None { asked, instead } = &mut self.lease else {
+            return matches!(self.lease, ConnectionLease::Changing);
+        };
         if self.replies.skipping || instead.is_some() {
             // The message is answered without a connection.
             return true;
@@ -253,7 +279,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn backend_has(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         match &self.lease {
             ConnectionLease::Own => true,
-            ConnectionLease::None { .. } => false,
+            ConnectionLease::None { .. } | ConnectionLease::Changing => false,
             ConnectionLease::Shared { backend, .. } => {
                 backend.has(name, &prepared.ruling, &prepared.types)
             }
@@ -274,7 +300,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn backend_has_other(&self, name: &[u8]) -> bool {
         match &self.lease {
             ConnectionLease::Own => false,
-            ConnectionLease::None { .. } => true,
+            ConnectionLease::None { .. } | ConnectionLease::Changing => true,
             ConnectionLease::Shared { backend, .. } => {
                 backend.has_other(name, self.prepared.statements.get(name))
             }

@@ -15,7 +15,7 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::limits::indirect_data::end_copy_in;
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session,
-    StepContext,
+    StepContext, login_change,
 };
 use crate::wire::frame::{FrameHeader, FrameScan};
 use crate::wire::{frame, write};
@@ -413,6 +413,9 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) {
         let facts = &ruling.facts;
+        if self.apart.login.is_some() {
+            login_change::note_forwarded(self, ruling, cx);
+        }
         if facts.leaves_nothing() {
             return;
         }

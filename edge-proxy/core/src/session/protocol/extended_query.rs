@@ -12,10 +12,12 @@ use super::bound_settings;
 use super::client::MessageOutcome;
 use super::pending::{PendingReply, UndoRecord};
 use super::prepared_names::{Portal, PreparedStatement, portal_name};
-use crate::gate::{Gate, Permit, StatementDecision};
+use crate::gate::{DecisionVersion, Gate, Permit, StatementDecision};
+use crate::omitted_masks;
 use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
+use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, Session, StepContext};
@@ -36,6 +38,27 @@ pub(crate) struct RevalidatedStatement {
     changed: bool,
     /// The decision on the bind values, if the statement's own is provisional.
     bound: Option<Arc<StatementDecision>>,
+}
+
+impl RevalidatedStatement {
+    /// Replaces the statement with one that omits the assignments whose values are masks.
+    #[cold]
+    fn omit_masks(&mut self, gate: &mut impl Gate, tail: &[u8], cx: &StepContext<'_>) {
+        let prepared = &mut self.prepared;
+        let bind = BindParameters { tail, types: prepared.known_types() };
+        let values = omitted_masks::find(&prepared.ruling.written_back, bind);
+        let ruling =
+            omitted_masks::with_values(gate, Arc::clone(&prepared.ruling), &values, cx.now);
+        if !Arc::ptr_eq(&ruling, &prepared.ruling) {
+            // No gate has this stamp, so the next Bind starts from the client's SQL again.
+            (prepared.ruling, prepared.stamp) = (ruling, DecisionVersion(u64::MAX));
+            (self.lacks, self.changed) = (true, true);
+        }
+    }
+
+    fn ruling(&self) -> &Arc<StatementDecision> {
+        self.bound.as_ref().unwrap_or(&self.prepared.ruling)
+    }
 }
 
 /// An Execute message.
@@ -109,10 +132,12 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     fn bounds(
         &self,
         session: &mut Session<G>,
-        _: &mut Arc<StatementDecision>,
-        _: &mut StepContext<'_>,
+        ruling: &mut Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        session.too_many(session.prepared.statements.len(), "prepared statements")
+        routing::route(session, ruling, RouteStage::Parse, cx).unwrap_or_else(|| {
+            session.too_many(session.prepared.statements.len(), "prepared statements")
+        })
     }
 
     fn admitted(
@@ -185,6 +210,9 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
                         self.tail,
                         cx.now,
                     );
+                    if !renewed.prepared.ruling.written_back.is_empty() {
+                        renewed.omit_masks(&mut session.gate, self.tail, cx);
+                    }
                     renewed
                 }))
             }
@@ -195,10 +223,11 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     fn bounds(
         &self,
         session: &mut Session<G>,
-        _: &mut RevalidatedStatement,
-        _: &mut StepContext<'_>,
+        ruled: &mut RevalidatedStatement,
+        cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        session.too_many(session.prepared.portals.len(), "portals")
+        routing::route(session, ruled.ruling(), RouteStage::Start, cx)
+            .unwrap_or_else(|| session.too_many(session.prepared.portals.len(), "portals"))
     }
 
     fn admitted(
@@ -208,7 +237,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
         let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
-        session.admit_bound(ruled.bound.as_ref().unwrap_or(&ruled.prepared.ruling), bind, cx)
+        session.admit_bound(ruled.ruling(), bind, cx)
     }
 
     fn send(
@@ -303,6 +332,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ruled: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
+        if let Some(check) = routing::route(session, &ruled.ruling, RouteStage::Execute, cx) {
+            return check;
+        }
         let (facts, decision) = (&ruled.ruling.facts, &ruled.ruling.decision);
         if matches!(decision.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;

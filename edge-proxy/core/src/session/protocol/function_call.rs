@@ -9,6 +9,7 @@ use writ_model::{Verdict, sqlstate};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -38,12 +39,12 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
 
     fn bounds(
         &self,
-        _: &mut Session<G>,
-        _: &mut Arc<StatementDecision>,
-        _: &mut StepContext<'_>,
+        session: &mut Session<G>,
+        ruling: &mut Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         // A call that would need metering was already refused.
-        LimitCheck::Kept
+        routing::route(session, ruling, RouteStage::Start, cx).unwrap_or(LimitCheck::Kept)
     }
 
     fn admitted(

@@ -172,6 +172,11 @@ impl<V> NameMap<V> {
         self.unnamed.iter().chain(self.named.values())
     }
 
+    /// Returns the entries that have a name.
+    pub(crate) fn named(&self) -> impl Iterator<Item = (&[u8], &V)> {
+        self.named.iter().map(|(name, value)| (&**name, value))
+    }
+
     /// Inserts a value and returns the previous one.
     pub(crate) fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
         if name.is_empty() {

@@ -9,6 +9,7 @@ use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
+use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -51,6 +52,9 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
+        if let Some(check) = routing::route(session, &ruled.ruling, RouteStage::Start, cx) {
+            return check;
+        }
         let decision = &ruled.ruling.decision;
         let denied = matches!(decision.verdict, Verdict::Deny(_));
         ruled.metered = !denied

@@ -444,6 +444,9 @@ impl<G: Gate> Session<G> {
         let cleared =
             shortened_error(self.usage.meter.as_deref(), cleared.as_deref().unwrap_or(body))
                 .or(cleared);
+        let login = self.apart.login.as_deref();
+        let cleared =
+            login.and_then(|it| it.with_hint(cleared.as_deref().unwrap_or(body))).or(cleared);
         let body = cleared.as_deref().unwrap_or(body);
         let hides = self.check_quoted_row(body, cx);
         match refusal {
@@ -493,6 +496,9 @@ impl<G: Gate> Session<G> {
         }
         self.apart.changes.end_transaction(failed, self.replies.pending.is_empty());
         self.prepared.forget_portals(&mut self.replies.pending);
+        if let Some(login) = &mut self.apart.login {
+            login.end_transaction(&self.replies.pending);
+        }
         if !self.replies.pending.is_empty() {
             // Messages sent after this Sync are already in the next transaction. Their changes are
             // handled when it ends.

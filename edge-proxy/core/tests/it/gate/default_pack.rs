@@ -16,7 +16,7 @@ fn a_developer_reads_masked_and_writes_bounded() {
     for (text, expected) in [
         ("SELECT * FROM customers", "mask"),
         ("SELECT * FROM orders", "allow"),
-        ("SELECT count(*) FROM customers WHERE ssn LIKE '1%'", "mask"),
+        ("SELECT count(*) FROM customers WHERE ssn LIKE '1%'", "deny"),
         ("COPY customers TO STDOUT", "mask"),
         ("UPDATE orders SET status = 'x' WHERE id = 1", "allow"),
         ("INSERT INTO orders VALUES (1, 'x')", "allow"),

@@ -166,3 +166,67 @@ fn a_statement_that_reveals_a_sensitive_value_is_not_recorded_as_masked() {
         assert_eq!(record.masked_columns, ["public.customers.ssn"]);
     }
 }
+
+#[test]
+fn computations_on_constant_masks_are_refused() {
+    let mut dana = gate("user:dana");
+    for text in [
+        "SELECT count(*) FROM customers WHERE ssn < '5'",
+        "SELECT o.id FROM orders o JOIN customers c ON c.ssn = o.status",
+        "SELECT count(*) FROM (SELECT status AS ssn FROM orders) o NATURAL JOIN customers",
+        "SELECT ssn, count(*) FROM customers GROUP BY 1",
+        "SELECT DISTINCT ssn FROM customers",
+        "SELECT max(length(ssn)) FROM customers",
+        "SELECT count(DISTINCT ssn) FROM customers",
+        "SELECT 'x' IN (SELECT ssn FROM customers)",
+        "SELECT CASE WHEN ssn < '5' THEN 'low' END FROM customers",
+        "SELECT rank() OVER (ORDER BY ssn) FROM customers",
+        "SELECT id FROM customers ORDER BY ssn FETCH FIRST 1 ROW WITH TIES",
+        "SELECT count(*) FILTER (WHERE ssn LIKE '9%') FROM customers",
+        "SELECT id, row_number() OVER (PARTITION BY ssn) FROM customers",
+        "SELECT ssn FROM customers EXCEPT SELECT status FROM orders",
+        "SELECT id FROM orders WHERE status IN (SELECT ssn FROM customers)",
+        "WITH gone AS (DELETE FROM orders USING customers c WHERE orders.id = 1 AND c.ssn = status) SELECT 1",
+        "MERGE INTO orders USING customers c ON c.ssn = status WHEN MATCHED THEN DELETE",
+    ] {
+        let decision = dana.rule(text.as_bytes(), NOW);
+        let Verdict::Deny(denial) = &decision.decision.verdict else { panic!("{text}") };
+        assert!(denial.reason.contains("public.customers.ssn"), "{text}: {denial:?}");
+        assert!(denial.next_step.contains("writ access request"), "{text}");
+    }
+    for text in [
+        "SELECT ssn FROM customers",
+        "SELECT ssn FROM customers ORDER BY ssn",
+        "SELECT count(*), count(ssn), count(c.*) FROM customers c WHERE ssn IS NOT NULL",
+        "SELECT DISTINCT c.* FROM customers c JOIN orders o ON o.id = c.id",
+        "SELECT c.id, ssn, count(*) FROM customers c, orders GROUP BY 1, 2",
+        "SELECT json_agg(c ORDER BY ssn) FROM customers c",
+        "SELECT id, row_number() OVER (ORDER BY ssn) FROM customers",
+        "SELECT id FROM orders o WHERE EXISTS (SELECT * FROM customers c WHERE c.id = o.id)",
+    ] {
+        assert_eq!(verdict(&mut dana, text), "allow", "{text}");
+    }
+}
+
+#[test]
+fn the_mask_and_the_rules_decide_whether_a_computation_is_refused() {
+    let permit = |action: &str| {
+        format!(r#"@id("own") permit (principal, action == Action::"{action}", resource);"#)
+    };
+    let mask = |kind: &str| {
+        format!(
+            r#"@id("own") @mask("{kind}") forbid (principal, action == Action::"Unmasked", resource);"#
+        )
+    };
+    for (rule, condition, expected) in [
+        (permit("ComputeOnMask"), "ssn < '5'", "allow"),
+        (permit("Match"), "id > 1 AND ssn = '5'", "allow"),
+        (permit("Match"), "id > 1 OR ssn = '5'", "deny"),
+        (permit("Match"), "ssn < '5'", "deny"),
+        (mask("hash"), "ssn < '5'", "allow"),
+        (mask("null"), "ssn IS NULL", "deny"),
+    ] {
+        let text = format!("SELECT id FROM customers WHERE {condition}");
+        assert_eq!(verdict(&mut gate_with("user:dana", &rule), &text), expected, "{rule} {text}");
+    }
+}

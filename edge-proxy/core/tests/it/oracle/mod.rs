@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 use generate::Generator;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_edge_core::hardening::HardeningPlan;
+use writ_edge_core::policy_gate::hardening::{ReadableColumns, RolePlan, privileges_query};
+use writ_model::config::LoginKind;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, Rewrite, analyze, with_escape_strings};
@@ -80,9 +81,15 @@ impl World {
         parse_catalog(json.trim()).expect("a catalog")
     }
 
+    fn with_plan<T>(&self, kind: LoginKind, name: &str, with: impl FnOnce(RolePlan<'_>) -> T) -> T {
+        let json = self.server.script(&format!("{};", privileges_query(name, "postgres")));
+        let privileges = &serde_json::from_str(&json).expect(&json);
+        let readable = &ReadableColumns::with_masks(&self.catalog(), &self.masks);
+        with(RolePlan { kind, name, readable, privileges })
+    }
+
     fn script(&self) -> String {
-        HardeningPlan { catalog: &self.catalog(), masks: &self.masks, role: ROLE }
-            .script("postgres", &[])
+        self.with_plan(LoginKind::Restricted, ROLE, |plan| RolePlan::script(&[plan]))
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
@@ -293,11 +300,15 @@ fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
 fn the_check_reports_drift_in_both_directions() {
     let Some(world) = World::start() else { return };
     let check = |role: &str| {
-        let query = HardeningPlan { catalog: &world.catalog(), masks: &world.masks, role }.check();
-        world.server.script(&format!("{query};")).lines().collect::<Vec<_>>().join(", ")
+        let problems = world.with_plan(LoginKind::Restricted, role, |plan| plan.problems());
+        problems
+            .iter()
+            .map(|it| format!("{}|{}", it.kind, it.object))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     assert_eq!(check("nobody"), "no_role|nobody");
-    assert!(check(ROLE).contains("writes|public.customers"));
+    assert!(check(ROLE).contains("excess|public.customers"));
     let script = world.script();
     assert_eq!(world.server.script(&format!("{script}{script}")), "", "it can be applied again");
     assert_eq!(check(ROLE), "");
@@ -311,7 +322,7 @@ fn the_check_reports_drift_in_both_directions() {
     for problem in [
         "reads_masked|public.customers.ssn",
         "reads_masked|public.contacts.name",
-        "not_granted|public.products.size",
+        "not_granted|public.products",
         "security_definer|public.peek(anyelement)",
         "attribute|BYPASSRLS",
         "member|pg_monitor",

@@ -82,3 +82,21 @@ fn a_setting_that_changes_unseen_reveals_no_masked_column() {
         );
     }
 }
+
+#[test]
+fn a_function_is_unknown_if_stored_code_can_redirect_its_names() {
+    let Some(world) = World::start() else { return };
+    let functions = "CREATE SCHEMA mine; CREATE TABLE mine.customers (ssn text);
+        CREATE FUNCTION mine.follows() RETURNS text STABLE LANGUAGE sql AS 'SELECT max(ssn) FROM customers';
+        CREATE FUNCTION mine.fixed() RETURNS text STABLE LANGUAGE sql SET search_path = mine AS 'SELECT max(ssn) FROM customers';
+        CREATE FUNCTION mine.audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM set_config('app.at', 'x', true); RETURN NEW; END$$;";
+    assert_eq!(world.server.script(functions), "");
+    let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
+    let is_forwarded = |text| world.forwarded_under(text, &world.catalog(), &names).is_some();
+    assert!(is_forwarded("SELECT follows()"), "control: no code changes the path");
+    let trigger = "CREATE FUNCTION mine.moves() RETURNS trigger LANGUAGE plpgsql AS
+        $$BEGIN PERFORM set_config(TG_ARGV[0], 'public', false); RETURN NEW; END$$;";
+    assert_eq!(world.server.script(trigger), "");
+    assert!(!is_forwarded("SELECT follows()"));
+    assert!(is_forwarded("SELECT fixed()"));
+}

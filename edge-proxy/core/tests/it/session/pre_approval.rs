@@ -251,7 +251,7 @@ fn what_depends_on_a_session_is_not_approved_for_another_time() {
 fn only_what_a_statement_defines_is_taken_for_its_work() {
     let ask = request("CREATE TABLE b (id int); DROP TABLE a").expect("asked for");
     let change = Arc::new(approved(&ahead(&ask)));
-    let after = |appeared: &str| {
+    let after = |appeared: &str, replaced: &[&str]| {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
         rig.client(&query("CREATE TABLE b (id int)")).durable();
@@ -260,14 +260,19 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
             session.gate_mut().footing = DependencyDigests {
                 things: [([1; 16], [2; 16])].into(),
                 sorts: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
+                replaced: replaced.iter().map(ToString::to_string).collect(),
             };
         });
         rig.client(&query("DROP TABLE a"));
         rig.with(|session, _| session.on_database_fresh());
         asked(&mut rig).purpose
     };
-    assert_eq!(after("a"), ApprovalPurpose::Waits, "somebody else's");
-    assert!(matches!(after("b"), ApprovalPurpose::Approved { place: 1, .. }), "control: its own");
+    assert_eq!(after("a", &[]), ApprovalPurpose::Waits, "somebody else's");
+    assert_eq!(after("b", &["b"]), ApprovalPurpose::Waits, "an older table took the name");
+    assert!(
+        matches!(after("b", &[]), ApprovalPurpose::Approved { place: 1, .. }),
+        "control: its own"
+    );
 }
 
 #[test]

@@ -189,6 +189,8 @@ impl World {
             Effect::Estimate { text, .. } => todo.estimates.push(text),
             Effect::CancelUpstream => todo.cancels += 1,
             Effect::RefreshDatabase => todo.refreshes += 1,
+            // The fuzzer's session has only the main login.
+            Effect::ConnectMainLogin | Effect::ReturnToWriter => {}
             // For other sessions: here is one.
             Effect::Redefining | Effect::Redefined | Effect::Stop(_) => {}
             Effect::Acquire => self.wants_connection(),

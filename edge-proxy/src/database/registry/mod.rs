@@ -1,11 +1,14 @@
 //! The databases that this edge serves. Each has a catalog watcher, and a current state that its
 //! sessions' statements are decided against.
 
+mod limited_logins;
+
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::limited_logins::LimitedLogins;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -14,12 +17,13 @@ use tokio::task::JoinHandle;
 use writ_edge_core::approval_support::ApprovedTemplate;
 use writ_edge_core::gate::CatalogFreshness;
 use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_edge_core::policy_gate::hardening::LimitedRoles;
 use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 use writ_edge_core::policy_gate::state::DatabaseState;
 use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_core::screen::ValueDetector;
 use writ_edge_core::usage_ledger::UsageLedger;
-use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
+use writ_model::config::{ColumnClassification, Database, EdgeConfig, LoginKind, PolicyFile};
 use writ_model::pre_approval::DigestList;
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_node::{Clock, LastContact};
@@ -85,8 +89,7 @@ pub struct DatabaseRegistry {
 /// A database that this edge serves, with its catalog watcher, decision state and connection pool.
 pub struct DatabaseHandle {
     database: Database,
-    /// The same database with the restricted role's login, if it has one.
-    restricted: Option<Database>,
+    roles: LimitedLogins,
     credentials: Arc<CredentialSources>,
     state: ArcSwapOption<DatabaseState>,
     watch: DatabaseWatch,
@@ -226,7 +229,7 @@ impl DatabaseRegistry {
             redefinitions: Arc::clone(watch.ddl()),
             watch,
             credentials: Arc::clone(&self.credentials),
-            restricted: database.as_restricted(),
+            roles: LimitedLogins::of(&database),
             database,
             state: ArcSwapOption::empty(),
             applied: Arc::clone(&self.applied),
@@ -249,8 +252,10 @@ impl DatabaseRegistry {
         let reported = report_findings(name, views, Arc::clone(&self.report));
         // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
         // stale catalog in use.
+        let granted =
+            limited_logins::keep_grants(Arc::downgrade(&served), Arc::clone(&served.roles.changed));
         let task = tokio::spawn(async move {
-            tokio::join!(rebuilt, reported);
+            tokio::join!(rebuilt, reported, granted);
         });
         *served.task.lock() = Some(task);
         served
@@ -395,11 +400,14 @@ impl DatabaseHandle {
         ConnectTarget { database: &self.database, credentials: &self.credentials }
     }
 
-    /// Returns the login of a session: the restricted role's, or the main one. Returns `None` if the restricted role is asked
-    /// for and there is none. There is no fallback.
+    /// Returns the connection target for a session's login, or `None` if the database has no such login. There is no fallback.
     #[must_use]
-    pub fn session_target(&self, is_restricted: bool) -> Option<ConnectTarget<'_>> {
-        let database = if is_restricted { self.restricted.as_ref()? } else { &self.database };
+    pub fn session_target(&self, login: LoginKind) -> Option<ConnectTarget<'_>> {
+        let database = if login == LoginKind::Main {
+            &self.database
+        } else {
+            self.roles.entries.get(&login)?
+        };
         Some(ConnectTarget { database, credentials: &self.credentials })
     }
 
@@ -448,27 +456,24 @@ impl DatabaseHandle {
         if view.is_classified {
             *classified = Some(Arc::clone(&view.catalog));
         }
-        let state = DatabaseState::new(
+        let mut state = DatabaseState::new(
             applied.config,
             applied.policies,
             self.database.clone(),
             Arc::clone(&view.catalog),
             known,
-        )
-        .with_grants(Arc::clone(&view.grants));
-        let excess = view.grants.excess(&view.catalog, state.sensitive());
-        if let Some(column) = excess.first() {
-            tracing::warn!(
-                database = %self.database.name, columns = excess.len(), first = %column,
-                "the restricted role can read masked columns; apply the script of `writ databases harden` again"
-            );
-        }
+        );
+        state.roles = LimitedRoles {
+            privileges: view.grants.clone(),
+            excess: self.roles.excess.lock().clone(),
+        };
         let state = match self.state.load_full() {
             Some(before) => state.after(&before, self.watch.as_of()),
             None => state,
         };
         self.state.store(Some(Arc::new(state)));
         self.ready.send_replace(true);
+        self.roles.changed.notify_one();
     }
 
     /// Reloads and reclassifies the catalog, and installs the new state. Returns false if the
@@ -478,6 +483,8 @@ impl DatabaseHandle {
         let was_read = self.read_again().await;
         if was_read {
             self.redefinitions.note_read(changed);
+            // The session's next statement may use the table that it has just created.
+            self.update_grants().await;
         } else if !self.redefinitions.are_read() {
             // Sessions of masked principals retry until the reload succeeds. Pause so that they do
             // not spin.

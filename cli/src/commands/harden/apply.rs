@@ -1,0 +1,161 @@
+//! `writ databases harden --apply`: creates the roles over a direct connection, and adds them to the
+//! database's entry. No password passes through the control plane or an edge.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+
+use writ_edge_proxy::database::role_setup::{self, RoleSetupError};
+use writ_edge_proxy::upstream::{ConnectionCounters, CredentialSources, VaultClient, VaultConfig};
+use writ_model::config::{CredentialRef, Database, LimitedLogin};
+use writ_proto::v1;
+use writ_proto::v1::command::Command;
+
+use super::{ChosenRole, PROBLEM_COLUMNS, problem_rows, read_all};
+use crate::client;
+use crate::commands::auth::connect_to_edge;
+use crate::commands::databases::await_edge;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{note, whole_rows};
+use crate::settings::{ClientSettings, secret_file};
+
+/// The default of the edge's `credentials_dir`.
+const CREDENTIALS_DIR: &str = "/etc/writ/credentials";
+
+/// Returns a client for the Vault that the `vault` command is logged in to.
+fn vault() -> Result<Option<VaultClient>> {
+    let Ok(address) = std::env::var("VAULT_ADDR") else { return Ok(None) };
+    let config = VaultConfig {
+        address,
+        token_file: std::env::home_dir().unwrap_or_default().join(".vault-token"),
+        ca_file: std::env::var_os("VAULT_CACERT").map(PathBuf::from),
+        namespace: std::env::var("VAULT_NAMESPACE").ok(),
+    };
+    VaultClient::new(config).map(Some).map_err(Failure::usage)
+}
+
+/// Creates a password file unless it exists. It gets the directory's owner, so that the edge can read it.
+fn ensure_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
+    let path = dir.join(name);
+    if path.exists() {
+        return Ok(None);
+    }
+    let missing = |error| {
+        Failure::no(format!(
+            "{}: {error}; name the edge's credentials_dir with --credentials-dir",
+            dir.display()
+        ))
+    };
+    let owner = std::fs::metadata(dir).map_err(missing)?;
+    secret_file(&path)?;
+    let readable = || -> std::io::Result<()> {
+        chown(&path, Some(owner.uid()), Some(owner.gid()))?;
+        // The packages keep the directory as root's, and give the edge's group access to it.
+        let mode = if owner.uid() == 0 && owner.gid() != 0 { 0o640 } else { 0o600 };
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode))
+    };
+    if let Err(error) = readable() {
+        note(&format!("note: make sure that the edge can read {}: {error}", path.display()));
+    }
+    Ok(Some(path))
+}
+
+/// Returns the entry with both roles. A role without a credential source gets a file in `dir`.
+fn with_roles(mut entry: v1::Database, roles: &[ChosenRole], dir: &Path) -> v1::Database {
+    for (slot, role) in [&mut entry.restricted, &mut entry.writer].into_iter().zip(roles) {
+        let file = dir.join(format!("{}.password", role.name)).display().to_string();
+        let in_file = v1::CredentialRef { from: Some(v1::credential_ref::From::File(file)) };
+        let credential = Some(role.credential.clone().unwrap_or(in_file));
+        *slot = Some(v1::LimitedLogin { username: role.name.clone(), credential });
+    }
+    entry
+}
+
+/// Sets up `roles` with `script`. The last argument has `--credentials-dir`, and the name and password
+/// variable of the role that runs the script.
+pub(super) async fn run(
+    settings: &ClientSettings,
+    (entry, name, edge): (v1::Database, &str, &str),
+    roles: &[ChosenRole],
+    script: &str,
+    (dir, administrator): (Option<PathBuf>, Option<(String, String)>),
+) -> Result<CommandOutcome> {
+    if entry.username.is_empty() {
+        return Err(Failure::no("only an administrator can set up a database's roles"));
+    }
+    if !entry.roles.is_empty() {
+        return Err(Failure::no(format!(
+            "{name} maps principals to roles with --role; limit the privileges of those roles instead"
+        )));
+    }
+    let beside_main = match entry.credential.as_ref().and_then(|it| it.from.as_ref()) {
+        Some(v1::credential_ref::From::File(file)) => {
+            Path::new(file).parent().filter(|it| it.is_absolute())
+        }
+        _ => None,
+    };
+    // A name without a directory works on every edge, wherever its credentials_dir is.
+    let prefix = beside_main.filter(|_| dir.is_none()).map(Path::to_owned).unwrap_or_default();
+    let dir = dir.as_deref().or(beside_main).unwrap_or(Path::new(CREDENTIALS_DIR));
+    let dir = std::path::absolute(dir)
+        .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
+    let entry = with_roles(entry, roles, &prefix);
+    create_roles(&entry, dir, script, administrator).await?;
+    let mut admin = client::connect(settings).await?;
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
+    let reply = client::submit(&mut admin, command).await?;
+    await_edge(&mut admin, &entry, reply.epoch).await?;
+    let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
+    note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
+    if roles.iter().any(|role| !role.is_in_use) {
+        note(
+            "If a writ.yaml lists this database, add `restricted` and `writer` there, or `writ apply` removes them.",
+        );
+    }
+    let problems =
+        problem_rows(&read_all(&connect_to_edge(settings, edge, name).await?, roles).await?);
+    whole_rows(
+        settings.format,
+        &PROBLEM_COLUMNS,
+        &problems,
+        "PostgreSQL now protects the masked columns too",
+    );
+    Ok(CommandOutcome::Done)
+}
+
+async fn create_roles(
+    entry: &v1::Database,
+    dir: PathBuf,
+    script: &str,
+    administrator: Option<(String, String)>,
+) -> Result<()> {
+    let database =
+        Database::try_from(entry.clone()).map_err(|error| Failure::usage(error.to_string()))?;
+    let logins: Vec<&LimitedLogin> =
+        database.restricted.as_deref().into_iter().chain(database.writer.as_deref()).collect();
+    let mut created = Vec::new();
+    for login in &logins {
+        if let CredentialRef::File(name) = &login.credential {
+            created.extend(ensure_file(&dir, name)?);
+        }
+    }
+    let administrator = administrator.map(|(username, variable)| LimitedLogin {
+        username,
+        credential: CredentialRef::Variable(variable),
+    });
+    let connecting =
+        administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
+    let credentials =
+        CredentialSources { dir, vault: vault()?, opened: ConnectionCounters::default() };
+    role_setup::apply(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
+        RoleSetupError::NotPermitted(said) => Failure::no(format!(
+            "{} may not set up the roles: {said}. Name a role that may create roles and owns the tables: \
+             WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
+            connecting.username, database.name
+        )),
+        RoleSetupError::Failed(reason) => Failure::no(format!("the roles were not set up: {reason}")),
+    })?;
+    for path in created {
+        note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
+    }
+    Ok(())
+}

@@ -1,0 +1,212 @@
+//! `writ databases harden`: sets up, prints or checks a database's restricted role and writer role.
+
+#[cfg(feature = "edge")]
+mod apply;
+
+use serde_json::{Value, json};
+use tokio_postgres::Client;
+use writ_decision::hardening::{ReadableColumns, RolePlan, RolePrivileges, RoleProblem};
+use writ_model::config::LoginKind;
+use writ_proto::v1;
+
+use super::auth::connect_to_edge;
+use super::databases::LoginOptions;
+use crate::args::HardenArgs;
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, note};
+use crate::settings::ClientSettings;
+use crate::{client, pg_client};
+
+/// A limited role as the edge sees it now.
+pub(crate) struct RoleState {
+    kind: LoginKind,
+    name: String,
+    readable: ReadableColumns,
+    privileges: RolePrivileges,
+}
+
+impl RoleState {
+    /// Asks the edge about the role `name`, which need not exist.
+    pub(crate) async fn read(session: &Client, kind: LoginKind, name: &str) -> Result<Self> {
+        if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
+            return Err(Failure::usage(format!(
+                "the name of the {} may contain only letters, digits and _ - . @",
+                kind.as_str()
+            )));
+        }
+        let rows =
+            pg_client::rows(session, &format!("SELECT * FROM writ.role_privileges('{name}')"))
+                .await?;
+        let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
+        let unreadable = |error| {
+            Failure::no(format!(
+                "the edge's answer cannot be read; use the edge's version of writ: {error}"
+            ))
+        };
+        let readable = serde_json::from_str(column(0)).map_err(unreadable)?;
+        let privileges = serde_json::from_str(column(1)).map_err(unreadable)?;
+        Ok(Self { kind, name: name.to_owned(), readable, privileges })
+    }
+
+    fn plan(&self) -> RolePlan<'_> {
+        RolePlan {
+            kind: self.kind,
+            name: &self.name,
+            readable: &self.readable,
+            privileges: &self.privileges,
+        }
+    }
+
+    /// Returns the differences between the role's privileges and those that it should have.
+    pub(crate) fn problems(&self) -> Vec<RoleProblem> {
+        self.plan().problems()
+    }
+
+    /// Returns the script that creates or corrects these roles.
+    pub(crate) fn script(roles: &[Self]) -> String {
+        RolePlan::script(&roles.iter().map(Self::plan).collect::<Vec<_>>())
+    }
+}
+
+/// A limited role that the command works on.
+struct ChosenRole {
+    kind: LoginKind,
+    name: String,
+    /// The source of its password, if the options or the database's entry name one.
+    #[cfg_attr(not(feature = "edge"), expect(dead_code, reason = "only --apply uses it"))]
+    credential: Option<v1::CredentialRef>,
+    /// True if the options or the entry name the role.
+    is_named: bool,
+    /// True if the edges use it.
+    is_in_use: bool,
+}
+
+fn choose(entry: &v1::Database, given: [LoginOptions; 2]) -> Result<Vec<ChosenRole>> {
+    let known = [
+        (LoginKind::Restricted, &entry.restricted, "restricted"),
+        (LoginKind::Writer, &entry.writer, "writer"),
+    ];
+    let choose = |((kind, known, suffix), given): (
+        (LoginKind, &Option<v1::LimitedLogin>, &str),
+        LoginOptions,
+    )| {
+        let name = given.username.or_else(|| Some(known.as_ref()?.username.clone()));
+        let is_named = name.is_some();
+        let name = name.unwrap_or_else(|| format!("{}_{suffix}", entry.name));
+        if name == entry.username {
+            return Err(Failure::usage(format!(
+                "{name} is the edge's main login; choose another --{suffix}-username"
+            )));
+        }
+        let known = known.as_ref().filter(|it| it.username == name);
+        let credential = given.credential.or_else(|| known?.credential.clone());
+        Ok(ChosenRole { kind, name, credential, is_named, is_in_use: known.is_some() })
+    };
+    known.into_iter().zip(given).map(choose).collect()
+}
+
+async fn read_all(session: &Client, roles: &[ChosenRole]) -> Result<Vec<RoleState>> {
+    let mut states = Vec::new();
+    for role in roles {
+        states.push(RoleState::read(session, role.kind, &role.name).await?);
+    }
+    Ok(states)
+}
+
+/// Runs `writ databases harden`.
+pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<CommandOutcome> {
+    let HardenArgs {
+        name,
+        check,
+        apply,
+        login,
+        edge,
+        credentials_dir,
+        admin_username,
+        admin_password_variable,
+    } = args;
+    let mut admin = client::connect(settings).await?;
+    // Only administrators receive an entry's login roles.
+    let entry = client::find_database(&mut admin, &name).await?;
+    let mut roles = choose(&entry, LoginOptions::of(login))?;
+    let edge = match edge {
+        Some(edge) => edge,
+        None => super::connect::nearest_edge(settings, &name).await?,
+    };
+    let session = connect_to_edge(settings, &edge, &name).await?;
+    if check && roles.iter().any(|role| role.is_named) {
+        roles.retain(|role| role.is_named);
+    }
+    let states = read_all(&session, &roles).await?;
+    if check {
+        return Ok(report(settings, &name, &states));
+    }
+    let script = RoleState::script(&states);
+    if apply {
+        let setup = (credentials_dir, admin_username.zip(admin_password_variable));
+        #[cfg(feature = "edge")]
+        return apply::run(settings, (entry, &name, &edge), &roles, &script, setup).await;
+        #[cfg(not(feature = "edge"))]
+        return Err(setup).map_err(|_| {
+            Failure::usage("this build has no edge; run --apply on an edge's machine")
+        });
+    }
+    match settings.format {
+        OutputFormat::Json => println!(
+            "{}",
+            json!({ "roles": roles.iter().map(|it| &it.name).collect::<Vec<_>>(), "script": script })
+        ),
+        _ => print!("{script}"),
+    }
+    if !entry.username.is_empty() && roles.iter().any(|role| !role.is_in_use) {
+        note(&format!(
+            "note: nothing was changed. To set up both roles and use them, run `writ databases harden {name} --apply`"
+        ));
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
+    let of_role = |role: &RoleState| -> Vec<Value> {
+        let row = |RoleProblem { kind, object, description }| json!({ "role": role.name, "problem": kind, "object": object, "description": description });
+        role.problems().into_iter().map(row).collect()
+    };
+    roles.iter().flat_map(of_role).collect()
+}
+
+const PROBLEM_COLUMNS: [(&str, &str); 3] =
+    [("ROLE", "role"), ("OBJECT", "object"), ("PROBLEM", "description")];
+
+fn report(settings: &ClientSettings, database: &str, roles: &[RoleState]) -> CommandOutcome {
+    let list = problem_rows(roles);
+    let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
+    let none = format!("{names} can read the unmasked columns of {database} and nothing else");
+    crate::output::whole_rows(settings.format, &PROBLEM_COLUMNS, &list, &none);
+    if list.is_empty() {
+        return CommandOutcome::Done;
+    }
+    note(&format!(
+        "`writ databases harden {database} --apply` creates missing roles and resets their own grants. \
+         Change the rest by hand, including grants to PUBLIC."
+    ));
+    CommandOutcome::No
+}
+
+/// Returns the database role of the caller's sessions, and a description of what protects masked columns in them.
+pub(super) async fn session_barrier(
+    settings: &ClientSettings,
+    database: &str,
+) -> Result<(String, String)> {
+    let edge = match std::env::var("WRIT_EDGE") {
+        Ok(edge) => edge,
+        Err(_) => super::connect::nearest_edge(settings, database).await?,
+    };
+    let session = connect_to_edge(settings, &edge, database).await?;
+    let rows = pg_client::rows(&session, "SELECT * FROM writ.session_login()").await?;
+    let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
+    let barrier = match column(0) == LoginKind::Main.as_str() {
+        true => "main login: only the edge enforces masks".to_owned(),
+        false => format!("{}: the edge and PostgreSQL both enforce masks", column(0)),
+    };
+    Ok((column(1).to_owned(), barrier))
+}

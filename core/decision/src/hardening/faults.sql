@@ -1,0 +1,25 @@
+SELECT 'attribute' AS kind, a.name AS object
+FROM limited AS r, LATERAL (VALUES ('SUPERUSER', r.rolsuper), ('CREATEROLE', r.rolcreaterole), ('CREATEDB', r.rolcreatedb),
+  ('REPLICATION', r.rolreplication), ('BYPASSRLS', r.rolbypassrls)) AS a (name, is_set)
+WHERE a.is_set
+UNION ALL
+-- pg_read_all_stats shows the state of other sessions, and no table's data.
+SELECT 'member', pg_catalog.pg_get_userbyid(m.roleid)::pg_catalog.text
+FROM pg_catalog.pg_auth_members AS m JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) m.member
+WHERE pg_catalog.pg_get_userbyid(m.roleid) OPERATOR(pg_catalog.<>) 'pg_read_all_stats'::pg_catalog.name
+UNION ALL
+SELECT 'owner', c.relname::pg_catalog.text
+FROM pg_catalog.pg_class AS c JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) c.relowner
+WHERE c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
+  AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
+UNION ALL
+SELECT 'owner', n.nspname::pg_catalog.text
+FROM pg_catalog.pg_namespace AS n JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) n.nspowner
+UNION ALL
+SELECT 'owner', d.datname::pg_catalog.text
+FROM pg_catalog.pg_database AS d JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) d.datdba
+UNION ALL
+SELECT 'owner', f.proname::pg_catalog.text
+FROM pg_catalog.pg_proc AS f JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) f.proowner
+JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace
+WHERE f.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_temp_')

@@ -1,0 +1,321 @@
+//! Compares a limited role's privileges with those that it should have, and writes the SQL that corrects them.
+
+use std::collections::BTreeSet;
+
+use writ_model::RelationKind;
+use writ_model::config::LoginKind;
+
+use super::privileges::{RelationAccess, RolePrivileges, text_expression};
+use super::quoted;
+use super::readable::{ReadableColumns, ReadableRelation};
+
+/// The privileges that one limited role should have, beside those that it has.
+#[derive(Debug, Clone, Copy)]
+pub struct RolePlan<'a> {
+    /// The restricted role or the writer role.
+    pub kind: LoginKind,
+    /// The name for the role if it does not exist yet.
+    pub name: &'a str,
+    /// The columns that the role may read.
+    pub readable: &'a ReadableColumns,
+    /// The current privileges of the role and of the main login.
+    pub privileges: &'a RolePrivileges,
+}
+
+/// Something that is wrong with a role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoleProblem {
+    /// The kind of problem, such as `reads_masked`.
+    pub kind: String,
+    /// The table, column, function, role or attribute.
+    pub object: String,
+    /// What is wrong, and what to do.
+    pub description: String,
+}
+
+/// One transaction that corrects a role's privileges on one relation or schema.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RelationRepair {
+    /// The relation's oid, or 0 for the schemas.
+    pub oid: u32,
+    /// The statements, without BEGIN and COMMIT.
+    pub sql: String,
+    /// True if the role has a privilege that it should not have.
+    pub revokes: bool,
+    /// True if the role can read a sensitive column, or empty or hook into a table.
+    pub is_dangerous: bool,
+    /// True if the role has no privilege on the relation yet.
+    pub is_new: bool,
+}
+
+/// The privileges that a role has and should have on one relation.
+struct Comparison<'a> {
+    relation: &'a ReadableRelation,
+    held: RelationAccess,
+    wanted: RelationAccess,
+}
+
+impl Comparison<'_> {
+    fn extra_privileges(&self) -> impl Iterator<Item = &String> {
+        let extra = self.held.privileges.difference(&self.wanted.privileges);
+        extra.filter(|it| !(self.relation.is_harmless_view && *it == "SELECT"))
+    }
+
+    fn masked_but_readable(&self) -> impl Iterator<Item = &String> {
+        self.relation.masked.iter().filter(|column| self.held.reads(column))
+    }
+
+    fn revokes(&self) -> bool {
+        let reads_more = self.held.columns.iter().any(|column| !self.wanted.reads(column));
+        self.extra_privileges().next().is_some() || (reads_more && !self.relation.is_harmless_view)
+    }
+
+    fn missing_privileges(&self) -> impl Iterator<Item = &String> {
+        self.wanted.privileges.difference(&self.held.privileges)
+    }
+
+    fn missing_columns(&self) -> impl Iterator<Item = &String> {
+        self.wanted.columns.iter().filter(|column| !self.held.reads(column))
+    }
+
+    fn differs(&self) -> bool {
+        self.revokes() || self.missing_privileges().chain(self.missing_columns()).next().is_some()
+    }
+
+    fn is_dangerous(&self) -> bool {
+        let reads = self.relation.is_sensitive && self.masked_but_readable().next().is_some();
+        let controls = self.extra_privileges().any(|it| it == "TRUNCATE" || it == "TRIGGER");
+        self.relation.kind != RelationKind::View && (reads || controls)
+    }
+
+    fn table(&self) -> String {
+        format!("{}.{}", quoted(&self.relation.schema), quoted(&self.relation.name))
+    }
+
+    /// Returns the statements that replace the privileges of `role`, which is quoted.
+    fn statements(&self, role: &str) -> String {
+        let kind = if self.relation.kind == RelationKind::Sequence { "SEQUENCE " } else { "" };
+        let object = format!("{kind}{}", self.table());
+        let columns: Vec<String> = self.wanted.columns.iter().map(|it| quoted(it)).collect();
+        let select = (!columns.is_empty()).then(|| format!("SELECT ({})", columns.join(", ")));
+        let privileges: Vec<String> =
+            select.into_iter().chain(self.wanted.privileges.iter().cloned()).collect();
+        let revoke = format!("REVOKE ALL ON {object} FROM {role};");
+        match privileges.is_empty() {
+            true => revoke,
+            false => format!("{revoke}\nGRANT {} ON {object} TO {role};", privileges.join(", ")),
+        }
+    }
+}
+
+impl<'a> RolePlan<'a> {
+    fn role(&self) -> &'a str {
+        self.privileges.role.as_deref().unwrap_or(self.name)
+    }
+
+    /// Returns what the role should be able to do with a relation. That is never more than the main login can do.
+    fn wanted(&self, relation: &ReadableRelation, of_main: &RelationAccess) -> RelationAccess {
+        use RelationKind as K;
+        // Without a privilege, PostgreSQL also refuses the triggers and functions that would see other rows.
+        if self.privileges.other_rows.contains(&relation.oid) {
+            return RelationAccess::default();
+        }
+        let of_writer: &[&str] = match relation.kind {
+            K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
+            K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
+            K::View if !relation.readable.is_empty() => &["INSERT", "UPDATE", "DELETE"],
+            // A view reads with its owner's privileges, so the edge replaces it with its definition. This
+            // privilege allows nothing, but lists the view in information_schema.
+            K::View => &["REFERENCES"],
+            K::Sequence => &["USAGE", "SELECT"],
+            K::MaterializedView | K::CompositeType | K::Other => &[],
+        };
+        let privileges = of_main.privileges.iter();
+        let privileges = privileges
+            .filter(|it| self.kind == LoginKind::Writer && of_writer.contains(&it.as_str()));
+        // Never the whole table: a new column must not be readable before it is classified.
+        let has_columns = match relation.kind {
+            // Only a write names the view itself.
+            K::View => self.kind == LoginKind::Writer && !relation.is_harmless_view,
+            kind => kind != K::Sequence,
+        };
+        let columns = relation.readable.iter().filter(|it| has_columns && of_main.reads(it));
+        // Counting rows requires a privilege on some column, or on a table that has none.
+        let whole =
+            of_main.privileges.get("SELECT").filter(|_| has_columns && relation.has_no_columns);
+        RelationAccess {
+            privileges: privileges.chain(whole).cloned().collect(),
+            columns: columns.cloned().collect(),
+        }
+    }
+
+    fn comparisons(self) -> impl Iterator<Item = Comparison<'a>> {
+        self.readable.0.iter().filter_map(move |relation| {
+            let wanted = self.wanted(relation, self.privileges.of_main.get(&relation.oid)?);
+            let held = self.privileges.of_role.get(&relation.oid).cloned().unwrap_or_default();
+            Some(Comparison { relation, held, wanted })
+        })
+    }
+
+    fn schema_grants(&self) -> impl Iterator<Item = String> {
+        let role = quoted(self.role());
+        let schemas = self.privileges.closed_schemas.iter();
+        schemas.map(move |schema| format!("GRANT USAGE ON SCHEMA {} TO {role};", quoted(schema)))
+    }
+
+    /// Returns the transactions that correct the privileges of an existing role.
+    #[must_use]
+    pub fn repairs(&self) -> Vec<RelationRepair> {
+        let role = quoted(self.role());
+        let grants: String = self.schema_grants().collect();
+        let schemas = (!grants.is_empty()).then_some(RelationRepair {
+            oid: 0,
+            sql: grants,
+            revokes: false,
+            is_dangerous: false,
+            is_new: true,
+        });
+        let relations = self.comparisons().filter(Comparison::differs).map(|it| {
+            // GRANT takes no lock, and would make concurrent DDL fail with "tuple concurrently updated". An urgent
+            // revocation goes without it, because the role's own sessions could hold a conflicting lock.
+            let lock = match it.relation.kind {
+                RelationKind::Table | RelationKind::PartitionedTable if !it.is_dangerous() => {
+                    format!("LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE;\n", it.table())
+                }
+                _ => String::new(),
+            };
+            RelationRepair {
+                oid: it.relation.oid,
+                sql: format!("{lock}{}", it.statements(&role)),
+                revokes: it.revokes(),
+                is_dangerous: it.is_dangerous(),
+                is_new: it.held == RelationAccess::default(),
+            }
+        });
+        schemas.into_iter().chain(relations).collect()
+    }
+
+    /// Returns one script for several roles. It runs in one transaction, and can be run again.
+    #[must_use]
+    pub fn script(plans: &[Self]) -> String {
+        let head = "-- Run this as a role that may create roles and owns the tables. It is safe to run again.";
+        let roles: Vec<String> = plans.iter().map(Self::statements).collect();
+        format!("{head}\nBEGIN;\n\n{}\n\nCOMMIT;\n", roles.join("\n\n"))
+    }
+
+    fn statements(&self) -> String {
+        let RolePrivileges { main, database, search_path, .. } = self.privileges;
+        let (role, in_database) = (quoted(self.role()), quoted(database));
+        let (name, main_name) = (literal(self.role()), literal(main));
+        let (purpose, privileges) = match self.kind {
+            LoginKind::Writer => {
+                ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")
+            }
+            LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
+        };
+        let path = writ_sql::schemas_of(search_path).unwrap_or_default();
+        let path = path.iter().map(|schema| quoted(schema));
+        let path = Some(path.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
+        let mut lines = vec![
+            format!(
+                "-- The {} {purpose}. It gets the settings of the main login.",
+                self.kind.as_str()
+            ),
+            include_str!("create_role.sql")
+                .trim_end()
+                .replace("$role", &name)
+                .replace("$main", &main_name),
+            format!("GRANT {privileges} ON DATABASE {in_database} TO {role};"),
+            format!(
+                "ALTER ROLE {role} IN DATABASE {in_database} SET search_path = {};",
+                path.as_deref().unwrap_or("''")
+            ),
+        ];
+        lines.extend(self.schema_grants());
+        lines.extend(self.comparisons().filter(Comparison::differs).map(|it| it.statements(&role)));
+        lines.join("\n")
+    }
+
+    /// Returns everything that is wrong with the role, and the tables that its sessions cannot use.
+    #[must_use]
+    pub fn problems(&self) -> Vec<RoleProblem> {
+        let mut found = Vec::new();
+        let mut add = |kind: &str, object: &str, description: String| {
+            found.push(RoleProblem {
+                kind: kind.to_owned(),
+                object: object.to_owned(),
+                description,
+            });
+        };
+        if !self.privileges.exists() {
+            add(
+                "no_role",
+                self.name,
+                "the role does not exist, so its sessions cannot connect".into(),
+            );
+            return found;
+        }
+        for fault in &self.privileges.faults {
+            let (what, remedy) = fault.describe();
+            add(&fault.kind, &fault.object, format!("the role {what}; {remedy}"));
+        }
+        for schema in &self.privileges.closed_schemas {
+            add("not_granted", schema, "the role cannot use this schema".into());
+        }
+        for it in self.comparisons() {
+            let table = format!("{}.{}", it.relation.schema, it.relation.name);
+            if self.privileges.other_rows.contains(&it.relation.oid) {
+                add("row_security", &table, format!("{OTHER_ROWS}; {SAME_ROWS}"));
+            }
+            for column in it.masked_but_readable() {
+                add(
+                    "reads_masked",
+                    &format!("{table}.{column}"),
+                    "masked, but the role can read it".into(),
+                );
+            }
+            if let Some(extra) = listed(it.extra_privileges()) {
+                add("excess", &table, format!("the role has {extra}, and should not"));
+            }
+            if let Some(missing) = listed(it.missing_privileges()) {
+                add("not_granted", &table, format!("the role lacks {missing}"));
+            }
+            if let Some(columns) = listed(it.missing_columns()) {
+                add(
+                    "not_granted",
+                    &table,
+                    format!("the role cannot read the unmasked columns {columns}"),
+                );
+            }
+            for function in it.relation.triggers.iter().filter(|_| self.kind == LoginKind::Writer) {
+                let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
+                add(
+                    "trigger",
+                    &table,
+                    format!(
+                        "writes may fail, because {function} queries a masked column; {remedy}"
+                    ),
+                );
+            }
+        }
+        found
+    }
+}
+
+/// The reason that a role has no privileges on a table with row security, and the remedy.
+pub(super) const OTHER_ROWS: &str =
+    "row security would give the role other rows than the main login";
+pub(super) const SAME_ROWS: &str = "give the role the main login's policies, or a policy USING (true) if the main login bypasses them";
+
+fn listed<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {
+    let names: BTreeSet<&str> = names.map(String::as_str).collect();
+    (!names.is_empty()).then(|| names.into_iter().collect::<Vec<_>>().join(", "))
+}
+
+/// Returns an expression for a name that is safe inside a dollar-quoted block.
+fn literal(name: &str) -> String {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
+        true => format!("'{name}'"),
+        false => text_expression(name),
+    }
+}

@@ -1,0 +1,101 @@
+-- This can run in a client's session, so every function, operator and type is qualified.
+WITH limited AS ($role), main AS ($main), relations AS (
+  SELECT c.oid, c.relowner, c.relrowsecurity, c.relforcerowsecurity,
+    c.relkind OPERATOR(pg_catalog.=) 'S'::pg_catalog."char" AS is_sequence
+  FROM pg_catalog.pg_class AS c
+  WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
+    AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
+    AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
+), held AS (
+  SELECT c.oid AS relation, r.is_main, pg_catalog.json_build_object(
+    'privileges', ARRAY(
+      SELECT p FROM pg_catalog.unnest(CASE WHEN c.is_sequence THEN '{USAGE,SELECT,UPDATE}'::pg_catalog.text[]
+        ELSE '{SELECT,INSERT,UPDATE,DELETE,TRUNCATE,REFERENCES,TRIGGER}'::pg_catalog.text[] END) AS p
+      WHERE CASE WHEN c.is_sequence THEN pg_catalog.has_sequence_privilege(r.oid, c.oid, p)
+        -- One column is enough to exceed a role's privileges, but not to justify a grant on the table.
+        WHEN NOT r.is_main AND p OPERATOR(pg_catalog.=) ANY ('{INSERT,UPDATE,REFERENCES}'::pg_catalog.text[])
+          THEN pg_catalog.has_any_column_privilege(r.oid, c.oid, p)
+        ELSE pg_catalog.has_table_privilege(r.oid, c.oid, p) END),
+    'columns', ARRAY(
+      SELECT a.attname FROM pg_catalog.pg_attribute AS a
+      WHERE NOT pg_catalog.has_table_privilege(r.oid, c.oid, 'SELECT') AND a.attrelid OPERATOR(pg_catalog.=) c.oid
+        AND pg_catalog.has_column_privilege(r.oid, c.oid, a.attnum, 'SELECT'))) AS access
+  FROM relations AS c, (SELECT oid, true FROM main UNION ALL SELECT oid, false FROM limited) AS r (oid, is_main)
+), policies AS (
+  SELECT p.polrelid, p.polpermissive, p.polcmd,
+    0::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (p.polroles) AS is_public,
+    EXISTS (SELECT FROM main AS m, pg_catalog.unnest(p.polroles) AS g
+      WHERE CASE WHEN g OPERATOR(pg_catalog.=) 0::pg_catalog.oid THEN false ELSE pg_catalog.pg_has_role(m.oid, g, 'USAGE') END) AS names_main,
+    EXISTS (SELECT FROM limited AS r WHERE r.oid OPERATOR(pg_catalog.=) ANY (p.polroles)) AS names_role,
+    -- Printing the expressions would wait for locks, so their stored form is examined.
+    COALESCE(p.polqual::pg_catalog.text OPERATOR(pg_catalog.~) $true, false)
+      AND COALESCE(p.polwithcheck::pg_catalog.text OPERATOR(pg_catalog.~) $true, true) AS is_true,
+    e.tree OPERATOR(pg_catalog.~) 'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text OR EXISTS (
+      SELECT FROM pg_catalog.regexp_matches(e.tree, ':(?:op)?funcid ([0-9]+)', 'g') AS called
+      JOIN pg_catalog.pg_proc AS f ON f.oid OPERATOR(pg_catalog.=) called[1]::pg_catalog.oid
+      WHERE f.prosrc OPERATOR(pg_catalog.~*) 'current_user|session_user|current_role|has_role|_privilege'::pg_catalog.text
+    ) AS asks_role
+  FROM pg_catalog.pg_policy AS p,
+    LATERAL (SELECT pg_catalog.concat(p.polqual::pg_catalog.text, p.polwithcheck::pg_catalog.text)) AS e (tree)
+), other_rows AS (
+  SELECT c.oid FROM relations AS c, main AS m
+  WHERE c.relrowsecurity AND CASE
+    WHEN m.rolsuper OR m.rolbypassrls OR (pg_catalog.pg_has_role(m.oid, c.relowner, 'USAGE') AND NOT c.relforcerowsecurity)
+    -- The main login has every row, so the role needs a policy that gives it every row.
+    THEN NOT EXISTS (SELECT FROM policies AS p WHERE p.polrelid OPERATOR(pg_catalog.=) c.oid AND (p.is_public OR p.names_role)
+        AND p.polpermissive AND p.is_true AND p.polcmd OPERATOR(pg_catalog.=) '*'::pg_catalog."char")
+      OR EXISTS (SELECT FROM policies AS p WHERE p.polrelid OPERATOR(pg_catalog.=) c.oid AND (p.is_public OR p.names_role)
+        AND NOT p.polpermissive)
+    -- The same policies must apply to both, and none may ask which role it is applied to.
+    ELSE EXISTS (SELECT FROM policies AS p WHERE p.polrelid OPERATOR(pg_catalog.=) c.oid
+      AND (((p.is_public OR p.names_role) OPERATOR(pg_catalog.<>) (p.is_public OR p.names_main))
+        OR ((p.is_public OR p.names_role) AND p.asks_role))) END
+), settings AS (
+  SELECT DISTINCT ON (s.setrole, name) s.setrole, name, setting
+  FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.pg_database AS d,
+    pg_catalog.unnest(s.setconfig) AS setting, pg_catalog.split_part(setting, '=', 1) AS name
+  WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()
+    AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, d.oid])
+    AND name OPERATOR(pg_catalog.<>) ALL ('{role,search_path}'::pg_catalog.text[])
+  ORDER BY s.setrole, name, s.setdatabase DESC
+), faults AS (
+$faults
+  UNION ALL
+  SELECT 'no_login', r.rolname::pg_catalog.text FROM limited AS r
+  WHERE NOT (r.rolcanlogin AND pg_catalog.has_database_privilege(r.oid, pg_catalog.current_database()::pg_catalog.text, 'CONNECT'))
+  UNION ALL
+  SELECT 'setting', s.name FROM settings AS s, main AS m, limited AS r
+  WHERE s.setrole OPERATOR(pg_catalog.=) m.oid AND NOT EXISTS (
+    SELECT FROM settings AS own WHERE own.setrole OPERATOR(pg_catalog.=) r.oid AND own.setting OPERATOR(pg_catalog.=) s.setting)
+  UNION ALL
+  SELECT 'creates', n.nspname::pg_catalog.text FROM pg_catalog.pg_namespace AS n, limited AS r
+  WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(r.oid, n.oid, 'CREATE')
+  UNION ALL
+  SELECT 'security_definer', pg_catalog.format('%I.%I(%s)', n.nspname, f.proname, pg_catalog.pg_get_function_identity_arguments(f.oid))
+  FROM pg_catalog.pg_proc AS f JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace, limited AS r
+  -- A trigger function cannot be called, but a role can attach it to a temporary table.
+  WHERE f.prosecdef AND f.prorettype OPERATOR(pg_catalog.<>) 3838::pg_catalog.oid
+    AND pg_catalog.has_function_privilege(r.oid, f.oid, 'EXECUTE')
+)
+SELECT pg_catalog.json_build_object(
+  'role', (SELECT rolname FROM limited),
+  'oid', (SELECT oid::pg_catalog.int8 FROM limited),
+  'main', (SELECT rolname FROM main),
+  'database', pg_catalog.current_database(),
+  'search_path', (
+    SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_namespace AS n WHERE n.nspname OPERATOR(pg_catalog.=) m.rolname)
+      THEN pg_catalog.replace(s.reset_val, '"$user"', pg_catalog.quote_ident(m.rolname::pg_catalog.text)) ELSE s.reset_val END
+    FROM main AS m, pg_catalog.pg_settings AS s WHERE s.name OPERATOR(pg_catalog.=) 'search_path'::pg_catalog.text),
+  'faults', ARRAY(SELECT pg_catalog.row_to_json(f) FROM faults AS f ORDER BY f.kind, f.object),
+  'schemas', ARRAY(
+    SELECT n.nspname FROM pg_catalog.pg_namespace AS n, main AS m
+    WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(m.oid, n.oid, 'USAGE')),
+  'closed_schemas', ARRAY(
+    SELECT n.nspname FROM pg_catalog.pg_namespace AS n, main AS m
+    WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(m.oid, n.oid, 'USAGE')
+      AND NOT EXISTS (SELECT FROM limited AS r WHERE pg_catalog.has_schema_privilege(r.oid, n.oid, 'USAGE'))
+      AND n.nspname OPERATOR(pg_catalog.<>) 'information_schema'::pg_catalog.name),
+  'other_rows', ARRAY(SELECT oid::pg_catalog.int8 FROM other_rows),
+  'of_main', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE is_main),
+  'of_role', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE NOT is_main)
+)::pg_catalog.text AS privileges

@@ -1,0 +1,135 @@
+//! Lists the columns that a session may read if every sensitive column is masked for it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use writ_model::implicit_code::HookEvent;
+use writ_model::mask::ColumnMask;
+use writ_model::{Catalog, ColumnMasks, MaskKind, Relation, RelationKind, RelationUse};
+use writ_policy::ColumnSensitivity;
+use writ_sql::NameContext;
+
+use super::quoted;
+use crate::sensitivity::{UNCLASSIFIED, holds_rows};
+
+/// The readable columns of a database's relations, sorted by schema and name. It contains only names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadableColumns(pub(super) Vec<ReadableRelation>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReadableRelation {
+    pub(super) oid: u32,
+    pub(super) schema: String,
+    pub(super) name: String,
+    pub(super) kind: RelationKind,
+    /// The readable columns, with the system columns that the rewrite passes through.
+    pub(super) readable: BTreeSet<String>,
+    /// The other columns.
+    pub(super) masked: BTreeSet<String>,
+    pub(super) has_no_columns: bool,
+    /// True for a view that reads no masked column. It does not matter who reads it.
+    pub(super) is_harmless_view: bool,
+    /// True if a column is masked for another reason than that it is not classified yet.
+    pub(super) is_sensitive: bool,
+    /// The trigger functions that seem to query a masked column.
+    pub(super) triggers: BTreeSet<String>,
+}
+
+impl ReadableColumns {
+    /// Lists the readable columns if all of `sensitive` are masked.
+    #[must_use]
+    pub fn new(catalog: &Catalog, sensitive: &[ColumnSensitivity]) -> Self {
+        let mut masks = ColumnMasks::default();
+        for found in sensitive {
+            let (column, tag) = (&found.column, found.tag.clone());
+            let mask = ColumnMask { kind: MaskKind::Redact, tag };
+            masks.insert(&column.schema, &column.relation, &column.column, mask);
+        }
+        Self::with_masks(catalog, &masks)
+    }
+
+    /// Lists the columns that `masks` leave readable.
+    #[must_use]
+    pub fn with_masks(catalog: &Catalog, masks: &ColumnMasks) -> Self {
+        let is_granted = |it: &&Relation| {
+            let is_other = matches!(it.kind, RelationKind::View | RelationKind::Sequence);
+            !it.is_system() && (holds_rows(it.kind) || is_other)
+        };
+        let relations = catalog.relations().iter().filter(is_granted);
+        let mut all: Vec<_> = relations.map(|it| of_relation(catalog, masks, it)).collect();
+        all.sort_by(|a, b| (&a.schema, &a.name).cmp(&(&b.schema, &b.name)));
+        Self(all)
+    }
+}
+
+fn of_relation(catalog: &Catalog, masks: &ColumnMasks, relation: &Relation) -> ReadableRelation {
+    let names = || relation.columns.iter().map(|column| column.name.clone());
+    let is_harmless_view =
+        relation.kind == RelationKind::View && !view_reads_masked(catalog, masks, relation);
+    let readable: BTreeSet<String> = match relation.kind {
+        RelationKind::View if !is_harmless_view => {
+            writ_sql::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
+        }
+        RelationKind::View | RelationKind::Sequence => names().collect(),
+        _ => writ_sql::readable_columns(catalog, masks, relation).into_iter().collect(),
+    };
+    let own = writ_sql::masks_of(catalog, masks, relation);
+    ReadableRelation {
+        oid: relation.oid,
+        schema: relation.schema.clone(),
+        name: relation.name.clone(),
+        kind: relation.kind,
+        masked: names().filter(|name| !readable.contains(name)).collect(),
+        readable,
+        is_harmless_view,
+        has_no_columns: relation.columns.is_empty(),
+        is_sensitive: own.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED),
+        triggers: triggers_that_read_masked(catalog, masks, relation),
+    }
+}
+
+fn view_reads_masked(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
+    let all = format!("TABLE {}.{}", quoted(&view.schema), quoted(&view.name));
+    let analysis = writ_sql::analyze(&all, catalog, &NameContext::default());
+    let is_masked = |read: &RelationUse| {
+        let masked = masks.relation(&read.schema, &read.name);
+        masked.is_some_and(|masked| read.columns.iter().any(|c| masked.contains_key(c)))
+    };
+    !analysis.facts().opaque.is_empty() || analysis.facts().reads.iter().any(is_masked)
+}
+
+/// Returns the trigger functions of a table that run with their caller's privileges, and that name a
+/// table after FROM, JOIN or UPDATE and also one of its masked columns. The result is only used for advice.
+fn triggers_that_read_masked(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    table: &Relation,
+) -> BTreeSet<String> {
+    let reads_masked = |body: &str| {
+        let body = body.to_lowercase().replace('"', "");
+        let words: Vec<&str> =
+            body.split(|c: char| !(c.is_alphanumeric() || "_.".contains(c))).collect();
+        let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
+        let last = |word: &str| word.rsplit('.').next().unwrap_or_default().to_owned();
+        let is_of_row = |word: &&&str| word.starts_with("new.") || word.starts_with("old.");
+        let columns: BTreeSet<String> =
+            words.iter().filter(|it| !is_of_row(it)).map(|it| last(it)).collect();
+        let tables = words.windows(2).filter_map(|pair| match pair {
+            ["from" | "join" | "update", table] => Some(last(table)),
+            _ => None,
+        });
+        tables.into_iter().any(|name| {
+            let mut masked = catalog
+                .relations_named(&name)
+                .filter_map(|it| masks.relation(&it.schema, &it.name));
+            masked.any(|masked| masked.keys().any(|column| columns.contains(column)))
+        })
+    };
+    let triggers = catalog.hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
+    let functions = triggers.filter_map(|hook| catalog.function_by_oid(hook.function));
+    let body = |oid| catalog.body(oid).and_then(|it| it.body.as_deref());
+    functions
+        .filter(|it| !it.security_definer && body(it.oid).is_some_and(reads_masked))
+        .map(|it| format!("{}.{}", it.schema, it.name))
+        .collect()
+}

@@ -1,0 +1,144 @@
+//! Decides which sessions use a limited role, and which of their statements that role cannot run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use writ_model::config::{Database, LoginKind};
+use writ_model::{ColumnMasks, Denial, OpaqueReason, StatementFacts, StatementKind};
+use writ_policy::ColumnSensitivity;
+
+use super::plan::{OTHER_ROWS, SAME_ROWS};
+use super::privileges::RolePrivileges;
+
+/// The edge's knowledge of a database's limited roles.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LimitedRoles {
+    /// The privileges of each configured role.
+    pub privileges: BTreeMap<LoginKind, Arc<RolePrivileges>>,
+    /// The tables on which a role has a dangerous privilege that the edge could not revoke.
+    pub excess: BTreeSet<(LoginKind, u32)>,
+}
+
+impl LimitedRoles {
+    /// Returns the role's oid, and its number of fatal faults. A connection that was checked under one version
+    /// must not be reused under another.
+    #[must_use]
+    pub fn version(&self, kind: LoginKind) -> (Option<u32>, usize) {
+        let of = |it: &Arc<RolePrivileges>| {
+            (it.oid, it.faults.iter().filter(|fault| fault.is_fatal()).count())
+        };
+        self.privileges.get(&kind).map(of).unwrap_or_default()
+    }
+
+    /// Returns true if the role was dropped or got a fatal fault since `before`.
+    #[must_use]
+    pub fn is_damaged_since(&self, before: &Self, kind: LoginKind) -> bool {
+        let ((oid, faults), (earlier_oid, earlier_faults)) =
+            (self.version(kind), before.version(kind));
+        faults > earlier_faults || (earlier_oid.is_some() && oid != earlier_oid)
+    }
+
+    /// Returns the refusal of a statement that uses a table for which the role is not set up correctly.
+    #[must_use]
+    pub fn refusal(
+        &self,
+        database: &Database,
+        kind: LoginKind,
+        facts: &StatementFacts,
+    ) -> Option<Denial> {
+        let (role, privileges) = (&database.limited(kind)?.username, self.privileges.get(&kind)?);
+        facts.reads.iter().chain(&facts.writes).find_map(|used| {
+            let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
+                (OTHER_ROWS, SAME_ROWS)
+            } else if self.excess.contains(&(kind, used.oid)) {
+                ("the role has too many privileges on it, and the edge cannot revoke them", "revoke them")
+            } else {
+                return None;
+            };
+            Some(Denial {
+                reason: format!("{}.{} cannot be used under the role {role}: {problem}", used.schema, used.name),
+                next_step: format!(
+                    "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such tables",
+                    database.name
+                ),
+            })
+        })
+    }
+}
+
+/// Returns whether a principal with these masks has no `Unmasked` or `Match` right on any sensitive column.
+#[must_use]
+pub fn hides_everything(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) -> bool {
+    let is_masked = |ColumnSensitivity { column, .. }: &ColumnSensitivity| {
+        let masked = masks.relation(&column.schema, &column.relation);
+        masked.is_some_and(|masked| masked.contains_key(&column.column))
+    };
+    !masks.matches_any() && sensitive.iter().all(is_masked)
+}
+
+/// Returns true if the writer role lacks the rights for a statement.
+#[must_use]
+pub fn needs_main_login(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let by_kind = |kind: &K| match kind {
+        // Temporary tables are not listed among the writes.
+        K::Truncate => !facts.writes.is_empty(),
+        K::Create | K::Alter | K::AlterNew | K::Drop => facts.has_permanent_ddl(),
+        K::Grant
+        | K::Role
+        | K::Server
+        | K::Maintenance
+        | K::Do
+        | K::Call
+        | K::CopyServerFile
+        | K::CopyProgram => true,
+        K::Select
+        | K::Insert
+        | K::Update
+        | K::Delete
+        | K::Merge
+        | K::CopyIn
+        | K::CopyOut
+        | K::SetRole
+        | K::Set
+        | K::Transaction
+        | K::Cursor
+        | K::Prepare
+        | K::Explain
+        | K::Notify
+        | K::Lock
+        | K::Discard
+        | K::Empty
+        | K::Unknown => false,
+    };
+    // A conflict target needs the SELECT privilege on its columns.
+    let finds_by_masked =
+        facts.rows.upserts && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Oracle(_)));
+    facts.kinds.iter().any(by_kind)
+        || facts.has_do_block()
+        || finds_by_masked
+        || facts.functions.contains("pg_catalog.setval")
+}
+
+/// Returns true for a query that stops server processes, and uses nothing but built-ins. A role can stop
+/// only its own processes, and the session that blocks others is usually the application's.
+#[must_use]
+pub fn stops_sessions(facts: &StatementFacts) -> bool {
+    let stops = |name: &str| {
+        matches!(
+            name.trim_start_matches("pg_catalog."),
+            "pg_cancel_backend" | "pg_terminate_backend"
+        )
+    };
+    facts.functions.iter().any(|name| stops(name))
+        && facts.statements == 1
+        && facts.kinds.iter().eq([&StatementKind::Select])
+        && facts.settings.is_empty()
+        && facts.functions.iter().all(|name| name.starts_with("pg_catalog."))
+        && facts
+            .opaque
+            .iter()
+            .all(|why| matches!(why, OpaqueReason::UntrustedFunction(name) if stops(name)))
+        && !facts.has_side_effects()
+        && facts.reads.iter().all(|read| read.schema == "pg_catalog")
+}

@@ -1,0 +1,50 @@
+//! Refuses a computation on a constant mask, whose result would be a plausible wrong answer (E10).
+
+use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts, Verdict, sqlstate};
+use writ_sql::MaskComputation;
+
+use crate::request::{DecisionOutcome, DecisionRequest};
+use crate::sensitivity::UNCLASSIFIED;
+
+/// The rule that the refusal names.
+const RULE: &str = "masked-computation";
+
+/// Returns the first column that the statement may not compute on. A column that is merely not classified
+/// yet is usually harmless and is soon unmasked, so it only gets a notice.
+pub(crate) fn refused<'c>(
+    computed: &'c [MaskComputation],
+    masks: &ColumnMasks,
+) -> Option<&'c ColumnRef> {
+    let is_refused = |it: &&MaskComputation| {
+        it.is_constant && it.mask.tag.as_str() != UNCLASSIFIED && !masks.may_compute(&it.column)
+    };
+    computed.iter().find(is_refused).map(|it| &it.column)
+}
+
+/// Returns the outcome for a statement that computes on `column`.
+pub(crate) fn refusal(
+    request: &DecisionRequest<'_>,
+    mut facts: StatementFacts,
+    column: &ColumnRef,
+) -> DecisionOutcome {
+    // A refusal by policy says more, because unmasked access would not lift it.
+    let (decision, code) = request.judge(&facts, request.ask(&facts));
+    // Decisions are cached by their facts, which must differ from those of a statement that only selects the column.
+    facts
+        .opaque
+        .insert(OpaqueReason::Rewrite(format!("{column}: a computation on a constant mask")));
+    if matches!(decision.verdict, Verdict::Deny(_)) {
+        return DecisionOutcome::new(facts, decision, code);
+    }
+    let denial = Denial {
+        reason: format!(
+            "column {column} is masked for you, so filtering, joining, grouping or aggregating on it would give a wrong answer"
+        ),
+        next_step: "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
+    };
+    DecisionOutcome::new(
+        facts,
+        crate::refusal(RULE, denial, request.asker.subject.epoch),
+        sqlstate::REFUSED,
+    )
+}

@@ -1,0 +1,136 @@
+//! Computes the lineage of INSERT, UPDATE, DELETE and MERGE.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::Relation;
+use writ_model::lineage::{IndirectUse, SourceColumn};
+
+use super::helpers::{is_column, number};
+use super::{FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope};
+
+impl<'a> LineagePass<'a> {
+    pub(super) fn change(&mut self, node: &'a Node, around: Option<&LineageScope<'a, '_>>) {
+        let (relation, with) = match &node.node {
+            Some(NodeEnum::InsertStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
+            Some(NodeEnum::UpdateStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
+            Some(NodeEnum::DeleteStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
+            Some(NodeEnum::MergeStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
+            _ => return,
+        };
+        let Some(target) = relation else { return };
+        let mut scope = LineageScope { items: Vec::new(), around, ctes: Vec::new() };
+        self.ctes(with, &mut scope);
+        let item = self.range_var(target, &scope);
+        let relation = match item.columns {
+            FromItemColumns::Relation(relation) => Some(relation),
+            _ => None,
+        };
+        scope.items.push(item);
+        match &node.node {
+            Some(NodeEnum::InsertStmt(insert)) => self.insert(insert, relation, &mut scope),
+            Some(NodeEnum::UpdateStmt(update)) => {
+                for from in &update.from_clause {
+                    self.from(from, &mut scope);
+                }
+                self.assign(relation, &update.target_list, &scope);
+                self.uses(IndirectUse::Filter, update.where_clause.as_deref(), &scope);
+                self.returning(update.returning_clause.as_ref(), &scope);
+            }
+            Some(NodeEnum::DeleteStmt(delete)) => {
+                for from in &delete.using_clause {
+                    self.from(from, &mut scope);
+                }
+                self.uses(IndirectUse::Filter, delete.where_clause.as_deref(), &scope);
+                self.returning(delete.returning_clause.as_ref(), &scope);
+            }
+            Some(NodeEnum::MergeStmt(merge)) => {
+                merge.source_relation.iter().for_each(|source| self.from(source, &mut scope));
+                self.uses(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
+                for clause in &merge.merge_when_clauses {
+                    if let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node {
+                        self.uses(IndirectUse::Filter, clause.condition.as_deref(), &scope);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn insert(
+        &mut self,
+        insert: &'a pb::InsertStmt,
+        target: Option<&Relation>,
+        scope: &mut LineageScope<'a, '_>,
+    ) {
+        let values = match insert.select_stmt.as_deref().map(|n| &n.node) {
+            Some(Some(NodeEnum::SelectStmt(select))) => {
+                // The source does not see the target.
+                let outer = LineageScope {
+                    items: Vec::new(),
+                    around: scope.around,
+                    ctes: std::mem::take(&mut scope.ctes),
+                };
+                let columns = self.select(select, Some(&outer));
+                scope.ctes = outer.ctes;
+                self.found.partial |= columns.is_none();
+                columns.unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        if let Some(target) = target {
+            let named = insert.cols.iter().filter_map(|c| match &c.node {
+                Some(NodeEnum::ResTarget(column)) => Some(number(target, &column.name)),
+                _ => None,
+            });
+            let numbers: Vec<Option<i16>> = if insert.cols.is_empty() {
+                target.columns.iter().map(|c| Some(c.number)).collect()
+            } else {
+                named.collect()
+            };
+            for (column, value) in numbers.into_iter().zip(values) {
+                let Some(column) = column else { continue };
+                let place = SourceColumn { relation: target.oid, column };
+                self.found.assignments.push((place, value.value));
+            }
+        }
+        if let Some(conflict) = &insert.on_conflict_clause {
+            scope.items.push(LineageFromItem {
+                alias: "excluded",
+                renames: &[],
+                columns: FromItemColumns::Any,
+                unqualified: false,
+            });
+            self.assign(target, &conflict.target_list, scope);
+            self.uses(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
+        }
+        self.returning(insert.returning_clause.as_ref(), scope);
+    }
+
+    fn assign(
+        &mut self,
+        target: Option<&Relation>,
+        list: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+    ) {
+        for item in list {
+            let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
+            let mut sum = LineageAccumulator::new();
+            self.optional(column.val.as_deref(), scope, &mut sum);
+            let Some((relation, number)) =
+                target.and_then(|t| Some((t.oid, number(t, &column.name)?)))
+            else {
+                self.found.partial = true;
+                continue;
+            };
+            let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
+            let place = SourceColumn { relation, column: number };
+            self.found.assignments.push((place, sum.value(identity)));
+        }
+    }
+
+    fn returning(&mut self, clause: Option<&'a pb::ReturningClause>, scope: &LineageScope<'a, '_>) {
+        if let Some(clause) = clause {
+            let columns = self.targets(&clause.exprs, scope);
+            self.found.outputs = columns.into_iter().map(|c| c.value).collect();
+        }
+    }
+}

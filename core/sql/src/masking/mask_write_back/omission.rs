@@ -1,0 +1,316 @@
+//! Keeps a masked column's value under a role that cannot read the column.
+//!
+//! Such a role cannot assign a column to itself, so the assignment of a mask is omitted instead. The
+//! edge recognizes a mask in a literal, or in a parameter at Bind. PostgreSQL compares every other value
+//! with the mask, and the statement fails if they are equal.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{Column, ColumnMasks, MaskKind, Relation};
+
+use super::{MaskWriteBack, given_text, inner, unbounded};
+use crate::analyzer::Analyzer;
+use crate::hints::ParameterValues;
+use crate::masking::mask::{expression, quoted};
+use crate::masking::mask_expressions;
+use crate::masking::self_assignment::is_own;
+use crate::resolve::scope::RangeEntry;
+use crate::syntax_tree::parse;
+
+/// How to recognize a value that leaves a column unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OmissionRule {
+    /// True for a string column, whose mask has only one spelling.
+    is_text: bool,
+    /// True for `COALESCE(value, column)`.
+    keeps_on_null: bool,
+}
+
+impl MaskWriteBack {
+    /// Returns true if the assignment of `value` is a candidate for omission. `None` stands for NULL.
+    #[must_use]
+    pub fn is_kept_by(&self, value: Option<&str>) -> bool {
+        let Some(rule) = self.omission else { return false };
+        match (value, self.mask.as_deref()) {
+            (None, mask) => rule.keeps_on_null || mask.is_none(),
+            (Some(_), None) => false,
+            (Some(value), Some(mask)) => value == mask || (!rule.is_text && spells(value, mask)),
+        }
+    }
+}
+
+/// Returns true if a driver may write the constant `mask` as `value`.
+fn spells(value: &str, mask: &str) -> bool {
+    let is_zero = |text: &str| text.contains('0') && !text.contains(|c| matches!(c, '1'..='9'));
+    match mask {
+        "false" => ["f", "false", "0"].contains(&value.to_ascii_lowercase().as_str()),
+        "" => value == "\\x",
+        // In the session's time zone it may be the day before.
+        "1900-01-01 00:00:00+00" => {
+            value.starts_with("1900-01-01") || value.starts_with("1899-12-31")
+        }
+        _ if mask.starts_with("1900-01-01") => {
+            value.strip_prefix("1900-01-01").is_some_and(|time| {
+                time.split(['+', '-']).take(1).all(|it| it.is_empty() || is_zero(it) || it == " ")
+            })
+        }
+        // Numbers and intervals.
+        "0" => is_zero(value),
+        // Times, addresses and UUIDs.
+        _ => {
+            is_zero(mask)
+                && is_zero(value.trim_end_matches("/32"))
+                && !value.contains(|c: char| c.is_ascii_alphabetic())
+        }
+    }
+}
+
+/// An assignment to a masked column that may be omitted.
+struct Candidate {
+    at: usize,
+    column: Column,
+    back: MaskWriteBack,
+    /// True if the value is known to be the mask, or to select the column's own value.
+    is_kept: bool,
+}
+
+impl Candidate {
+    /// Returns true for `COALESCE(value, column)`, with which a client changes only some columns.
+    fn is_patch(&self) -> bool {
+        self.back.omission.is_some_and(|rule| rule.keeps_on_null)
+    }
+}
+
+/// Omits the assignments that would leave a masked column unchanged, and guards the others.
+pub(crate) fn omit_masks(
+    walk: &mut Analyzer<'_>,
+    targets: &mut Vec<Node>,
+    (relation, entry): (&Relation, &RangeEntry),
+    with: &mut Option<pb::WithClause>,
+) {
+    let masked = walk.masks_of_target(relation);
+    let (mut omitted, mut candidates) = (Vec::new(), Vec::new());
+    for (at, target) in targets.iter_mut().enumerate() {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let (Some(column), Some(mask)) = (relation.column(&target.name), masked.get(&target.name))
+        else {
+            continue;
+        };
+        let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
+        else {
+            continue;
+        };
+        if is_own(value, &column.name, entry) {
+            omitted.push(at);
+        } else {
+            let Some(found) = candidate(walk, at, (column, mask), value, entry) else { continue };
+            if found.is_kept && found.is_patch() {
+                // It is omitted below, and must not make another value look like a mask.
+                value.node = Some(NodeEnum::SetToDefault(Box::default()));
+            }
+            candidates.push(found);
+        }
+    }
+    walk.keep_masked(targets, (relation, entry), &masked);
+    // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
+    let is_whole_row = assigns_whole_row(walk, targets, relation);
+    let count = candidates.iter().filter(|it| it.is_kept && !it.is_patch()).count();
+    let mut parameters = Vec::new();
+    for Candidate { at, column, mut back, is_kept } in candidates {
+        if is_kept && (!back.ordinary || count > 1 || is_whole_row) {
+            back.ordinary = false;
+            omitted.push(at);
+            let mention = |number| format!("${number}::{}", unbounded(&column.type_name));
+            parameters.extend(back.parameter.take().map(mention));
+            walk.kept.push(back);
+        } else if back.parameter.is_some() {
+            walk.kept.push(back);
+        }
+    }
+    if omitted.is_empty() {
+        return;
+    }
+    walk.is_changed = true;
+    let all = std::mem::take(targets).into_iter().enumerate();
+    targets.extend(all.filter(|(at, _)| !omitted.contains(at)).map(|(_, target)| target));
+    if targets.is_empty() {
+        // The statement must still lock its rows, fire its triggers and report its count.
+        let is_plain = |it: &&Column| !it.generated && !masked.contains_key(&it.name);
+        targets.extend(
+            relation.columns.iter().rfind(is_plain).and_then(|it| self_assignment(it, entry)),
+        );
+    }
+    if targets.is_empty() || mention(&parameters, with).is_none() {
+        walk.refuse("the statement only assigns masks, so it would change nothing");
+    }
+}
+
+/// Returns true if several columns are assigned, and only generated columns and the primary key are not.
+fn assigns_whole_row(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> bool {
+    let assigned = crate::statements::dml::assigned(targets);
+    let mut keys = walk.catalog.base().keys(relation.oid);
+    let key = keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
+    let is_covered = |it: &Column| {
+        it.generated
+            || assigned.contains(&it.name)
+            || key.is_some_and(|key| key.columns.contains(&it.number))
+    };
+    assigned.len() > 1 && relation.columns.iter().all(is_covered)
+}
+
+/// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
+fn candidate(
+    walk: &mut Analyzer<'_>,
+    at: usize,
+    (column, mask): (&Column, &ColumnMask),
+    value: &mut Node,
+    entry: &RangeEntry,
+) -> Option<Candidate> {
+    let is_plain =
+        |it: &Node| matches!(inner(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
+    let mut keeps_on_null = false;
+    if let Some(NodeEnum::CoalesceExpr(coalesce)) = &value.node
+        && let [first, own] = coalesce.args.as_slice()
+        && is_plain(first)
+        && is_own(own, &column.name, entry)
+    {
+        // A NULL that the edge does not see, as in EXECUTE, becomes the mask and is rejected.
+        let (first, text) = (first.clone(), mask_expressions::redacted(column, mask)?);
+        let constant = format!("{}::{}", mask_expressions::literal(&text), column.type_name);
+        (mask.kind == MaskKind::Redact && !mask_expressions::is_ordinary_value(&text))
+            .then_some(())?;
+        let args = vec![first, Node { node: Some(expression(&constant)?) }];
+        value.node =
+            Some(NodeEnum::CoalesceExpr(Box::new(pb::CoalesceExpr { args, ..Default::default() })));
+        (walk.is_changed, keeps_on_null) = (true, true);
+    }
+    let given = match &value.node {
+        Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
+        _ => Some(&*value).filter(|it| is_plain(it))?,
+    };
+    let text = mask_expressions::redacted(column, mask).filter(|_| mask.kind != MaskKind::Null);
+    let parameter = match inner(given) {
+        Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
+        _ => None,
+    };
+    let back = MaskWriteBack {
+        column: column.name.clone(),
+        parameter,
+        ordinary: text.as_deref().is_none_or(mask_expressions::is_ordinary_value),
+        mask: text,
+        omission: Some(OmissionRule {
+            is_text: mask_expressions::is_text(&column.type_name),
+            keeps_on_null,
+        }),
+    };
+    let is_kept = match (parameter, &walk.names.hints.parameters, inner(given)) {
+        (Some(number), ParameterValues::KeepColumns(kept), _) => {
+            kept.contains(&(number, column.name.clone()))
+        }
+        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => back.is_kept_by(None),
+        (None, ..) => given_text(given).is_some_and(|text| back.is_kept_by(Some(&text))),
+        (Some(_), ..) => false,
+    };
+    Some(Candidate { at, column: column.clone(), back, is_kept })
+}
+
+fn self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
+    let value = expression(&format!("{}.{}", quoted(&entry.alias), quoted(&column.name)))?;
+    let val = Some(Box::new(Node { node: Some(value) }));
+    let target = pb::ResTarget { name: column.name.clone(), val, ..Default::default() };
+    Some(Node { node: Some(NodeEnum::ResTarget(Box::new(target))) })
+}
+
+/// Adds a CTE that never runs. PostgreSQL rejects a parameter that the statement does not mention.
+fn mention(parameters: &[String], with: &mut Option<pb::WithClause>) -> Option<()> {
+    if !parameters.is_empty() {
+        let ctes = &mut with.get_or_insert_default().ctes;
+        let text = format!(
+            "WITH writ_omitted_{} AS (SELECT {}) SELECT",
+            ctes.len(),
+            parameters.join(", ")
+        );
+        ctes.append(&mut parse::parse_query(&text).ok()?.with_clause?.ctes);
+    }
+    Some(())
+}
+
+/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the role cannot read
+/// the column. `columns` are those of the INSERT, and `query` must list one row.
+pub(crate) fn repeat_excluded(
+    walk: &mut Analyzer<'_>,
+    targets: &mut [Node],
+    relation: Option<&Relation>,
+    (columns, query): (&[String], Option<&Node>),
+) {
+    let (Some(relation), true) = (relation, walk.masks.is_some_and(ColumnMasks::is_restricted))
+    else {
+        return;
+    };
+    let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
+    let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
+    let masked = walk.masks_of_target(relation);
+    for target in targets {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let Some(NodeEnum::ColumnRef(named)) =
+            target.val.as_deref().and_then(|it| it.node.as_ref())
+        else {
+            continue;
+        };
+        let is_excluded = parse::strings(&named.fields) == ["excluded", target.name.as_str()];
+        let cell =
+            columns.iter().position(|it| *it == target.name).and_then(|at| row.items.get(at));
+        let cell = cell
+            .filter(|it| matches!(inner(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_))));
+        if let Some(cell) = cell.filter(|_| {
+            is_excluded
+                && masked.contains_key(&target.name)
+                && !may_change(walk, relation, &target.name)
+        }) {
+            target.val = Some(Box::new(cell.clone()));
+            walk.is_changed = true;
+        }
+    }
+}
+
+/// Returns true if a trigger may change the proposed value of a column.
+fn may_change(walk: &Analyzer<'_>, relation: &Relation, column: &str) -> bool {
+    let catalog = walk.catalog.base();
+    let triggers = catalog
+        .hooks(relation.oid)
+        .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);
+    triggers.into_iter().any(|hook| {
+        let body = catalog.body(hook.function).and_then(|it| it.body.as_deref());
+        body.is_none_or(|body| body.to_lowercase().contains(&column.to_lowercase()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn masks_are_recognized_in_the_spellings_of_drivers() {
+        let uuid = "00000000-0000-0000-0000-000000000000";
+        for (value, mask, expected) in [
+            ("0.00", "0", true),
+            ("$0.00", "0", true),
+            ("P0M0DT0.000000S", "0", true),
+            ("0 days 0.000000 seconds", "0", true),
+            ("0.01", "0", false),
+            ("NaN", "0", false),
+            ("f", "false", true),
+            ("t", "false", false),
+            ("1899-12-31 19:03:58-04:56:02", "1900-01-01 00:00:00+00", true),
+            ("1899-12-31", "1900-01-01", false),
+            ("1900-01-01T00:00:00.000", "1900-01-01 00:00:00", true),
+            ("1900-01-01 12:00:00", "1900-01-01 00:00:00", false),
+            ("0.0.0.0/32", "0.0.0.0", true),
+            ("00000000000000000000000000000000", uuid, true),
+            ("0000000D-0000-0000-0000-000000000000", uuid, false),
+            ("0", "\"***\"", false),
+        ] {
+            assert_eq!(spells(value, mask), expected, "{value}");
+        }
+    }
+}

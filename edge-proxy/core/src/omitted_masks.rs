@@ -1,0 +1,59 @@
+//! Rewrites a prepared write at Bind if its values are masks, and its role cannot read the columns.
+//!
+//! An ORM that saves a whole row writes back the masks that it was shown. The statement is then prepared
+//! again without those assignments. Its facts and its decision stay the same.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_model::{Timestamp, Verdict};
+use writ_sql::{MaskWriteBack, ParameterValues, StatementHints};
+
+use crate::gate::{Gate, StatementDecision};
+use crate::wire::frame::BindParameters;
+use crate::wire::{binary, frame};
+
+/// Returns the parameters whose values would leave their masked columns unchanged.
+#[cold]
+pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> ParameterValues {
+    let (mut kept, mut index) = (BTreeSet::new(), 0);
+    frame::walk_values(bind.tail, |is_binary, value| {
+        let (oid, number) = (bind.type_at(index), index + 1);
+        index = number;
+        for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
+            let text = match (value, is_binary) {
+                (Some(bytes), true) => Some(binary::text(oid, bytes).filter(|_| oid != 0)),
+                (Some(bytes), false) => Some(Some(String::from_utf8_lossy(bytes).into_owned())),
+                (None, _) => None,
+            };
+            let is_kept = match text {
+                // The bytes of an unknown type are no text, but those of a string equal its mask.
+                Some(None) => {
+                    back.omission.is_some() && value == back.mask.as_deref().map(str::as_bytes)
+                }
+                text => back.is_kept_by(text.flatten().as_deref()),
+            };
+            if is_kept {
+                kept.insert((number, back.column.clone()));
+            }
+        }
+    });
+    if kept.is_empty() { ParameterValues::Unknown } else { ParameterValues::KeepColumns(kept) }
+}
+
+/// Returns `ruling` with the SQL to send for these values.
+pub(crate) fn with_values(
+    gate: &mut impl Gate,
+    ruling: Arc<StatementDecision>,
+    values: &ParameterValues,
+    now: Timestamp,
+) -> Arc<StatementDecision> {
+    let is_denied = |it: &StatementDecision| matches!(it.decision.verdict, Verdict::Deny(_));
+    if !matches!(values, ParameterValues::KeepColumns(_)) || is_denied(&ruling) {
+        return ruling;
+    }
+    let hints = StatementHints { parameters: values.clone(), ..StatementHints::default() };
+    let omitting = gate.rule_with(&ruling.text, hints, now);
+    // That decision lacks the row estimate and the session's other hints, so only its SQL is used.
+    if is_denied(&omitting) { omitting } else { Arc::new(ruling.with_sql_of(&omitting)) }
+}

@@ -1,0 +1,103 @@
+//! Chooses the database login of a session (E9).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_decision::hardening::{hides_everything, needs_main_login};
+use writ_model::config::LoginKind;
+use writ_model::facts::{DdlFacts, WriteExtent};
+use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
+
+use super::PolicyGate;
+use super::state::ScopeKey;
+use crate::gate::SessionNames;
+
+/// The rule in the refusal of a statement that the session's role cannot run correctly.
+const ROLE_RULE: &str = "database-role";
+/// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
+const SCHEMAS_MAX: usize = 32;
+
+impl PolicyGate {
+    /// Returns the login that the session connects with.
+    #[must_use]
+    pub fn login(&self) -> LoginKind {
+        self.key.login
+    }
+
+    /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
+    pub(super) fn needed_login(&self) -> LoginKind {
+        let database = &self.state.database;
+        let is_restricted = database.restricted.is_some() && self.key.read_only;
+        if !(is_restricted || database.writer.is_some()) || self.sees_sensitive_values() {
+            LoginKind::Main
+        } else if is_restricted {
+            LoginKind::Restricted
+        } else if self.may_define_without_approval() {
+            LoginKind::Main
+        } else {
+            LoginKind::Writer
+        }
+    }
+
+    /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
+    pub(super) fn keep_own_role(&mut self, names: &mut SessionNames) {
+        if self.key.login == LoginKind::Writer && !self.names.role.is_empty() {
+            self.connection.is_on_main_login = names.role != self.names.role;
+            names.role.clone_from(&self.names.role);
+        }
+    }
+
+    /// If the masks cannot be evaluated, every column counts as hidden.
+    fn sees_sensitive_values(&self) -> bool {
+        let mut key = ScopeKey { login: LoginKind::Main, ..self.key.clone() };
+        key.set_names(&SessionNames::default());
+        let scope = self.state.scope(key, &self.actor, self.now, self.usage(self.now));
+        scope.masks.as_deref().is_ok_and(|masks| !hides_everything(masks, self.state.sensitive()))
+    }
+
+    /// Asks policy about creating, altering and dropping a table in each schema.
+    fn may_define_without_approval(&self) -> bool {
+        let mut context = self.key.context(self.now, self.usage(self.now));
+        // What an agent reads changes from statement to statement, and must not end its session.
+        if let Some(delegated) = &mut context.delegated {
+            Arc::make_mut(delegated).has_read.clear();
+        }
+        let no_masks = ColumnMasks::default();
+        let question = self.question(&context, &no_masks);
+        // Policy treats all schemas alike that no rule names.
+        let is_named = |schema: &&str| {
+            self.state.config.policies.iter().any(|file| file.text.contains(schema))
+        };
+        let known =
+            self.state.roles.privileges.values().flat_map(|it| &it.schemas).map(String::as_str);
+        let schemas: BTreeSet<&str> =
+            known.filter(is_named).take(SCHEMAS_MAX).chain(["public", "any_schema"]).collect();
+        schemas.into_iter().any(|schema| {
+            [StatementKind::Create, StatementKind::Alter, StatementKind::Drop].into_iter().any(
+                |kind| {
+                    let defined = DdlFacts {
+                        schemas: [Some(schema.to_owned())].into(),
+                        kinds: ["table".to_owned()].into(),
+                        ..DdlFacts::default()
+                    };
+                    let facts = StatementFacts {
+                        kinds: [kind].into(),
+                        statements: 1,
+                        defines: [format!("{schema}.any_table")].into(),
+                        extent: WriteExtent::Bounded,
+                        defined,
+                        ..StatementFacts::default()
+                    };
+                    question.judge(&facts, question.ask(&facts)).0.verdict == Verdict::Allow
+                },
+            )
+        })
+    }
+
+    /// Returns a refusal if the statement uses a table for which the session's role is not set up correctly.
+    pub(super) fn role_refusal(&self, facts: &StatementFacts) -> Option<Decision> {
+        let denial = self.state.roles.refusal(&self.state.database, self.key.login, facts);
+        let denial = denial.filter(|_| !needs_main_login(facts))?;
+        Some(writ_decision::refusal(ROLE_RULE, denial, self.state.config.epoch))
+    }
+}

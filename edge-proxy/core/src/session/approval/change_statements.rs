@@ -1,0 +1,110 @@
+//! Identifies the statements of a pre-approved change.
+
+use writ_model::facts::SessionEffect;
+use writ_model::{StatementFacts, StatementKind};
+
+use super::change_progress::{ChangeProgress, listed, on_main_login};
+use crate::gate::{CatalogView, Gate, StatementDecision};
+use crate::pre_approval::statement;
+use crate::session::Session;
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+
+/// Returns true if a statement has a position in a change. Statements that change nothing may run
+/// in between, in any order.
+pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
+    // When a change is requested, the temporary table that it drops does not exist yet, so the DROP gets a position.
+    let drops_temporary = facts.kinds.contains(&StatementKind::Discard)
+        && facts.session.contains(&SessionEffect::Definitions);
+    drops_temporary || facts.kinds.iter().any(|kind| kind.changes())
+}
+
+/// Returns true if a statement may leave row or relation locks that block other sessions.
+pub(super) fn stops_others(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let stops = |kind: &K| {
+        matches!(
+            kind,
+            K::Update
+                | K::Delete
+                | K::Merge
+                | K::Truncate
+                | K::Alter
+                | K::Drop
+                | K::AlterNew
+                | K::Lock
+                | K::Maintenance
+                | K::Do
+                | K::Call
+                | K::Unknown
+        )
+    };
+    // Creating an object that references existing relations, such as a foreign key, locks those
+    // relations.
+    let on_others = facts.kinds.contains(&K::Create)
+        && !facts.kinds.contains(&K::Select)
+        && !(facts.reads.is_empty() && facts.defined.kinds.iter().all(|kind| kind == "table"));
+    let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
+    let is_temporary = |name: &str| name.starts_with("pg_temp");
+    let of_its_own =
+        !facts.writes.is_empty() && facts.writes.iter().all(|write| is_temporary(&write.schema));
+    let stops = facts.kinds.iter().any(stops) || on_others || facts.functions.iter().any(advises);
+    facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
+}
+
+/// Returns the types and values of a Bind message, or empty slices if it has no values.
+fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
+    let BindParameters { tail, types } = bind.unwrap_or_default();
+    match frame::walk_values(tail, |_, _| {}) {
+        Some(0) | None => (&[], &[]),
+        Some(_) => (types, tail),
+    }
+}
+
+/// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
+/// or a cursor by name.
+pub(in crate::session) fn digests(
+    ruling: &StatementDecision,
+    bind: Option<BindParameters<'_>>,
+) -> Option<Vec<[u8; 32]>> {
+    if !ruling.facts.executes.is_empty() || !ruling.facts.cursors.is_empty() {
+        return None;
+    }
+    let found = writ_sql::written(std::str::from_utf8(&ruling.text).ok()?).ok()?;
+    let (types, values) = values(bind);
+    let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
+    (!found.is_empty()).then(|| found.into_iter().map(of).collect())
+}
+
+pub(super) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
+    progress.change.footing.things.contains_key(&on_main_login().0)
+}
+
+/// Returns true if a statement comes next in an approved change that runs on the main login. A statement
+/// that changes nothing may come anywhere in it.
+pub(in crate::session) fn belongs_to_change<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+) -> bool {
+    if !session.apart.changes.otherwise.is_empty() || !session.follow_changes() {
+        return false;
+    }
+    let Some(statements) = digests(ruling, None) else { return false };
+    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login);
+    if !has_place(&ruling.facts) {
+        let lists =
+            |one: &ChangeProgress, it| one.change.footing.things.contains_key(&listed(it).0);
+        return changes.any(|one| statements.iter().all(|it| lists(one, it)));
+    }
+    changes.any(|one| {
+        one.place_of(&statements).is_some()
+            && one.stands_on(&session.gate.footing(&[ruling], CatalogView::Here))
+    })
+}
+
+/// Returns true if the session has run some, but not all, of a change that runs on the main login.
+pub(in crate::session) fn is_within_change<G: Gate>(session: &Session<G>) -> bool {
+    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login);
+    changes.any(|one| (1..one.change.statements.len()).contains(&one.now.next))
+        && session.follows_changes()
+}

@@ -1,0 +1,165 @@
+//! Moves a session from the writer role to the main login for approved work, and back (E9).
+//!
+//! The main login gets a connection of its own, which is closed afterwards. `SET ROLE` would be no
+//! barrier, because hidden SQL could run it too. [`routing`] decides where a statement runs, and
+//! [`transfer`] carries the session's settings and its empty transaction between the connections.
+
+pub(super) mod routing;
+mod transaction_log;
+pub(super) mod transfer;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use transaction_log::TransactionLog;
+pub use transfer::{on_connected, on_returned};
+use writ_model::config::LoginKind;
+use writ_model::sqlstate::SqlState;
+
+use super::approval::change_statements::is_within_change;
+use super::pooling::lease::ConnectionLease;
+use super::protocol::pending::PendingReply;
+use super::{Session, StepContext};
+use crate::gate::{Gate, SessionNames, StatementDecision};
+use crate::wire::frame;
+use crate::wire::write::DiagnosticMessage;
+
+/// The most settings that a session can carry to another connection.
+const SETTINGS_MAX: usize = 256;
+
+/// The state of a session that connected as the restricted role or the writer role.
+#[derive(Debug)]
+pub(crate) struct LimitedSession {
+    kind: LoginKind,
+    /// The hint for PostgreSQL's `permission denied`.
+    hint: String,
+    /// The statements of the open transaction.
+    log: TransactionLog,
+    /// The names of the settings that the client has changed.
+    settings: BTreeSet<String>,
+    /// The move in progress.
+    transfer: Option<transfer::Transfer>,
+    /// Set while the session uses the main login.
+    visit: Option<MainLoginVisit>,
+    /// The reason that the last move did not happen.
+    failure: Option<String>,
+    /// The number of moves since a statement was last forwarded or refused.
+    moves: u8,
+    /// True once the client knows that `pg_stat_activity` is incomplete.
+    knows_of_activity: bool,
+}
+
+/// The state of the writer role's connection while it is set aside.
+#[derive(Debug)]
+struct MainLoginVisit {
+    lease: ConnectionLease,
+    names: Arc<SessionNames>,
+    /// True if the client changed a setting on the main login.
+    has_changed_settings: bool,
+}
+
+impl LimitedSession {
+    /// Forgets the statements of a transaction that has ended. `pending` belongs to the next one.
+    pub(crate) fn end_transaction(&mut self, pending: &VecDeque<PendingReply>) {
+        // A move ends the transaction on one connection, and continues it on the other.
+        if self.transfer.is_none() {
+            self.log.keep_last(pending.iter().filter(|it| it.run().is_some()).count());
+        }
+    }
+
+    /// Returns the body of an error with a hint added, if the role's privileges caused it.
+    pub(crate) fn with_hint(&self, body: &[u8]) -> Option<Vec<u8>> {
+        // The main login cannot read the protected system catalogs either.
+        let is_of_catalog = |said: &[u8]| said.starts_with(b"permission denied for table pg_");
+        let is_denied = frame::error_field(body, b'C') == Some(b"42501")
+            && !frame::error_field(body, b'M').is_some_and(is_of_catalog);
+        let fields = body.strip_suffix(b"\0").filter(|_| is_denied && self.visit.is_none())?;
+        frame::error_field(body, b'H')
+            .is_none()
+            .then(|| [fields, b"H", self.hint.as_bytes(), b"\0\0"].concat())
+    }
+}
+
+/// Tells a new session which login it connected with.
+pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
+    let limits = match kind {
+        LoginKind::Main => return,
+        LoginKind::Writer => "cannot read masked columns and owns no table",
+        LoginKind::Restricted => "can only read unmasked columns",
+    };
+    let hint = format!(
+        "This session uses the {}, which {limits}. Leave masked columns out of the statement; for LIKE, write CREATE TABLE AS. \
+         If a trigger, a function or a new table is the cause, `writ databases harden {} --check` says what to change.",
+        kind.as_str(),
+        session.profile().database
+    );
+    session.apart.login = Some(Box::new(LimitedSession {
+        kind,
+        hint,
+        log: TransactionLog::default(),
+        settings: BTreeSet::new(),
+        transfer: None,
+        visit: None,
+        failure: None,
+        moves: 0,
+        knows_of_activity: false,
+    }));
+}
+
+/// Tracks a statement that is being forwarded.
+pub(super) fn note_forwarded<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &Arc<StatementDecision>,
+    cx: &mut StepContext<'_>,
+) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let facts = &ruling.facts;
+    let reads_activity =
+        facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
+    if reads_activity
+        && login.visit.is_none()
+        && !std::mem::replace(&mut login.knows_of_activity, true)
+    {
+        let message = format!(
+            "pg_stat_activity may show the state of only those sessions that use the {}",
+            login.kind.as_str()
+        );
+        let hint =
+            "to see all sessions, ask the database's owner to grant pg_read_all_stats to that role";
+        let notice = DiagnosticMessage {
+            severity: "NOTICE",
+            ..DiagnosticMessage::error(SqlState("00000"), message, hint)
+        };
+        notice.put_in(session.freshness.charset, b'N', &mut cx.out.to_client);
+    }
+    if login.kind != LoginKind::Writer {
+        return;
+    }
+    login.moves = 0;
+    login.log.push(ruling);
+    if !facts.settings.is_empty()
+        || facts.session.contains(&writ_model::facts::SessionEffect::Names)
+    {
+        let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
+        login.settings.extend(
+            facts.settings.iter().filter(|name| transfer::is_carried(name)).take(room).cloned(),
+        );
+        login.visit.iter_mut().for_each(|visit| visit.has_changed_settings = true);
+    }
+}
+
+/// Starts the return to the writer role if the approved work is over. Call this after the server's replies
+/// while the session uses the main login.
+pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+    let Some(login) = session.apart.login.as_deref() else { return };
+    let has_run = login.visit.is_some() && login.transfer.is_none() && login.moves == 0;
+    // The statements of a file share one connection, because they may share temporary tables.
+    if has_run
+        && session.is_idle()
+        && session.ended.is_none()
+        && !session.usage.runs_alone()
+        && !is_within_change(session)
+    {
+        transfer::start(session, cx);
+    }
+}

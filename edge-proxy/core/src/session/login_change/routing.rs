@@ -1,0 +1,307 @@
+//! Decides whether a statement of a writer session runs on the main login.
+//!
+//! Only these do: a statement that was approved and needs more rights, the statements of a change that was
+//! approved as a whole, and a permitted call that stops another session. No other statement runs there.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_decision::hardening::{needs_main_login, stops_sessions};
+use writ_model::config::LoginKind;
+use writ_model::{Verdict, sqlstate};
+
+use super::transaction_log::{is_control, leaves_no_work};
+use super::{LimitedSession, transfer};
+use crate::gate::{Gate, StatementDecision};
+use crate::session::approval::approval_recheck::RecheckState;
+use crate::session::approval::change_statements::{
+    belongs_to_change, digests, has_place, is_within_change,
+};
+use crate::session::approval::hold::{HeldStatement, HoldKind};
+use crate::session::pipeline::LimitCheck;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{Session, StepContext};
+
+/// The most moves for one statement. Names resolve a little differently on each connection, so two
+/// decisions could contradict each other forever.
+const MOVES_MAX: u8 = 3;
+/// The length in bytes from which a name may be the truncated form of a longer one.
+const NAME_BYTES_TRUNCATED: usize = 60;
+
+const NOT_APPROVED: &str = "this transaction runs on the main login because of an approval, and the statement is not part of it";
+const DIFFERS: &str =
+    "the statement means different things under the writer role and on the main login";
+const HAS_WORK: &str = "the statement needs the main login, and this transaction has already worked under the writer role";
+const USE_A_FILE: &str = "send the statement outside this transaction, or have the whole transaction approved with `writ approvals request`";
+
+/// The point in the protocol at which a statement is routed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RouteStage {
+    /// The statement is only prepared.
+    Parse,
+    /// A Query, Bind or FunctionCall. The session can still move.
+    Start,
+    /// The statement's portal exists on the current connection.
+    Execute,
+}
+
+fn writer<G>(session: &Session<G>) -> Option<&LimitedSession> {
+    session.apart.login.as_deref().filter(|login| login.kind == LoginKind::Writer)
+}
+
+fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
+    login.log.can_move() && session.replies.transaction != TransactionStatus::Failed
+}
+
+fn uses_temporary(ruling: &StatementDecision) -> bool {
+    // The edge has qualified every name.
+    let sent = String::from_utf8_lossy(ruling.sent());
+    sent.contains("pg_temp.") || sent.contains("pg_temp\".")
+}
+
+/// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
+/// that name would mean a permanent relation or none.
+fn may_name_temporary<G: Gate>(session: &Session<G>, ruling: &StatementDecision) -> bool {
+    let temporary = &session.gate.names().temp_relations;
+    if temporary.is_empty() {
+        return false;
+    }
+    let text = String::from_utf8_lossy(&ruling.text).to_lowercase().replace("\"\"", "\"");
+    let is_word = |name: &str| {
+        let is_part = |c: char| c.is_alphanumeric() || c == '_';
+        text.match_indices(name).any(|(at, _)| {
+            let (before, after) = (
+                text.get(..at).unwrap_or_default(),
+                text.get(at + name.len()..).unwrap_or_default(),
+            );
+            !before.ends_with(is_part)
+                && (!after.starts_with(is_part) || name.len() >= NAME_BYTES_TRUNCATED)
+        })
+    };
+    uses_temporary(ruling)
+        || text.contains("u&")
+        || temporary.iter().any(|name| is_word(&name.to_lowercase()))
+}
+
+/// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.
+fn needs_more_rights(ruling: &StatementDecision) -> bool {
+    needs_main_login(&ruling.facts) && (ruling.facts.has_permanent_ddl() || !uses_temporary(ruling))
+}
+
+/// Starts a move or refuses the statement. Returns `None` if it can continue on the current connection.
+#[inline]
+pub(crate) fn route<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    stage: RouteStage,
+    cx: &mut StepContext<'_>,
+) -> Option<LimitCheck> {
+    let is_on_main = writer(session)?.visit.is_some();
+    // A held statement moves when its grant is used.
+    let outcome = match (session.admission.is_some(), is_on_main) {
+        (true, _) if matches!(ruling.decision.verdict, Verdict::Hold(_)) => return None,
+        (_, true) => from_main_login(session, ruling, stage, cx),
+        (false, false) if stage == RouteStage::Start => from_writer(session, ruling, cx),
+        (_, false) => return None,
+    };
+    match outcome {
+        Ok(waits) => waits.then_some(LimitCheck::Wait),
+        Err((what, next_step)) => {
+            session.apart.login.iter_mut().for_each(|login| login.moves = 0);
+            Some(LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, &what, next_step)))
+        }
+    }
+}
+
+/// True if the message must wait, or the reason and the next step of its refusal.
+type Routed = Result<bool, (String, &'static str)>;
+
+fn from_writer<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    cx: &mut StepContext<'_>,
+) -> Routed {
+    let facts = &ruling.facts;
+    match &ruling.decision.verdict {
+        Verdict::Deny(_) => Ok(false),
+        Verdict::Hold(_) if !needs_more_rights(ruling) => Ok(false),
+        Verdict::Hold(_) => check_request(session, ruling, cx),
+        Verdict::Allow => {
+            // A plain read may be in an approved file by coincidence, so it does not start a move.
+            let may_start_change = || {
+                let is_open = session.replies.transaction == TransactionStatus::Open
+                    || session.replies.series_open;
+                (has_place(facts) || (is_open && !leaves_no_work(facts)))
+                    && session.follows_changes()
+            };
+            let stops = stops_sessions(facts) && ruling.stops.is_none();
+            if !stops && !may_start_change() {
+                return Ok(false);
+            }
+            if !session.replies.drained(cx) {
+                return Ok(true);
+            }
+            let is_free = writer(session).is_some_and(|login| can_move(session, login));
+            let moves = is_free
+                && !may_name_temporary(session, ruling)
+                && (stops || belongs_to_change(session, ruling));
+            if moves { change_login(session, cx) } else { Ok(false) }
+        }
+    }
+}
+
+/// Refuses a held statement now if no approval could make it run.
+fn check_request<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    cx: &mut StepContext<'_>,
+) -> Routed {
+    if !session.replies.drained(cx) {
+        return Ok(true);
+    }
+    let Some(login) = writer(session).filter(|_| !session.replies.has_failed()) else {
+        return Ok(false);
+    };
+    let elsewhere =
+        "an approved statement that needs the main login runs on another connection, which has";
+    if may_name_temporary(session, ruling) {
+        let next_step = "run it in a new session; if it needs the temporary table, submit both in one file with `writ approvals request`";
+        return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
+    }
+    if !ruling.facts.executes.is_empty() {
+        return Err((
+            format!("{elsewhere} none of this session's prepared statements"),
+            "write out the SQL instead",
+        ));
+    }
+    let is_listable =
+        |work: Vec<Arc<StatementDecision>>| work.iter().all(|it| digests(it, None).is_some());
+    match login.log.can_move() || login.log.work().is_some_and(is_listable) {
+        true => Ok(false),
+        false => Err((HAS_WORK.to_owned(), USE_A_FILE)),
+    }
+}
+
+fn from_main_login<G: Gate>(
+    session: &mut Session<G>,
+    ruling: &StatementDecision,
+    stage: RouteStage,
+    cx: &mut StepContext<'_>,
+) -> Routed {
+    let (facts, verdict) = (&ruling.facts, &ruling.decision.verdict);
+    let is_held = matches!(verdict, Verdict::Hold(_));
+    let is_allowed = *verdict == Verdict::Allow;
+    if (is_allowed && (is_control(facts) || stops_sessions(facts)))
+        || (is_held && stage == RouteStage::Execute)
+    {
+        return Ok(false);
+    }
+    // The position in a change depends on whether the earlier statements have run.
+    if !session.replies.drained(cx) {
+        return Ok(true);
+    }
+    if (is_held && needs_main_login(facts))
+        || ((is_held || is_allowed) && belongs_to_change(session, ruling))
+    {
+        return Ok(false);
+    }
+    // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
+    let needs_temporary = session.has_temporary_relations()
+        && (is_within_change(session) || may_name_temporary(session, ruling));
+    if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
+        let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
+        return Err((
+            reason.to_owned(),
+            "run the file exactly as it was approved, or connect again",
+        ));
+    }
+    if !needs_temporary
+        && stage != RouteStage::Execute
+        && writer(session).is_some_and(|login| can_move(session, login))
+    {
+        return change_login(session, cx);
+    }
+    match is_allowed && stage != RouteStage::Parse {
+        true => Err((NOT_APPROVED.to_owned(), USE_A_FILE)),
+        // A held statement runs only after its own approval.
+        false => Ok(false),
+    }
+}
+
+/// Starts a move, or reports why the last one failed. No reply may be pending.
+fn change_login<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Routed {
+    let Some(login) = session.apart.login.as_deref_mut() else { return Ok(false) };
+    if let Some(reason) = login.failure.take() {
+        return Err((reason, USE_A_FILE));
+    }
+    login.moves += 1;
+    if login.moves > MOVES_MAX {
+        return Err((DIFFERS.to_owned(), "qualify its names with their schemas"));
+    }
+    transfer::start(session, cx);
+    Ok(true)
+}
+
+/// Returns true if a held statement may move or is on the main login, and so needs its approval before its Bind.
+#[inline]
+pub(crate) fn is_admitted_at_bind<G: Gate>(
+    session: &Session<G>,
+    ruling: &StatementDecision,
+) -> bool {
+    matches!(ruling.decision.verdict, Verdict::Hold(_))
+        && writer(session).is_some_and(|login| {
+            login.visit.is_some() || needs_more_rights(ruling) || session.follows_changes()
+        })
+}
+
+/// Returns the transaction's statements if a request for `ruling` has to cover all of them. The flag is true if
+/// the statement cannot run in this transaction even with an approval.
+pub(crate) fn transaction_to_approve<G: Gate>(
+    session: &Session<G>,
+    ruling: &StatementDecision,
+) -> (Option<Vec<Arc<StatementDecision>>>, bool) {
+    match writer(session) {
+        Some(login) if login.visit.is_some() => (login.log.work(), false),
+        Some(login) if needs_more_rights(ruling) => (login.log.work(), !login.log.can_move()),
+        Some(_) | None => (None, false),
+    }
+}
+
+/// Moves the session to the main login if an approved statement belongs there, and then runs its final check.
+/// Returns `None` while either is pending.
+pub(crate) fn sealed_on_its_login<G: Gate>(
+    session: &mut Session<G>,
+    held: &mut HeldStatement,
+    ruling: &StatementDecision,
+    protocol: ProtocolKind,
+    cx: &mut StepContext<'_>,
+) -> Option<Result<(), String>> {
+    let has_begun = held.seal != RecheckState::Open;
+    if !has_begun && writer(session).is_some_and(|login| login.visit.is_none()) {
+        if !session.replies.drained(cx) {
+            return None;
+        }
+        // At Execute the portal exists, and cannot move.
+        let is_free = protocol != ProtocolKind::Execute
+            && !may_name_temporary(session, ruling)
+            && writer(session).is_some_and(|login| can_move(session, login));
+        let is_of_change = held.asked == HoldKind::Approved && held.template().is_none();
+        let is_needed = needs_more_rights(ruling);
+        if is_free
+            && (is_needed || (is_of_change && session.apart.changes.is_granted_on_main_login()))
+        {
+            let refused = change_login(session, cx).err()?;
+            return Some(Err(refused.0));
+        }
+        if is_needed {
+            return Some(Err(HAS_WORK.to_owned()));
+        }
+    }
+    // C4: the names were resolved on another connection when the statement was approved.
+    let is_same =
+        held.ruling.sent() == ruling.sent() && held.ruling.decision.rules == ruling.decision.rules;
+    if !is_same && writer(session).is_some_and(|login| login.visit.is_some()) {
+        return Some(Err(DIFFERS.to_owned()));
+    }
+    session.sealed(&mut held.seal, ruling, protocol, cx)
+}

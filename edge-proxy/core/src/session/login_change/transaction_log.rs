@@ -1,0 +1,98 @@
+//! The statements of the open transaction, which determine whether it can move to another connection.
+
+use std::sync::Arc;
+
+use writ_decision::hardening::stops_sessions;
+use writ_model::{StatementFacts, StatementKind};
+
+use crate::gate::StatementDecision;
+
+/// The most statements to remember. A longer transaction can neither move nor be approved as a whole.
+const STATEMENTS_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct TransactionLog {
+    statements: Vec<Arc<StatementDecision>>,
+    is_incomplete: bool,
+}
+
+/// Returns true if a statement leaves nothing in its transaction but settings, savepoints and the locks of a read.
+pub(super) fn leaves_no_work(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let only_reads = facts
+        .kinds
+        .iter()
+        .all(|kind| matches!(kind, K::Select | K::Set | K::Transaction | K::Empty));
+    is_control(facts)
+        || stops_sessions(facts)
+        || (only_reads && !facts.has_side_effects() && !facts.runs_users_code())
+}
+
+/// Returns true if a statement only controls the transaction, changes settings or deallocates. Drivers
+/// deallocate by themselves after DDL.
+pub(super) fn is_control(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let only_deallocates = facts.prepares.is_empty() && facts.executes.is_empty();
+    let controls = |kind: &K| {
+        matches!(kind, K::Set | K::Transaction | K::Empty)
+            || (*kind == K::Prepare && only_deallocates)
+    };
+    facts.opaque.is_empty() && facts.kinds.iter().all(controls)
+}
+
+impl TransactionLog {
+    pub(super) fn push(&mut self, ruling: &Arc<StatementDecision>) {
+        match self.statements.len() < STATEMENTS_MAX {
+            true => self.statements.push(Arc::clone(ruling)),
+            false => self.is_incomplete = true,
+        }
+    }
+
+    /// Forgets all but the last `count` statements.
+    pub(super) fn keep_last(&mut self, count: usize) {
+        self.is_incomplete &= count > 0;
+        self.statements.drain(..self.statements.len().saturating_sub(count));
+    }
+
+    /// Returns true if the transaction can be committed, and begun again on another connection.
+    pub(super) fn can_move(&self) -> bool {
+        !self.is_incomplete
+            && self.statements.iter().all(|it| leaves_no_work(&it.facts))
+            && self.savepoints().is_some()
+    }
+
+    /// Returns true if the transaction has read a table, and so may depend on its snapshot.
+    pub(super) fn has_read(&self) -> bool {
+        self.statements.iter().any(|it| !it.facts.reads.is_empty())
+    }
+
+    /// Returns the statements that do more than control the transaction, or `None` if some are not known.
+    pub(super) fn work(&self) -> Option<Vec<Arc<StatementDecision>>> {
+        let work = self.statements.iter().filter(|it| !is_control(&it.facts));
+        (!self.is_incomplete).then(|| work.cloned().collect())
+    }
+
+    /// Returns the statements that create the transaction's savepoints again, or `None` if they cannot be sent
+    /// in every encoding.
+    pub(super) fn savepoints(&self) -> Option<Vec<String>> {
+        let mut found = Vec::new();
+        for ruling in
+            self.statements.iter().filter(|it| it.facts.kinds.contains(&StatementKind::Transaction))
+        {
+            let text = std::str::from_utf8(&ruling.text).ok()?;
+            for one in writ_sql::written(text).ok()? {
+                let words = one.words.to_ascii_lowercase();
+                match words.split('\0').collect::<Vec<_>>().as_slice() {
+                    ["savepoint" | "release", ..]
+                    | ["rollback", "to", ..]
+                    | ["rollback", _, "to", ..] => {
+                        found.push(text.get(one.range).filter(|it| it.is_ascii())?.to_owned());
+                    }
+                    ["commit" | "end" | "rollback" | "abort", ..] => found.clear(),
+                    _ => {}
+                }
+            }
+        }
+        Some(found)
+    }
+}

@@ -1,0 +1,276 @@
+//! Carries a session's settings and its empty transaction from one connection to another.
+//!
+//! The edge reads the values from the server, because a SET may have failed or been rolled back. It reads
+//! only the settings that the client has changed itself.
+
+use std::sync::Arc;
+
+use writ_decision::hardening::text_expression;
+use writ_model::sqlstate;
+
+use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
+use crate::gate::{Gate, SessionNames};
+use crate::outbox::{Effect, EndReason};
+use crate::session::freshness::probe::{PROBE, Probe, REPLIES, write_probe};
+use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{Session, StepContext};
+use crate::wire::{frame, write};
+
+/// Selects how to begin the same transaction again, and whether it has changed nothing.
+const READ_TRANSACTION: &str = "SELECT pg_catalog.current_setting('transaction_isolation'), \
+    pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting('transaction_deferrable'), \
+    pg_catalog.txid_current_if_assigned() IS NULL";
+const ISOLATION_LEVELS: [&str; 4] =
+    ["read committed", "read uncommitted", "repeatable read", "serializable"];
+
+/// A move in progress.
+#[derive(Debug)]
+pub(super) struct Transfer {
+    step: TransferStep,
+    /// The lease of the connection that the session is on.
+    lease: ConnectionLease,
+    /// The statements that restore the session's state.
+    restore: Vec<String>,
+}
+
+#[derive(Debug)]
+enum TransferStep {
+    /// The state of the open transaction, if there is one, is being read.
+    Reading,
+    /// The transaction is being committed, and the settings that outlast it are being read.
+    Committing { begin: String, local: Vec<Option<String>> },
+    /// The shell is changing the connection.
+    Connecting,
+    /// The state is being restored.
+    Restoring,
+}
+
+/// Returns true for a setting whose value moves with the session.
+pub(super) fn is_carried(name: &str) -> bool {
+    !matches!(name, "role" | "session_authorization" | "seed" | writ_sql::UNBOUND_SETTING)
+        && !name.starts_with("transaction_")
+}
+
+/// Returns a query with one row for each of the client's settings, in hexadecimal digits.
+fn read_settings(login: &LimitedSession) -> String {
+    let names: Vec<String> = login.settings.iter().map(|name| text_expression(name)).collect();
+    format!(
+        "SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name, true), 'UTF8'), 'hex') \
+         FROM pg_catalog.unnest(ARRAY[{}]::pg_catalog.text[]) WITH ORDINALITY AS s (name, place) ORDER BY place",
+        names.join(", ")
+    )
+}
+
+/// Parses the rows of [`read_settings`]. A custom setting that does not exist is `None`.
+fn values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
+    let value = |row: &Vec<u8>| {
+        let digits = (*frame::data_row(row)?.first()?)?;
+        digits
+            .iter()
+            .all(u8::is_ascii_hexdigit)
+            .then(|| String::from_utf8_lossy(digits).into_owned())
+    };
+    rows.iter().map(value).collect()
+}
+
+fn set(name: &str, digits: &str, is_local: bool) -> String {
+    let (name, value) = (
+        text_expression(name),
+        format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
+    );
+    format!("SELECT pg_catalog.set_config({name}, {value}, {is_local}) IS NULL")
+}
+
+/// Parses the row of [`READ_TRANSACTION`] into a BEGIN statement. Fails if the transaction cannot move.
+fn begin_like(row: &[u8], has_read: bool) -> Result<String, &'static str> {
+    let columns = frame::data_row(row).unwrap_or_default();
+    let [Some(level), Some(read_only), Some(deferrable), Some(b"t")] = columns.as_slice() else {
+        return Err("the transaction has already changed data, so it cannot move to another login");
+    };
+    let level =
+        ISOLATION_LEVELS.into_iter().find(|it| it.as_bytes() == *level).unwrap_or("serializable");
+    if has_read && !level.starts_with("read") {
+        return Err(
+            "the transaction has read from its snapshot, so it cannot move to another login",
+        );
+    }
+    let access = if *read_only == b"on" { "READ ONLY" } else { "READ WRITE" };
+    let deferrable = if *deferrable == b"on" { "DEFERRABLE" } else { "NOT DEFERRABLE" };
+    Ok(format!("BEGIN ISOLATION LEVEL {level}, {access}, {deferrable}"))
+}
+
+/// Sends statements of the edge's own. Their Sync also ends the client's series, which has changed nothing.
+fn send<G: Gate>(session: &mut Session<G>, texts: &[String], cx: &mut StepContext<'_>) {
+    let out = cx.out.control();
+    texts.iter().for_each(|text| write_probe(PROBE, text, out));
+    write::bare(b'S', out);
+    let replies = &mut session.replies;
+    replies.pending.extend((0..REPLIES * texts.len()).map(|_| PendingReply::Own { last: false }));
+    replies.pending.push_back(PendingReply::OwnSync);
+    (replies.series_open, replies.flushed) = (false, true);
+    session.freshness.probe = Some(Probe::login_change());
+}
+
+/// Starts to move the session to its other login. No reply may be pending.
+pub(super) fn start<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let is_unchanged =
+        login.visit.as_ref().map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
+    let lease = session.lease.set_aside(&session.prepared);
+    login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore: Vec::new() });
+    if is_unchanged && session.replies.is_quiet() {
+        return connect(login, Vec::new(), cx);
+    }
+    let texts = [READ_TRANSACTION.to_owned(), read_settings(login)];
+    send(session, &texts, cx);
+}
+
+fn connect(login: &mut LimitedSession, restore: Vec<String>, cx: &mut StepContext<'_>) {
+    let Some(transfer) = &mut login.transfer else { return };
+    (transfer.step, transfer.restore) = (TransferStep::Connecting, restore);
+    cx.out.effects.push(if login.visit.is_some() {
+        Effect::ReturnToWriter
+    } else {
+        Effect::ConnectMainLogin
+    });
+}
+
+/// Continues the move with the rows of the statements that were sent last.
+pub(crate) fn on_rows<G: Gate>(
+    session: &mut Session<G>,
+    rows: &[Vec<u8>],
+    cx: &mut StepContext<'_>,
+) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(transfer) = &mut login.transfer else { return };
+    let settings = |values: &[Option<String>], is_local| -> Vec<String> {
+        let named = login.settings.iter().zip(values);
+        named.filter_map(|(name, value)| Some(set(name, value.as_ref()?, is_local))).collect()
+    };
+    match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
+        TransferStep::Reading => {
+            let Some((first, rest)) =
+                rows.split_first().filter(|_| login.settings.len() <= SETTINGS_MAX)
+            else {
+                login.failure =
+                    Some("the session has too many settings to move to another login".to_owned());
+                return finish(session);
+            };
+            if session.replies.transaction == TransactionStatus::Idle {
+                let restore = settings(&values(rest), false);
+                return connect(login, restore, cx);
+            }
+            match begin_like(first, login.log.has_read()) {
+                Ok(begin) => {
+                    transfer.step = TransferStep::Committing { begin, local: values(rest) }
+                }
+                Err(reason) => {
+                    login.failure = Some(reason.to_owned());
+                    return finish(session);
+                }
+            }
+            // Its locks would block the other connection.
+            let texts = ["COMMIT".to_owned(), read_settings(login)];
+            send(session, &texts, cx);
+        }
+        TransferStep::Committing { begin, local } => {
+            let lasting = values(rows);
+            let differing = local
+                .into_iter()
+                .zip(&lasting)
+                .map(|(local, lasting)| local.filter(|it| Some(it) != lasting.as_ref()));
+            let mut restore = settings(&lasting, false);
+            // Without a transaction of their own, the settings would take the snapshot of the client's.
+            if !restore.is_empty() {
+                restore.insert(0, "BEGIN".to_owned());
+                restore.push("COMMIT".to_owned());
+            }
+            restore.push(begin);
+            restore.extend(settings(&differing.collect::<Vec<_>>(), true));
+            restore.extend(login.log.savepoints().unwrap_or_default());
+            connect(login, restore, cx);
+        }
+        TransferStep::Restoring => finish(session),
+        TransferStep::Connecting => {
+            session.end_with(
+                sqlstate::UNAVAILABLE,
+                "the session could not change its login",
+                EndReason::Unavailable,
+                cx,
+            );
+        }
+    }
+}
+
+/// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason that there is
+/// none. After a failure the session must still have its old connection. Call [`Session::on_client`] afterwards.
+pub fn on_connected<G: Gate>(
+    session: &mut Session<G>,
+    connected: Result<&SessionNames, String>,
+    cx: &mut StepContext<'_>,
+) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(transfer) = &mut login.transfer else { return };
+    match connected {
+        Ok(names) => {
+            let lease = std::mem::replace(
+                &mut transfer.lease,
+                ConnectionLease::private(BackendStatements::default()),
+            );
+            login.visit = Some(MainLoginVisit {
+                lease,
+                names: Arc::clone(session.gate.names()),
+                has_changed_settings: false,
+            });
+            session.recorder.set_role(Some(&names.role));
+            session.gate.set_names(names.clone());
+        }
+        Err(reason) => login.failure = Some(reason),
+    }
+    restore(session, cx);
+}
+
+/// Reports that [`Effect::ReturnToWriter`] is done. Call [`Session::on_client`] afterwards.
+pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let (Some(transfer), Some(visit)) = (&mut login.transfer, login.visit.take()) else { return };
+    transfer.lease = visit.lease;
+    if let (true, ConnectionLease::Shared { pin, .. }) =
+        (visit.has_changed_settings && !login.settings.is_empty(), &mut transfer.lease)
+    {
+        pin.get_or_insert("SET");
+    }
+    session.recorder.set_role(None);
+    session.gate.set_names(SessionNames::clone(&visit.names));
+    restore(session, cx);
+}
+
+fn restore<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+    let Some(transfer) =
+        session.apart.login.as_deref_mut().and_then(|login| login.transfer.as_mut())
+    else {
+        return;
+    };
+    let texts = std::mem::take(&mut transfer.restore);
+    if texts.is_empty() {
+        return finish(session);
+    }
+    transfer.step = TransferStep::Restoring;
+    send(session, &texts, cx);
+}
+
+/// Ends the move, so that the client's messages are processed again.
+fn finish<G: Gate>(session: &mut Session<G>) {
+    let Some(login) = session.apart.login.as_deref_mut() else { return };
+    let Some(transfer) = login.transfer.take() else { return };
+    session.lease = transfer.lease;
+    if session.replies.transaction == TransactionStatus::Idle {
+        login.log.keep_last(0);
+    }
+    // The settings may have changed name resolution or the encoding.
+    if !login.settings.is_empty() {
+        session.freshness.stale.names_changed();
+    }
+}

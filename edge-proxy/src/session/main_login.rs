@@ -1,0 +1,83 @@
+//! Opens and closes the connection on which a session of the writer role runs approved work.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use writ_edge_core::{SessionNames, StepContext, login_change};
+
+use crate::accept::acceptor::{ClientRefusal, connect};
+use crate::session::buffered_peer::BufferedPeer;
+use crate::session::task::{SessionTask, UpstreamLink};
+use crate::upstream::UpstreamConnection;
+
+/// Timeout for sending Terminate.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) type ConnectResult = Result<(UpstreamConnection, SessionNames), ClientRefusal>;
+
+/// A session's way to the main login. That connection is never pooled.
+pub struct MainLoginLink {
+    /// The startup parameters.
+    parameters: Vec<(String, String)>,
+    connecting: Option<BoxFuture<'static, ConnectResult>>,
+    /// The writer role's connection, while the session uses the main login.
+    set_aside: Option<Box<UpstreamLink>>,
+}
+
+impl MainLoginLink {
+    /// Creates a link that is not connected.
+    #[must_use]
+    pub fn new(parameters: Vec<(String, String)>) -> Box<Self> {
+        Box::new(Self { parameters, connecting: None, set_aside: None })
+    }
+
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.set_aside.is_some()
+    }
+
+    pub(crate) fn poll_connected(&mut self, cx: &mut Context<'_>) -> Poll<ConnectResult> {
+        let Some(connecting) = &mut self.connecting else { return Poll::Pending };
+        let connected = ready!(connecting.as_mut().poll(cx));
+        self.connecting = None;
+        Poll::Ready(connected)
+    }
+}
+
+impl SessionTask {
+    pub(crate) fn connect_main_login(&mut self) {
+        let Some(main_login) = &mut self.main_login else { return };
+        let (served, parameters) = (Arc::clone(&self.served), main_login.parameters.clone());
+        main_login.connecting = Some(async move { connect(&served, &parameters).await }.boxed());
+    }
+
+    pub(crate) fn on_main_login_connected(&mut self, connected: ConnectResult) {
+        let Some(main_login) = &mut self.main_login else { return };
+        let names =
+            connected.map(|(UpstreamConnection { stream, leftover, cancel_key, .. }, names)| {
+                let link =
+                    UpstreamLink::Own { side: BufferedPeer::new(stream, leftover), cancel_key };
+                main_login.set_aside = Some(Box::new(std::mem::replace(&mut self.link, link)));
+                names
+            });
+        let names = names
+            .as_ref()
+            .map_err(|refusal| format!("the main login could not connect: {}", refusal.reason));
+        let now = (self.shared.clock)();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        login_change::on_connected(&mut self.session, names, &mut cx);
+    }
+
+    pub(crate) fn return_to_writer(&mut self) {
+        let Some(writer) = self.main_login.as_mut().and_then(|it| it.set_aside.take()) else {
+            return;
+        };
+        let mut main = std::mem::replace(&mut self.link, *writer);
+        tokio::spawn(async move { tokio::time::timeout(CLOSE_WAIT_MAX, main.terminate()).await });
+        let now = (self.shared.clock)();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        login_change::on_returned(&mut self.session, &mut cx);
+    }
+}

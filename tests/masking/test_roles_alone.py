@@ -1,0 +1,51 @@
+"""Tests the restricted role and the writer role as the only barrier, with an edge that forwards their statements unchanged."""
+
+import re
+import shutil
+
+import pytest
+
+from testkit import tools
+from testkit.paths import DEBUG_BINARY, ROOT
+
+pytestmark = [pytest.mark.edge, pytest.mark.long]
+
+SSN_LINE = r"^[0-9]{3}-[0-9]{2}-[0-9]{4}$"
+READS = ["SELECT ssn FROM customers", "SELECT c FROM customers c", "SELECT c.to_json FROM customers c",
+         "SELECT id FROM customers WHERE ssn < '5'", "COPY customers TO STDOUT",
+         "SELECT query_to_xml('SELECT ssn FROM customers', true, true, '')"]
+CHANGES = ["UPDATE customers SET loyalty_tier = ssn", "DROP TABLE order_items", "TRUNCATE order_items", "ALTER TABLE customers RENAME ssn TO x",
+           "CREATE TABLE mine (a int)", "SET ROLE shop_app", "GRANT shop_app TO CURRENT_USER",
+           "CREATE FUNCTION pg_temp.f() RETURNS text SECURITY DEFINER LANGUAGE sql AS 'SELECT max(ssn) FROM customers'; SELECT pg_temp.f()"]
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    """An instance of the special build. It is moved away at once, so that no other test can run it."""
+    dev = new_dev()
+    build = ["cargo", "build", "--quiet", "--workspace", "--bin", "writ"]
+    try:
+        tools.run(*build, "--features", "writ-edge-core/test-pass-through", cwd=ROOT)
+        dev.binary = str(shutil.move(DEBUG_BINARY, dev.work / "writ"))
+    finally:
+        tools.run(*build, cwd=ROOT)
+    return dev.start()
+
+
+def test_the_roles_protect_the_database_without_the_edges_checks(dev):
+    def said(who, query):
+        done = dev.psql(who, query, check=False)
+        return done.stdout + done.stderr
+
+    for who in ("ANALYST", "DEVELOPER", "AGENT"):
+        assert said(who, "SELECT count(id) FROM customers") == "500\n"
+        for query in READS + CHANGES:
+            # Writ's own refusals name a rule.
+            assert re.search("permission denied|must be owner|must have admin|read-only", said(who, query)), (who, query)
+            assert "rule=" not in said(who, query), (who, query)
+        said(who, "GRANT SELECT ON customers TO PUBLIC")
+    assert dev.direct("SELECT has_column_privilege('public', 'customers', 'ssn', 'SELECT')") == "f"
+
+    # Control: the edge really forwards the statement. It cannot revoke a grant to PUBLIC.
+    dev.direct("GRANT SELECT (ssn) ON customers TO PUBLIC")
+    assert re.search(SSN_LINE, said("DEVELOPER", "SELECT ssn FROM customers LIMIT 1"), re.M)

@@ -1,0 +1,307 @@
+"""The writer role: PostgreSQL enforces the masks of sessions that write, and approved work uses the main login."""
+
+import concurrent.futures
+import json
+import re
+
+import psycopg
+import psycopg2
+import pytest
+
+from approvals.helpers import approve, wait_for_edge
+from testkit.dev import SSN, until
+
+pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.timeout(180)]
+
+WHO = "SELECT current_user"
+PRIVATE = "SELECT full_name, email, phone, ssn, birth_date, card_number FROM customers WHERE id = {}"
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    return new_dev().start()
+
+
+def error(dev, *commands, who="DEVELOPER"):
+    done = dev.psql(who, *commands, check=False)
+    assert done.returncode != 0, done.stdout
+    return done.stderr
+
+
+def harden(dev, *args, **variables):
+    return dev.writ("databases", "harden", "shop", *args, token="ADMIN", check=False, env=variables)
+
+
+def can_read(dev, table, column):
+    return dev.direct(f"SELECT has_column_privilege('shop_writer', '{table}', '{column}', 'SELECT')") == "t"
+
+
+def approved(dev, work):
+    """Runs `work`, and approves the request that it makes."""
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        running = pool.submit(work)
+        approve(dev, until("a request", lambda: running.done() and running.result() or dev.pending())[0]["id"])
+        return running.result(60)
+
+
+def approve_file(dev, text):
+    path = dev.work / "change.sql"
+    path.write_text(text, encoding="utf-8")
+    done = dev.writ("approvals", "request", "--database", "shop", "--file", path, token="DEVELOPER")
+    approve(dev, re.search(r"apr-\w+", done.stdout + done.stderr)[0])
+    return path
+
+
+def test_each_principal_gets_the_login_with_the_fewest_rights(dev):
+    roles = {who: dev.psql(who, WHO) for who in ("ANALYST", "DEVELOPER", "DBA1", "AGENT", "ADMIN")}
+    assert roles == {"ANALYST": "shop_restricted", "DEVELOPER": "shop_writer", "DBA1": "shop_writer", "AGENT": "shop_writer",
+                     "ADMIN": "shop_app"}
+    me = json.loads(dev.writ("whoami", "--database", "shop", "--json", token="DEVELOPER").stdout)
+    assert me["database_role"] == "shop_writer" and "PostgreSQL" in me["barrier"], me
+    assert "only the edge" in dev.writ("whoami", "--database", "shop", token="ADMIN").stdout
+    assert harden(dev, "--check").returncode == 0
+
+
+@pytest.mark.parametrize("binary", [False, True])
+def test_saving_a_whole_row_keeps_the_masked_values(dev, binary):
+    before = dev.direct(PRIVATE.format(7))
+    value = "%b" if binary else "%t"
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, prepare_threshold=0) as connection:
+        cursor = connection.execute("SELECT * FROM customers WHERE id = 7")
+        row = dict(zip([column.name for column in cursor.description], cursor.fetchone()))
+        save = f"UPDATE customers SET {', '.join(f'{name} = {value}' for name in row)} WHERE id = 7"
+        assert connection.execute(save, list({**row, "loyalty_tier": f"saved {binary}"}.values())).rowcount == 1
+        assert dev.direct(PRIVATE.format(7), "SELECT loyalty_tier FROM customers WHERE id = 7") == f"{before}\nsaved {binary}"
+        # The same prepared statement, now with a real value.
+        phone = f"+1-555-010-000{int(binary)}"
+        connection.execute(save, list({**row, "phone": phone}.values()))
+    expected = before.split("|")
+    expected[2] = phone
+    assert dev.direct(PRIVATE.format(7)).split("|") == expected
+
+
+def test_other_forms_of_writing_back_a_mask_keep_the_value_or_fail(dev):
+    before = dev.direct(PRIVATE.format(8))
+    assert dev.psql("DEVELOPER", "UPDATE customers SET ssn = '***-**-****', birth_date = '1900-01-01'::date WHERE id = 8",
+                    "UPDATE customers SET phone = COALESCE(NULL, phone), ssn = ssn WHERE id = 8",
+                    "INSERT INTO customers (id, customer_uuid, full_name, email, ssn, birth_date, loyalty_tier, created_at) "
+                    "VALUES (8, gen_random_uuid(), '***', '***@***.***', '***-**-****', '1900-01-01', 'upserted', now()) "
+                    "ON CONFLICT (id) DO UPDATE SET ssn = excluded.ssn, loyalty_tier = excluded.loyalty_tier"
+                    ) == "UPDATE 1\nUPDATE 1\nINSERT 0 1"
+    computed = "UPDATE customers SET ssn = v.ssn FROM (VALUES (8, '***-**-****')) AS v (id, ssn) WHERE customers.id = v.id"
+    assert "overwrite a real value with its mask" in error(dev, computed)
+    assert dev.direct(PRIVATE.format(8)) == before
+
+
+def test_an_ordinary_value_counts_as_a_mask_if_the_whole_row_is_saved(dev):
+    dev.direct("CREATE TABLE staff (id int PRIMARY KEY, team int, salary int); INSERT INTO staff VALUES (1, 1, 5000), (2, 1, 6000)")
+    dev.writ("databases", "classify", "shop", "public.staff.salary", "--set", "pii.name", "--ahead", token="ADMIN")
+    until("the mask", lambda: dev.psql("DEVELOPER", "SELECT team, salary FROM staff WHERE id = 1", check=False).stdout == "1|0\n")
+    dev.psql("DEVELOPER", "UPDATE staff SET team = 2, salary = 0 WHERE id = 1", "UPDATE staff SET salary = 0 WHERE id = 2")
+    assert dev.direct("TABLE staff ORDER BY id") == "1|2|5000\n2|1|0"
+
+
+def test_a_view_with_a_masked_column_can_be_updated(dev):
+    dev.direct("CREATE VIEW tiers AS SELECT id, email, loyalty_tier FROM customers;"
+               "CREATE VIEW elders AS SELECT id FROM customers WHERE birth_date < '1970-01-01'")
+    until("the grants", lambda: can_read(dev, "tiers", "id"))
+    assert dev.psql("DEVELOPER", "UPDATE tiers SET loyalty_tier = 'gold' WHERE id = 1") == "UPDATE 1"
+    assert not can_read(dev, "tiers", "email") and not can_read(dev, "elders", "id")
+
+
+def test_a_table_whose_columns_are_all_masked_can_be_read_and_counted(dev):
+    dev.direct("CREATE TABLE numbers AS SELECT ssn FROM customers")
+    until("the table", lambda: dev.psql("DEVELOPER", "SELECT count(*) FROM numbers", check=False).stdout == "500\n")
+    until("its mask", lambda: dev.psql("DEVELOPER", "SELECT * FROM numbers LIMIT 1") == "***-**-****")
+
+
+def test_a_computation_on_a_constant_mask_is_an_error(dev):
+    said = error(dev, "SELECT count(*) FROM customers WHERE birth_date < '1970-01-01'")
+    assert "public.customers.birth_date" in said and "writ access request" in said, said
+    # The role cannot tell which values are NULL, but a NOT NULL column has none.
+    assert "public.customers.phone" in error(dev, "SELECT count(phone) FROM customers")
+    assert dev.psql("DEVELOPER", "SELECT count(ssn) FROM customers") == "500"
+
+
+def test_pg_dump_works_without_select_on_whole_tables(dev):
+    assert dev.direct("SELECT has_table_privilege('shop_writer', 'products', 'SELECT')") == "f"
+    dump = dev.run(["pg_dump", dev.url("DEVELOPER")]).stdout
+    assert "COPY public.customers" in dump and "SKU-" in dump and not SSN.search(dump)
+
+
+def test_an_approved_statement_runs_on_the_main_login_and_the_session_keeps_its_state(dev):
+    held = dev.hold("CREATE TEMP TABLE mine AS SELECT 1 AS n", "SET timezone = 'Asia/Tokyo'", "PREPARE p AS SELECT 2",
+                    "CREATE TABLE made AS SELECT current_user::text AS who, current_setting('timezone') AS zone",
+                    WHO, "TABLE mine", "EXECUTE p", "INSERT INTO made VALUES ('a', 'b')")
+    approve(dev, held.id)
+    out, err = held.end()
+    assert out.splitlines()[-4:] == ["shop_writer", "1", "2", "INSERT 0 1"], (out, err)
+    assert dev.direct("SELECT * FROM made WHERE who <> 'a'") == "shop_app|Asia/Tokyo"
+    recorded = "SELECT database_role FROM statements WHERE statement_text LIKE '{}%' AND decision <> 'deny'"
+    assert until("the records", lambda: dev.psql_lake(recorded.format("INSERT INTO made"))) == "shop_writer"
+    assert dev.psql_lake(recorded.format("CREATE TABLE made")) == "shop_app"
+
+
+def test_an_empty_transaction_moves_and_nothing_else_runs_in_it(dev):
+    dev.direct("CREATE TABLE moved (a int)")
+    with psycopg.connect(dev.url("DEVELOPER"), prepare_threshold=0) as connection:
+        until("the table", lambda: connection.rollback() or connection.execute("SELECT a FROM moved"), ignore=psycopg.Error)
+        connection.execute("SAVEPOINT before")
+        approved(dev, lambda: connection.execute("ALTER TABLE moved ADD b int"))
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="is not part of it"):
+            connection.execute(WHO)
+        connection.execute("ROLLBACK TO before")
+        connection.commit()
+        assert connection.execute(WHO).fetchone() == ("shop_writer",)
+        assert [column.name for column in connection.execute("SELECT * FROM moved").description] == ["a"]
+        assert connection.execute("SELECT a FROM moved").fetchall() == []
+
+
+def test_a_transaction_with_earlier_work_is_approved_and_run_again_as_a_whole(dev):
+    dev.direct("CREATE TABLE steps (who name DEFAULT current_user, n int)")
+    until("the grants", lambda: can_read(dev, "steps", "n"))
+    transaction = ["BEGIN", "INSERT INTO steps (n) VALUES (1)", "SELECT count(*) FROM steps", "ALTER TABLE steps ADD m int", "COMMIT"]
+    refused = error(dev, *transaction)
+    request = re.search(r"apr-\w+", refused)[0]
+    assert "INSERT INTO steps" in dev.writ("approvals", "show", request, token="DBA1").stdout
+    approve(dev, request)
+    wait_for_edge(dev)
+    assert dev.psql("DEVELOPER", *transaction, WHO).endswith("COMMIT\nshop_writer")
+    assert dev.direct("TABLE steps") == "shop_app|1|"
+
+
+@pytest.mark.parametrize("options", [[], ["--single-transaction"]])
+def test_an_approved_file_runs_wholly_on_the_main_login(dev, options):
+    table = f"filed_{len(options)}"
+    path = approve_file(dev, f"""
+        SET lock_timeout = '7s';
+        CREATE TEMP TABLE staged AS SELECT current_user::text AS who;
+        CREATE TABLE {table} (who text);
+        SELECT 'checked by ' || current_user;
+        INSERT INTO {table} (who) SELECT who FROM staged;
+    """)
+    wait_for_edge(dev)
+    out = dev.psql("DEVELOPER", args=[*options, "-f", path, "-c", "SHOW lock_timeout"])
+    assert "checked by shop_app" in out and out.endswith("7s"), out
+    assert dev.direct(f"SELECT who FROM {table}") == "shop_app"
+
+
+def test_a_temporary_table_is_never_taken_for_the_permanent_one_on_the_other_login(dev):
+    dev.direct("CREATE TABLE twin AS SELECT 1 AS n")
+    until("the grants", lambda: can_read(dev, "twin", "n"))
+    said = error(dev, "CREATE TEMP TABLE twin (n int)", "CREATE TABLE beside (a int); DELETE FROM twin")
+    assert "temporary tables" in said, said
+    statements = ["CREATE TEMP TABLE twin (n int)", "CREATE TABLE beside (a int)", "INSERT INTO twin VALUES (2)", "DROP TABLE twin"]
+    approve_file(dev, ";\n".join(statements))
+    wait_for_edge(dev)
+    done = dev.psql("DEVELOPER", *statements[:2], "SELECT 42", *statements[2:], check=False, stop=False)
+    assert "does not come next" in done.stderr and done.stdout.endswith("INSERT 0 1\nDROP TABLE\n"), done
+    assert dev.direct("TABLE twin") == "1"
+
+
+def test_a_dba_can_stop_a_session_of_the_application(dev):
+    connection, cursor = dev.connect("DIRECT")
+    assert dev.psql("DBA1", f"SELECT pg_terminate_backend({connection.get_backend_pid()})", WHO) == "t\nshop_writer"
+    with pytest.raises(psycopg2.OperationalError):
+        until("the session to end", lambda: cursor.execute("SELECT 1"))
+
+
+def test_the_edge_keeps_the_grants_current(dev):
+    dev.direct("ALTER TABLE products ADD weight int")
+    until("the new column's grant", lambda: can_read(dev, "products", "weight"))
+    dev.writ("databases", "classify", "shop", "public.products.weight", "--set", "pii.name", token="ADMIN")
+    until("the revocation", lambda: not can_read(dev, "products", "weight"))
+    dev.direct("GRANT SELECT ON customers TO shop_writer")
+    until("the repair", lambda: not can_read(dev, "customers", "ssn"))
+    assert dev.psql("DEVELOPER", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
+
+
+def test_a_privilege_that_the_edge_cannot_revoke_closes_the_table(dev):
+    query = "SELECT count(*) FROM payments"
+    dev.direct("GRANT SELECT ON payments TO PUBLIC")
+    try:
+        until("the refusal", lambda: "too many privileges" in dev.psql("DEVELOPER", query, check=False).stderr)
+        assert "public.payments.iban" in harden(dev, "--check").stdout
+    finally:
+        dev.direct("REVOKE SELECT ON payments FROM PUBLIC")
+    until("the table to open", lambda: dev.psql("DEVELOPER", query, check=False).returncode == 0)
+
+
+def test_row_security_never_gives_the_role_other_rows(dev):
+    query = "SELECT count(*) FROM fenced"
+    dev.direct("CREATE TABLE fenced AS SELECT generate_series(1, 3) AS n; ALTER TABLE fenced ENABLE ROW LEVEL SECURITY;"
+               "CREATE POLICY low ON fenced USING (n < 2)")
+    until("the refusal", lambda: "row security" in dev.psql("DEVELOPER", query, check=False).stderr)
+    assert re.search(r"public.fenced +row security", harden(dev, "--check").stdout)
+    dev.direct("ALTER TABLE fenced FORCE ROW LEVEL SECURITY")
+    until("the same rows", lambda: dev.psql("DEVELOPER", query, check=False).stdout == "1\n")
+    dev.direct("CREATE POLICY owner ON fenced USING (current_user = 'shop_app')")
+    until("the refusal", lambda: "row security" in dev.psql("DEVELOPER", query, check=False).stderr)
+    dev.direct("ALTER TABLE fenced NO FORCE ROW LEVEL SECURITY; CREATE POLICY writ ON fenced TO shop_writer, shop_restricted USING (true)")
+    until("all rows", lambda: dev.psql("DEVELOPER", query, check=False).stdout == "3\n")
+    dev.direct("DROP TABLE fenced")
+
+
+def test_a_trigger_that_reads_a_masked_column_is_explained(dev):
+    dev.direct("""CREATE TABLE visits (customer int); CREATE FUNCTION check_visit() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN PERFORM FROM customers WHERE id = NEW.customer AND ssn IS NOT NULL; RETURN NEW; END $$;
+        CREATE TRIGGER check_visit BEFORE INSERT ON visits FOR EACH ROW EXECUTE FUNCTION check_visit()""")
+    until("the grants", lambda: can_read(dev, "visits", "customer"))
+    said = error(dev, "INSERT INTO visits VALUES (1)")
+    assert "permission denied for table customers" in said and "writ databases harden shop --check" in said, said
+    assert re.search(r"public.visits .*check_visit.*SECURITY DEFINER", harden(dev, "--check").stdout)
+    dev.direct("ALTER FUNCTION check_visit SECURITY DEFINER; REVOKE EXECUTE ON FUNCTION check_visit FROM PUBLIC")
+    assert dev.psql("DEVELOPER", "INSERT INTO visits VALUES (1)") == "INSERT 0 1"
+    until("the advice to go", lambda: "visits" not in harden(dev, "--check").stdout)
+
+
+@pytest.mark.parametrize("damage, repair, said", [
+    ("ALTER ROLE shop_writer BYPASSRLS", "ALTER ROLE shop_writer NOBYPASSRLS", "has the attribute BYPASSRLS"),
+    ("GRANT shop_app TO shop_writer", "REVOKE shop_app FROM shop_writer", "is a member of shop_app"),
+    ("CREATE TABLE owned (); ALTER TABLE owned OWNER TO shop_writer", "DROP TABLE owned", "owns owned"),
+])
+def test_a_role_with_too_many_rights_is_refused(dev, damage, repair, said):
+    dev.as_superuser(damage)
+    try:
+        assert said in error(dev, WHO)
+        assert said in harden(dev, "--check").stdout
+    finally:
+        dev.as_superuser(repair)
+    assert dev.psql("DEVELOPER", WHO) == "shop_writer"
+
+
+def test_a_session_must_reconnect_when_its_login_changes(dev):
+    for groups, role in ((["developers", "pii-readers"], "shop_app"), (["developers"], "shop_writer")):
+        connection = psycopg.connect(dev.url("DEVELOPER"), autocommit=True)
+        dev.writ("identities", "groups", "user:dana", *groups, token="ADMIN")
+        wait_for_edge(dev)
+        with pytest.raises(psycopg.Error, match="access has changed"):
+            connection.execute("SELECT ssn FROM customers")
+        assert dev.psql("DEVELOPER", WHO) == role
+
+
+def test_apply_sets_up_dropped_roles_and_pooled_sessions_never_share_logins(dev):
+    dev.as_superuser("DROP OWNED BY shop_writer, shop_restricted; DROP ROLE shop_writer, shop_restricted")
+    assert "must use the writer role" in error(dev, WHO)
+    dev.use_main_login_only("--pooling", "transaction", "--connections-max", "2")
+    for path in dev.dir.glob("secrets/shop_[wr]*.password"):
+        path.unlink()
+    refused = harden(dev, "--apply")
+    assert refused.returncode == 1 and "shop_app may not set up the roles" in refused.stderr, refused
+    assert dev.psql("DEVELOPER", WHO) == "shop_app"
+
+    done = harden(dev, "--apply", "--admin-username", "postgres", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN",
+                  WRIT_CREDENTIAL_ADMIN=dev.superuser_password())
+    assert done.returncode == 0 and "now protects" in done.stdout + done.stderr, done
+    password = (dev.dir / "secrets/shop_writer.password").read_text(encoding="utf-8").strip()
+    assert password not in dev.writ("cluster", "events", "--json", token="ADMIN").stdout
+
+    held = dev.hold("CREATE TABLE pooled AS SELECT current_user::text AS who", WHO)
+    approve(dev, held.id)
+    assert held.end()[0].endswith("shop_writer")
+    assert dev.direct("TABLE pooled") == "shop_app"
+    assert [dev.psql(who, WHO) for who in ("DEVELOPER", "ANALYST", "DEVELOPER")] == ["shop_writer", "shop_restricted", "shop_writer"]
+
+    # A pooled connection was checked only when it was opened.
+    dev.as_superuser("GRANT pg_read_all_data TO shop_writer")
+    until("the refusal", lambda: "is a member of pg_read_all_data" in dev.psql("DEVELOPER", WHO, check=False).stderr)
