@@ -9,7 +9,7 @@ table (tables/*.sql), test result (queries/*.sql) and document (documents/*.sql)
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
 # A pack's SQL is run only if it has one of these digests: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "2f27804ec35fe16969fae623957430ef30f28c5ac2521db87599ca20add56b3c"
+KNOWN_SQL = "0afdb6d4f52e371de37bcb6537d3304c6327ef6608f0a6e4e441b4bd9b77dc50"
 EARLIER_SQL = ("95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22", "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
                "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464", "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028")
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
@@ -35,14 +35,12 @@ def point(data):
     sign, y = divmod(int.from_bytes(data, "little"), 2**255)
     square = (y * y - 1) * pow(D * y * y + 1, P - 2, P) % P
     x = pow(square, (P + 3) // 8, P)
-    if (x * x - square) % P:
-        x = x * pow(2, (P - 1) // 4, P) % P
+    x = x * pow(2, (P - 1) // 4, P) % P if (x * x - square) % P else x
     return None if y >= P or (x * x - square) % P or (x == 0 and sign) else (P - x if x & 1 != sign else x, y)
 
 
 def add(p, q):
-    (x1, y1), (x2, y2) = p, q
-    both = D * x1 * x2 * y1 * y2
+    (x1, y1), (x2, y2), both = p, q, D * p[0] * q[0] * p[1] * q[1]
     return (x1 * y2 + x2 * y1) * pow(1 + both, -1, P) % P, (y1 * y2 + x1 * x2) * pow(1 - both, -1, P) % P
 
 
@@ -194,6 +192,8 @@ def take(index, data, leaf, beside, sources, settings, shapes):
         insert(table, index, at, source, seq, in_period, *fields, quoted if table == "questions" and quoted is not None else last)
         for role in r.read("*role")[0] if table == "role_lists" else ():
             insert("roles", index, *role)
+        for role in r.read("number *text")[1] if data[0] == 7 else ():
+            insert("limited_roles", index, role)
 
 
 def read_records(directory, setup, first, last, anchors):

@@ -250,6 +250,7 @@ def test_evidence_packs_report_what_happened(data):
     assert f"counted {counted_by_server} connections and Writ opened {opened}." in (pack / "report.html").read_text()
     assert found["refused-commands"][1] == {"user:dana set groups"}, found
     assert "shop postgres" in found["no-other-way-in"][1], found
+    assert not {"shop shop_writer", "shop shop_restricted"} & set(found["no-other-way-in"][1]), found
     assert "user:ada shop.customers.ssn" in found["unmasked-reads"][1], found
     assert found["denied-stays-denied"] == (1, set()), found
 

@@ -60,6 +60,8 @@ pub struct ServerRoles {
     pub place: ServerDatabase,
     /// The role that the edge logs in with.
     pub own: String,
+    /// The restricted role and the writer role, if the edge also logs in with them.
+    pub limited: Vec<String>,
     /// All roles that can log in, or the first [`LOGIN_ROLES_MAX`].
     pub roles: Vec<LoginRole>,
     /// The number of roles omitted from `roles`.

@@ -52,7 +52,28 @@ wire_struct!(ServerSessions {
     is_last,
 });
 wire_struct!(LoginRole { name, superuser, valid_until });
-wire_struct!(ServerRoles { place, own, roles, left_out });
+
+impl CanonicalCodec for ServerRoles {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { place, own, limited, roles, left_out } = self;
+        place.put(out);
+        own.put(out);
+        roles.put(out);
+        left_out.put(out);
+        if !limited.is_empty() {
+            limited.put(out);
+        }
+    }
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            place: CanonicalCodec::take(reader)?,
+            own: CanonicalCodec::take(reader)?,
+            roles: CanonicalCodec::take(reader)?,
+            left_out: CanonicalCodec::take(reader)?,
+            limited: Vec::new(),
+        })
+    }
+}
 
 impl SessionProfile {
     /// Appends the fields that every version has.
@@ -352,6 +373,9 @@ impl Record {
             }
             (RecordBody::SessionOpened(opened), DELEGATION_VERSION) => {
                 opened.session.delegation = Some(CanonicalCodec::take(&mut reader)?);
+            }
+            (RecordBody::ServerRoles(list), LIMITED_ROLES_VERSION) => {
+                list.limited = CanonicalCodec::take(&mut reader)?;
             }
             _ => {}
         }

@@ -126,7 +126,7 @@ pub(crate) fn server_roles(names: Vec<String>) -> ServerRoles {
         LoginRole { superuser: name.is_empty(), name, valid_until }
     };
     let roles = names.into_iter().map(role).collect();
-    ServerRoles { place: server(), own: "writ".into(), roles, left_out: 0 }
+    ServerRoles { place: server(), own: "writ".into(), limited: Vec::new(), roles, left_out: 0 }
 }
 
 fn text_value() -> impl Strategy<Value = TextValue> {
@@ -192,8 +192,12 @@ fn body() -> impl Strategy<Value = RecordBody> {
         (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
             RecordBody::ServerSessions(server_sessions(counted, is_last))
         }),
-        proptest::collection::vec(".*", 0..3)
-            .prop_map(|names| RecordBody::ServerRoles(server_roles(names))),
+        (proptest::collection::vec(".*", 0..3), proptest::collection::vec(".*", 0..3)).prop_map(
+            |(names, limited)| RecordBody::ServerRoles(ServerRoles {
+                limited,
+                ..server_roles(names)
+            })
+        ),
         outcome().prop_map(RecordBody::Outcome),
         (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(
             SourceStarted { version, environment: "prod".into(), clean }

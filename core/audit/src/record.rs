@@ -12,7 +12,7 @@ use crate::facts::{DecisionInputs, RecordedFacts};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = DELEGATED_INPUTS_VERSION;
+pub const RECORD_VERSION: u8 = LIMITED_ROLES_VERSION;
 
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
@@ -23,6 +23,8 @@ pub const SERVER_VERSION: u8 = 3;
 pub const DELEGATION_VERSION: u8 = 5;
 /// The version of an intent that has both a delegation and the inputs of its decision.
 pub const DELEGATED_INPUTS_VERSION: u8 = 6;
+/// The version of a role list that names the edge's restricted role or writer role.
+pub const LIMITED_ROLES_VERSION: u8 = 7;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +77,8 @@ pub enum RecordBody {
 
 impl RecordBody {
     /// Returns the lowest format version that can represent this content.
-    pub(crate) fn version(&self) -> u8 {
+    #[must_use]
+    pub fn version(&self) -> u8 {
         match self {
             Self::Intent(Intent { session, inputs: Some(_), .. })
                 if session.delegation.is_some() =>
@@ -88,6 +91,7 @@ impl RecordBody {
             {
                 DELEGATION_VERSION
             }
+            Self::ServerRoles(list) if !list.limited.is_empty() => LIMITED_ROLES_VERSION,
             Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_VERSION,
             Self::Facts(_)
             | Self::Question(_)

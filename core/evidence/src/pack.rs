@@ -22,7 +22,7 @@ use crate::redaction;
 use crate::tables::{FORMAT_4_COLUMNS, SHAPES};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 /// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.

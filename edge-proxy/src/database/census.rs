@@ -7,7 +7,7 @@ use std::time::Duration;
 use writ_audit::bypass_detection::LOGIN_ROLES_MAX;
 use writ_audit::{LoginRole, RecordBody, ServerDatabase, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
-use writ_model::config::Database;
+use writ_model::config::{Database, LoginKind};
 
 use super::{DatabaseReadError, ask};
 use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, opened_name};
@@ -125,8 +125,10 @@ impl ServerCensus {
             superuser: is(row, 2),
             valid_until: time(row, 3),
         };
+        let limited = LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited(kind));
         let roles = ServerRoles {
             place,
+            limited: limited.map(|login| login.username.clone()).collect(),
             own: rows.iter().find(|row| is(row, 1)).map_or_else(String::new, |row| role(row).name),
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(role).collect(),
             left_out: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use writ_audit::record::{
-    ConnectionRefused, FACTS_VERSION, RecordGap, SERVER_VERSION, SessionClosed, SessionOpened,
-    SourceStarted,
+    ConnectionRefused, FACTS_VERSION, RecordGap, SessionClosed, SessionOpened, SourceStarted,
 };
 use writ_audit::{
     APART_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
@@ -156,7 +155,7 @@ impl SpoolJournal {
         Arc::new(move |body| {
             let common = &journal.common;
             let is_taken = common.has_started.load(Ordering::Relaxed)
-                && common.spool.lake_takes() >= SERVER_VERSION;
+                && common.spool.lake_takes() >= body.version();
             if is_taken {
                 journal.write(clock(), body);
             }
@@ -360,6 +359,7 @@ impl Journal for SpoolJournal {
 
 #[cfg(test)]
 mod tests {
+    use writ_audit::record::SERVER_VERSION;
     use writ_audit::{ServerDatabase, ServerRoles};
 
     use super::*;
@@ -445,8 +445,8 @@ mod tests {
                 environment: "prod".parse().expect("an id"),
                 server: "db:5432/shop".into(),
             };
-            let (own, roles, left_out) = Default::default();
-            RecordBody::ServerRoles(ServerRoles { place, own, roles, left_out })
+            let (own, limited, roles, left_out) = Default::default();
+            RecordBody::ServerRoles(ServerRoles { place, own, limited, roles, left_out })
         };
         spool.note_lake_takes(SERVER_VERSION);
         assert!(!records(said()), "the start comes first");

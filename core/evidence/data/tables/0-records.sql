@@ -76,6 +76,8 @@ INSERT INTO shapes VALUES
 
 -- One row per role in a role list.
 CREATE TABLE roles (lake_index, role, superuser, valid_until);
+-- The restricted role and the writer role of the edge that wrote a role list.
+CREATE TABLE limited_roles (lake_index, role);
 
 -- The statements in the period, with the leaf hashes used for sampling, and the columns that each accessed.
 CREATE TABLE statements (lake_index INTEGER PRIMARY KEY, time, statement_id, actor_user, environment, database, effect, source, seq, actor_kind,

@@ -123,8 +123,11 @@ impl ServerFold {
 
     /// Returns each server's most recently reported login roles.
     pub(super) fn role_rows(&self, names: &mut StringInterner) -> Vec<ServerRole> {
-        let own: BTreeSet<(&str, &str)> =
-            self.roles.values().map(|list| (host(&list.place.server), list.own.as_str())).collect();
+        let mut own: BTreeSet<(&str, &str)> = BTreeSet::new();
+        for list in self.roles.values() {
+            let logins = list.limited.iter().chain([&list.own]);
+            own.extend(logins.map(|role| (host(&list.place.server), role.as_str())));
+        }
         let mut rows = Vec::new();
         for list in self.roles.values() {
             for role in &list.roles {

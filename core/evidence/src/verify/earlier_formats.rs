@@ -15,11 +15,12 @@ use crate::evidence::{Evidence, RESULTS};
 use crate::pack::{MANIFEST, Manifest};
 use crate::tables::PopulationTables;
 
-/// The digests of the SQL of formats 1 to 3. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
-const SQL_DIGESTS: [&str; 3] = [
+/// The digests of the SQL of formats 1 to 4. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
+const SQL_DIGESTS: [&str; 4] = [
     "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22",
     "6602f1f32efeab926ee88771fe89c81f96aa42b51bf5e8e60070af5e87985bab",
     "b99b2ba5ee6bd1210dfbaf5cb64eb09cf11faa738113c271d60c4dcb1e5aa464",
+    "75deeec35af3aca6cd9160e1aae715c978ef3ce7b5fe5d60796af3f80c698028",
 ];
 /// The files that were added after format 1, with the format that added each.
 const ADDED_FILES: [(&str, u32); 3] =

@@ -209,7 +209,13 @@ impl Lake {
             valid_until: None,
         };
         let roles = names.iter().map(role).collect();
-        let roles = ServerRoles { place: server(), own: "app".to_owned(), roles, left_out: 0 };
+        let roles = ServerRoles {
+            place: server(),
+            own: "app".to_owned(),
+            limited: Vec::new(),
+            roles,
+            left_out: 0,
+        };
         self.record(EDGE, RecordBody::ServerRoles(roles));
     }
 

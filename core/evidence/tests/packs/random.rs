@@ -173,8 +173,9 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
                 superuser: dice.one_in(2),
                 valid_until: dice.one_in(2).then_some(Timestamp(i64::MAX)),
             };
+            let limited = names.iter().skip(1).map(|name| (*name).to_owned()).collect();
             let roles = names.into_iter().map(role).collect();
-            RecordBody::ServerRoles(ServerRoles { place, own, roles, left_out: 0 })
+            RecordBody::ServerRoles(ServerRoles { place, own, limited, roles, left_out: 0 })
         }
     };
     lake.record(dice.pick(EDGES), body);
