@@ -1,4 +1,4 @@
-//! Looks inside serialized documents: JSON, hstore, YAML, XML and PHP's format.
+//! Looks inside serialized documents: JSON, hstore, YAML, XML, and the formats of PHP and Python.
 //!
 //! Frameworks keep copies of rows in these, as history, sessions or the arguments of jobs. The text
 //! scanner cannot find a name or an address in them, but a key or a whole value can show one. A
@@ -63,13 +63,15 @@ fn parts(document: &str) -> Vec<DocumentPart<'_>> {
             parts.push(DocumentPart::Value(text.trim()));
         }
     }
-    let mut pieces = document.split('"').skip(1);
-    while let Some(string) = pieces.next() {
-        let after = pieces.next().unwrap_or_default().trim_start();
-        parts.push(match after.starts_with([':', '=']) {
-            true => DocumentPart::Key(string),
-            false => DocumentPart::Value(string),
-        });
+    // A document can be inside a string of another, so the text between any two quotes may be a string.
+    for quote in ['"', '\''] {
+        let pieces = || document.split(quote).map(|piece| piece.trim_end_matches('\\'));
+        for (string, after) in pieces().skip(1).zip(pieces().skip(2).chain([""])) {
+            parts.push(match after.trim_start().starts_with([':', '=']) {
+                true => DocumentPart::Key(string),
+                false => DocumentPart::Value(string),
+            });
+        }
     }
     parts
 }

@@ -15,8 +15,13 @@ const BUSINESS_TABLES: &str = "order orders sale sales invoice invoices purchase
     budget budgets quota quotas";
 const COMPENSATION: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
     allowance stipend overtime pension ote";
-const AMOUNTS: &str = "amount amounts gross net rate";
-const ASSESSMENTS: &str = "performance rating appraisal assessment evaluation potential disciplinary misconduct grievance";
+const AMOUNTS: &str = "amount amounts gross net rate cents";
+/// Words for amounts in a table about pay.
+const PAY_CHANGES: &str = "before after old new previous value total increase delta percent pct";
+const ASSESSMENT_TABLES: &str =
+    "performance review reviews appraisal appraisals evaluation evaluations assessment assessments";
+const FINDINGS: &str = "score grade comments feedback verdict outcome result summary rank strengths weaknesses recommendation";
+const ASSESSMENTS: &str = "performance rating appraisal assessment evaluation potential disciplinary misconduct grievance pip";
 const DEPARTURES: &str = "termination dismissal separation leaving exit resignation";
 
 /// How the rest of the database links a table to employees.
@@ -45,14 +50,15 @@ pub(crate) fn category(
         EmployeeLink::ForeignKey => !has_any(&table, BUSINESS_TABLES),
         EmployeeLink::None | EmployeeLink::Salary => has_any(&table, PAY_TABLES),
     };
-    let is_pay = has_any(&name, COMPENSATION) || has_pay && has_any(&name, AMOUNTS);
+    let is_pay = has_any(&name, COMPENSATION)
+        || has_pay && has_any(&name, AMOUNTS)
+        || has_any(&table, PAY_TABLES) && has_any(&name, PAY_CHANGES);
     let is_assessment = has_any(&name, ASSESSMENTS)
         || has_any(&name, DEPARTURES) && has_any(&name, "reason cause notes")
-        || has_any(&table, "performance reviews appraisals")
-            && has_any(&name, "score grade comments feedback");
+        || has_any(&table, ASSESSMENT_TABLES) && has_any(&name, FINDINGS);
     if type_category == 'N' && is_pay {
         Some((DataCategory::Salary, "compensation in a table about employees"))
-    } else if matches!(type_category, 'N' | 'S' | 'E') && is_assessment {
+    } else if matches!(type_category, 'N' | 'S' | 'E' | 'B') && is_assessment {
         Some((DataCategory::Employment, "an assessment in a table about employees"))
     } else {
         None

@@ -119,8 +119,8 @@ fn is_job_or_company(column: &ColumnRef) -> bool {
     match name.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["title" | "position"] => name_hints::people(&column.relation),
         ["job" | "contact" | "position", "title"]
-        | ["company" | "organization" | "organisation"]
-        | ["company" | "organization" | "organisation", "name"] => true,
+        | ["company" | "organization" | "organisation" | "employer"]
+        | ["company" | "organization" | "organisation" | "employer", "name"] => true,
         _ => false,
     }
 }

@@ -18,6 +18,11 @@ const EXPIRY: &str = "exp expiry expiration expires expire thru";
 const CARD: &str = "card cards cc creditcard";
 const TOKEN_TABLES: &str = "session sessions token tokens";
 const TOKEN_COLUMNS: &str = "id key sid value jti jwt cookie refresh bearer code";
+/// Words in the name of a table whose codes let somebody log in or take over an account.
+const CODE_TABLES: &str = "verification verifications challenge challenges mfa otp otps totp factor factors magic reset resets \
+    oauth auth login logins invitation invitations invite invites confirmation confirmations activation activations recovery";
+/// The words that the name of such a code consists of.
+const CODE_WORDS: &str = "code codes nonce pin user device short hashed access invite invitation confirmation activation";
 const HEALTH_COLUMNS: &str =
     "disease diseases illness illnesses disability disabilities comorbidities ailment";
 /// Conditions and treatments. Words with a common other meaning, such as "stroke" or "aids", are left out.
@@ -79,6 +84,8 @@ pub(crate) fn category(
         Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
     } else if is_token(sample, &relation, &name, &values) {
         Some((DataCategory::Key, "a token in a table of sessions or tokens"))
+    } else if is_one_time_code(&relation, &name, &values) {
+        Some((DataCategory::Password, "a one-time code in a table about logins"))
     } else if is_condition(sample, &name, &values) {
         Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
     } else if table.is_personal && is_unknown_code(sample, &name, &values) {
@@ -129,6 +136,15 @@ fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values:
         && percent(values, is_random) >= 90;
     is_unnamed_token
         || is_own && is_text && ends_with_any(name, TOKEN_COLUMNS) && percent(values, is_long) >= 80
+}
+
+fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bool {
+    // `country_code` is something else, and the codes of errors repeat.
+    has_any(relation, CODE_TABLES)
+        && !ends_with_any(relation, "types statuses methods roles permissions scopes providers")
+        && ends_with_any(name, "code codes nonce pin")
+        && name.chunks(1).all(|word| has_any(word, CODE_WORDS))
+        && 2 * values.iter().collect::<BTreeSet<_>>().len() >= values.len()
 }
 
 fn is_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
