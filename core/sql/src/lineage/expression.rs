@@ -148,8 +148,14 @@ impl<'a> LineagePass<'a> {
             | NodeEnum::String(_) => {}
             NodeEnum::ColumnRef(column) => self.column(column, scope, sum),
             NodeEnum::AExpr(e) => {
-                self.optional(e.lexpr.as_deref(), scope, sum);
-                self.optional(e.rexpr.as_deref(), scope, sum);
+                let operands = |pass: &mut Self, sum: &mut LineageAccumulator| {
+                    pass.optional(e.lexpr.as_deref(), scope, sum);
+                    pass.optional(e.rexpr.as_deref(), scope, sum);
+                };
+                match masked::shows_masks(e) {
+                    true => operands(self, sum),
+                    false => masked::test(self, sum, operands),
+                }
             }
             NodeEnum::BoolExpr(e) => self.each(&e.args, scope, sum),
             NodeEnum::FuncCall(call) => self.call(call, scope, sum),

@@ -22,6 +22,9 @@ use crate::syntax_tree::parse;
 /// The aggregates with which APIs and ORMs nest rows. The masks stay visible in their result.
 const NESTING: [&str; 4] = ["json_agg", "json_object_agg", "jsonb_agg", "jsonb_object_agg"];
 
+/// The deepest query level at which the references inside a recursive query are followed.
+const RECURSION_DEPTH_MAX: usize = 4;
+
 /// A masked column that a statement filters, joins, groups or aggregates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MaskComputation {
@@ -149,7 +152,8 @@ pub(super) fn filter<'a>(
                 && is_column(compared.lexpr.as_deref()) != is_column(compared.rexpr.as_deref()) =>
         {
             let mut part = LineageAccumulator::new();
-            pass.expression(condition, scope, &mut part);
+            pass.optional(compared.lexpr.as_deref(), scope, &mut part);
+            pass.optional(compared.rexpr.as_deref(), scope, &mut part);
             let is_alone = part.sources.len() == 1;
             add_unless(sum, part, |source| {
                 is_alone
@@ -281,14 +285,38 @@ pub(super) fn common_columns(
     names(items.get(start..middle)).intersection(&names(items.get(middle..))).cloned().collect()
 }
 
-/// Adds the uses of a write inside WITH.
+/// Adds the uses of a write inside WITH, and returns its output columns.
 pub(super) fn write_in_cte<'a>(
     pass: &mut LineagePass<'a>,
     write: Option<&'a Node>,
     scope: &LineageScope<'a, '_>,
-) {
-    if let Some(write) = write.filter(|_| pass.masks.is_some()) {
-        pass.change(write, Some(scope));
+) -> Option<Vec<TracedColumn>> {
+    pass.change(write.filter(|_| pass.masks.is_some())?, Some(scope))
+}
+
+/// Returns the columns that a recursive query starts with.
+pub(super) fn non_recursive_term<'a>(
+    pass: &mut LineagePass<'a>,
+    cte: &'a pb::CommonTableExpr,
+    scope: &LineageScope<'a, '_>,
+) -> Option<Vec<TracedColumn>> {
+    let Some(NodeEnum::SelectStmt(query)) = &cte.ctequery.as_deref()?.node else { return None };
+    // The term is analysed twice, which would take exponential time if queries could nest.
+    let first = query
+        .larg
+        .as_deref()
+        .filter(|_| pass.masks.is_some() && pass.depth <= RECURSION_DEPTH_MAX)?;
+    pass.select(first, Some(scope))
+}
+
+/// Returns true if the masks stay visible in an operator's result. A comparison or arithmetic hides them.
+pub(super) fn shows_masks(expression: &pb::AExpr) -> bool {
+    let is_key = || matches!(expression.rexpr.as_deref(), Some(key @ Node { node: Some(NodeEnum::AConst(_)) }) if parse::constant(key).is_some());
+    match expression.name.last().and_then(parse::string) {
+        Some("||" | "->" | "->>" | "#>" | "#>>" | "#-") => true,
+        // Removes a key from a document.
+        Some("-") => is_key(),
+        _ => expression.kind() == pb::AExprKind::AexprNullif,
     }
 }
 

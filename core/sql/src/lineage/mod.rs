@@ -305,6 +305,12 @@ impl<'a> LineagePass<'a> {
                 sum.unknown &= !known;
                 self.place(place, sum);
             }
+            Some(NodeEnum::GroupingSet(set)) => {
+                set.content.iter().for_each(|it| self.sorted(place, it, scope, columns))
+            }
+            Some(NodeEnum::RowExpr(row)) => {
+                row.args.iter().for_each(|it| self.sorted(place, it, scope, columns))
+            }
             _ => self.uses(place, Some(node), scope),
         }
     }
@@ -373,13 +379,14 @@ impl<'a> LineagePass<'a> {
             if clause.recursive {
                 // A recursive reference has columns that are not known yet.
                 scope.ctes.push((&cte.ctename, None));
+                let first = masked::non_recursive_term(self, cte, scope);
+                scope.ctes.push((&cte.ctename, first.map(|it| renamed(it, &cte.aliascolnames))));
             }
             let columns = match cte.ctequery.as_deref().map(|q| &q.node) {
                 Some(Some(NodeEnum::SelectStmt(query))) => self.select(query, Some(scope)),
                 _ => {
                     self.found.partial = true;
-                    masked::write_in_cte(self, cte.ctequery.as_deref(), scope);
-                    None
+                    masked::write_in_cte(self, cte.ctequery.as_deref(), scope)
                 }
             };
             let columns = columns.map(|c| renamed(c, &cte.aliascolnames));
@@ -450,12 +457,16 @@ impl<'a> LineagePass<'a> {
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
             self.found.partial = true;
+            let mut columns = Vec::new();
+            let joined = scope.items.iter().skip(start).filter(|_| self.masks.is_some());
+            joined.for_each(|item| expression::all_of(item, &mut columns));
+            let is_known = !columns.is_empty() && self.afford(work_of(&columns));
             scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
             if join.alias.is_some() || join.join_using_alias.is_some() {
                 push(
                     scope,
                     join.alias.as_ref().or(join.join_using_alias.as_ref()),
-                    FromItemColumns::Any,
+                    if is_known { FromItemColumns::Derived(columns) } else { FromItemColumns::Any },
                 );
             }
         }

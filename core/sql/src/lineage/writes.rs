@@ -5,18 +5,25 @@ use writ_model::Relation;
 use writ_model::lineage::{IndirectUse, SourceColumn};
 
 use super::helpers::{is_column, number};
-use super::{FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope};
+use super::{
+    FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn,
+};
 
 impl<'a> LineagePass<'a> {
-    pub(super) fn change(&mut self, node: &'a Node, around: Option<&LineageScope<'a, '_>>) {
+    /// Analyses a write, and returns the columns of its RETURNING list.
+    pub(super) fn change(
+        &mut self,
+        node: &'a Node,
+        around: Option<&LineageScope<'a, '_>>,
+    ) -> Option<Vec<TracedColumn>> {
         let (relation, with) = match &node.node {
             Some(NodeEnum::InsertStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
             Some(NodeEnum::UpdateStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
             Some(NodeEnum::DeleteStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
             Some(NodeEnum::MergeStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            _ => return,
+            _ => return None,
         };
-        let Some(target) = relation else { return };
+        let target = relation?;
         let mut scope = LineageScope { items: Vec::new(), around, ctes: Vec::new() };
         self.ctes(with, &mut scope);
         let item = self.range_var(target, &scope);
@@ -25,22 +32,25 @@ impl<'a> LineagePass<'a> {
             _ => None,
         };
         scope.items.push(item);
-        match &node.node {
-            Some(NodeEnum::InsertStmt(insert)) => self.insert(insert, relation, &mut scope),
+        let returning = match &node.node {
+            Some(NodeEnum::InsertStmt(insert)) => {
+                self.insert(insert, relation, &mut scope);
+                &insert.returning_clause
+            }
             Some(NodeEnum::UpdateStmt(update)) => {
                 for from in &update.from_clause {
                     self.from(from, &mut scope);
                 }
                 self.assign(relation, &update.target_list, &scope);
                 self.uses(IndirectUse::Filter, update.where_clause.as_deref(), &scope);
-                self.returning(update.returning_clause.as_ref(), &scope);
+                &update.returning_clause
             }
             Some(NodeEnum::DeleteStmt(delete)) => {
                 for from in &delete.using_clause {
                     self.from(from, &mut scope);
                 }
                 self.uses(IndirectUse::Filter, delete.where_clause.as_deref(), &scope);
-                self.returning(delete.returning_clause.as_ref(), &scope);
+                &delete.returning_clause
             }
             Some(NodeEnum::MergeStmt(merge)) => {
                 merge.source_relation.iter().for_each(|source| self.from(source, &mut scope));
@@ -50,9 +60,13 @@ impl<'a> LineagePass<'a> {
                         self.uses(IndirectUse::Filter, clause.condition.as_deref(), &scope);
                     }
                 }
+                &merge.returning_clause
             }
-            _ => {}
-        }
+            _ => &None,
+        };
+        let columns = self.targets(&returning.as_ref()?.exprs, &scope);
+        self.found.outputs = columns.iter().map(|it| it.value.clone()).collect();
+        Some(columns)
     }
 
     fn insert(
@@ -102,7 +116,6 @@ impl<'a> LineagePass<'a> {
             self.assign(target, &conflict.target_list, scope);
             self.uses(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
         }
-        self.returning(insert.returning_clause.as_ref(), scope);
     }
 
     fn assign(
@@ -124,13 +137,6 @@ impl<'a> LineagePass<'a> {
             let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
             let place = SourceColumn { relation, column: number };
             self.found.assignments.push((place, sum.value(identity)));
-        }
-    }
-
-    fn returning(&mut self, clause: Option<&'a pb::ReturningClause>, scope: &LineageScope<'a, '_>) {
-        if let Some(clause) = clause {
-            let columns = self.targets(&clause.exprs, scope);
-            self.found.outputs = columns.into_iter().map(|c| c.value).collect();
         }
     }
 }
