@@ -235,9 +235,15 @@ pub(crate) fn is_ordinary_value(text: &str) -> bool {
 /// Returns true if `text` is the redacted constant of some column, and no ordinary value. A short
 /// string column has only the beginning of its tag's string.
 pub(crate) fn is_redacted_constant(text: &str) -> bool {
+    let text = unpadded(text);
     let is_constant = CONSTANTS.iter().any(|(_, constant)| *constant == text);
     (is_constant || LOOKS.iter().any(|(_, look)| look.starts_with(text)))
         && !is_ordinary_value(text)
+}
+
+/// Removes the spaces with which PostgreSQL pads a value of the type `character(n)`.
+pub(crate) fn unpadded(text: &str) -> &str {
+    text.trim_end_matches(' ')
 }
 
 /// Splits a type such as `character varying(11)` into its base name and its length.

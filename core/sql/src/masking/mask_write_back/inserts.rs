@@ -105,7 +105,8 @@ fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
 fn may_spell(text: &str, mask: &str) -> bool {
     // Drivers write a date in their own format, and may write it in a time zone where it is the day before.
     let is_date = mask.starts_with("1900-01-01");
-    text == mask || (is_date && (text.contains("1900") || text.contains("1899")))
+    mask_expressions::unpadded(text) == mask
+        || (is_date && (text.contains("1900") || text.contains("1899")))
 }
 
 /// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,

@@ -129,8 +129,10 @@ impl MaskedAssignment<'_> {
         let is_text =
             mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
         let given = given_text(value).filter(|_| is_text);
-        given
-            .is_some_and(|given| mask_expressions::redacted(&self.column, self.mask) != Some(given))
+        given.is_some_and(|given| {
+            mask_expressions::redacted(&self.column, self.mask).as_deref()
+                != Some(mask_expressions::unpadded(&given))
+        })
     }
 
     fn written(&self, value: &Node) -> Option<MaskWriteBack> {
@@ -251,9 +253,14 @@ impl Analyzer<'_> {
         let values: Vec<Node> =
             backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
         let values: Vec<&Node> = values.iter().collect();
+        // A role that cannot read the column gets an error, so it can be strict without dropping an intended value.
+        let is_saved_row = match is_readable {
+            true => assigns_whole_row(self, targets, relation),
+            false => targets.len() > 1,
+        };
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
-            let Some(text) = kept(&backs, n, &entry.alias) else { continue };
+            let Some(text) = kept(&backs, n, &entry.alias, is_saved_row) else { continue };
             match back.seen {
                 EvaluationSite::Anywhere => self.put(targets, back.at, &text, &values),
                 EvaluationSite::Once => {
@@ -269,7 +276,10 @@ impl Analyzer<'_> {
                 }
             }
             let value = values.get(n).filter(|_| is_readable);
-            self.kept.extend(value.and_then(|value| back.written(value)));
+            let written = value.and_then(|value| back.written(value));
+            self.kept.extend(
+                written.map(|it| MaskWriteBack { ordinary: it.ordinary && !is_saved_row, ..it }),
+            );
         }
         for (first, texts) in rows {
             self.put_row(targets, first, &texts, &values);
@@ -365,6 +375,19 @@ impl Analyzer<'_> {
     }
 }
 
+/// Returns true if several columns are assigned, and only generated columns and the primary key are not.
+fn assigns_whole_row(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> bool {
+    let assigned = crate::statements::dml::assigned(targets);
+    let mut keys = walk.catalog.base().keys(relation.oid);
+    let key = keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
+    let is_covered = |it: &Column| {
+        it.generated
+            || assigned.contains(&it.name)
+            || key.is_some_and(|key| key.columns.contains(&it.number))
+    };
+    assigned.len() > 1 && relation.columns.iter().all(is_covered)
+}
+
 fn value_at(targets: &[Node], at: usize) -> Option<Node> {
     match &targets.get(at)?.node {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref().cloned(),
@@ -402,12 +425,17 @@ fn backs<'m>(
 const OTHERS_MAX: usize = 8;
 
 /// Returns the expression that replaces value `n`, or `None` if the value is always taken as
-/// intended.
-fn kept(backs: &[MaskedAssignment<'_>], n: usize, alias: &str) -> Option<String> {
+/// intended. In a saved row, an ordinary value such as 0 counts as a mask even if it is the only one.
+fn kept(
+    backs: &[MaskedAssignment<'_>],
+    n: usize,
+    alias: &str,
+    is_saved_row: bool,
+) -> Option<String> {
     let back = backs.get(n)?;
     let seen = back.given(n, back)?;
     let own = back.comparison(&seen, alias);
-    let condition = if back.is_ordinary() {
+    let condition = if back.is_ordinary() && !is_saved_row {
         let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
         // A mask that is not an ordinary value is the strongest evidence.
         let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());

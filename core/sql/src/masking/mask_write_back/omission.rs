@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
-use super::{MaskWriteBack, given_text, inner, unbounded};
+use super::{MaskWriteBack, assigns_whole_row, given_text, inner, unbounded};
 use crate::analyzer::Analyzer;
 use crate::hints::ParameterValues;
 use crate::masking::mask::{expression, quoted};
@@ -34,7 +34,9 @@ impl MaskWriteBack {
         match (value, self.mask.as_deref()) {
             (None, mask) => rule.keeps_on_null || mask.is_none(),
             (Some(_), None) => false,
-            (Some(value), Some(mask)) => value == mask || (!rule.is_text && spells(value, mask)),
+            (Some(value), Some(mask)) => {
+                mask_expressions::unpadded(value) == mask || (!rule.is_text && spells(value, mask))
+            }
         }
     }
 }
@@ -143,19 +145,6 @@ pub(crate) fn omit_masks(
     if targets.is_empty() || mention(&parameters, with).is_none() {
         walk.refuse("the statement only assigns masks, so it would change nothing");
     }
-}
-
-/// Returns true if several columns are assigned, and only generated columns and the primary key are not.
-fn assigns_whole_row(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> bool {
-    let assigned = crate::statements::dml::assigned(targets);
-    let mut keys = walk.catalog.base().keys(relation.oid);
-    let key = keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
-    let is_covered = |it: &Column| {
-        it.generated
-            || assigned.contains(&it.name)
-            || key.is_some_and(|key| key.columns.contains(&it.number))
-    };
-    assigned.len() > 1 && relation.columns.iter().all(is_covered)
 }
 
 /// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.

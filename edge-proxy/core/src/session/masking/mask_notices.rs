@@ -94,6 +94,10 @@ impl<G: Gate> Session<G> {
             return;
         };
         let read = ruling.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
+        // `excluded.column` counts as a read, but it is the client's own value.
+        if ruling.facts.rows.upserts && read.clone().next().is_none() {
+            return;
+        }
         let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
         let notice = DiagnosticMessage {
             severity: "NOTICE",
@@ -161,7 +165,7 @@ pub(in crate::session) fn masks_as_data(body: &[u8]) -> Option<DiagnosticMessage
         return Some(DiagnosticMessage::error(
             sqlstate::REFUSED,
             "the statement would overwrite a real value with its mask",
-            "leave the masked columns out of the SET list, or supply real values",
+            "leave the masked columns out of the SET list, or supply real values; to store 0, false or NULL, update that column alone",
         ));
     }
     has(MASKS_AS_DATA).then(|| {

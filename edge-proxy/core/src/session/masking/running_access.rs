@@ -28,7 +28,7 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     if session.gate.stamp() != stamp {
         session.note_refreshed();
     }
-    // New definitions and classifications are a matter for `ddl_race`, which keeps the session.
+    // New definitions and their classifications are a matter for `ddl_race`, which keeps the session.
     if !session.gate.take_access_change() {
         return None;
     }

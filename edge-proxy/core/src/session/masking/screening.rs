@@ -10,6 +10,7 @@ use writ_model::sqlstate;
 
 use super::plan_costs;
 use super::retained_access::RetainedData;
+use super::screened_write_back::ShownValues;
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::EndReason;
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
@@ -25,6 +26,8 @@ pub(crate) struct ScreeningState {
     plan: ScreeningPlan,
     /// Boxed, because few sessions need it.
     kept: Option<Box<RetainedScreening>>,
+    /// Set once screening has hidden a value in a row.
+    shown: Option<Box<ShownValues>>,
     /// True if the current COPY uses binary format.
     binary_copy: bool,
     /// The client was told that notifications are masked.
@@ -43,6 +46,10 @@ struct RetainedScreening {
 }
 
 impl ScreeningState {
+    pub(super) fn shown(&self) -> Option<&ShownValues> {
+        self.shown.as_deref()
+    }
+
     /// Returns the session's open cursors and stored values, if it has any.
     pub(crate) fn taken(&mut self) -> Option<&mut RetainedData> {
         self.kept.as_deref_mut().map(|kept| &mut kept.taken)
@@ -169,10 +176,14 @@ impl<G: Gate> Session<G> {
         self.usage.rows_seen += u64::from(self.usage.counting);
         let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
         let Some(detect) = self.gate.detect() else { return };
-        cx.out.values_screened += match tag {
+        let hidden = match tag {
             b'D' => screen::row(passed, &self.screening.plan, screen, detect),
             _ => screen::copied(passed, self.screening.binary_copy, screen, detect),
         };
+        if hidden > 0 && tag == b'D' {
+            self.screening.shown.get_or_insert_default().note([whole, passed], screen, detect);
+        }
+        cx.out.values_screened += hidden;
     }
 }
 

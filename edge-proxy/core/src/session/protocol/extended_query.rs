@@ -18,6 +18,7 @@ use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
 use crate::session::login_change::routing::{self, RouteStage};
+use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, Session, StepContext};
@@ -226,7 +227,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         ruled: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        routing::route(session, ruled.ruling(), RouteStage::Start, cx)
+        screened_write_back::refusal(session, ruled.ruling(), self.tail)
+            .or_else(|| routing::route(session, ruled.ruling(), RouteStage::Start, cx))
             .unwrap_or_else(|| session.too_many(session.prepared.portals.len(), "portals"))
     }
 

@@ -10,6 +10,7 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
 use crate::session::login_change::routing::{self, RouteStage};
+use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
@@ -52,7 +53,10 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        if let Some(check) = routing::route(session, &ruled.ruling, RouteStage::Start, cx) {
+        let refusal = screened_write_back::refusal(session, &ruled.ruling, &[]);
+        if let Some(check) =
+            refusal.or_else(|| routing::route(session, &ruled.ruling, RouteStage::Start, cx))
+        {
             return check;
         }
         let decision = &ruled.ruling.decision;
