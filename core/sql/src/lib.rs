@@ -234,6 +234,7 @@ fn facts_of(
     let qualified = std::mem::take(&mut walk.qualified).places(text, &tree);
     let qualified = qualified.map_err(|reason| walk.opaque(reason)).unwrap_or_default();
     ddl::do_blocks::cover_in_change(&tree, names, &mut walk.facts);
+    routines::skipped_calls::refuse(&mut walk, tree);
     let more = AnalysisExtras {
         defines_for_itself: walk.has_defined(),
         asks_settings: walk.asks_settings,

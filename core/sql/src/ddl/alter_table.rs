@@ -112,6 +112,10 @@ impl Analyzer<'_> {
                 self.detached(found.as_ref());
             }
             if let Some(relation) = &relation {
+                command.def.iter().for_each(|element| self.keys_take_names(relation, element));
+                if command.subtype() == T::AtAddIdentity {
+                    super::implicit_alter::name_sequence(self, &relation.relname, &command.name);
+                }
                 self.alter_command(relation, command);
             }
         }

@@ -52,6 +52,10 @@ impl Analyzer<'_> {
             false => self.catalog.relation(&schema, &relation.relname).is_some(),
         };
         if if_absent && is_there {
+            // An index or a sequence of this name may have gone with its table or column.
+            if told && self.facts.statements > 1 {
+                self.made.changed_names.insert(relation.relname.clone());
+            }
             return;
         }
         self.made.changed_names.insert(relation.relname.clone());

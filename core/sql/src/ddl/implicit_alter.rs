@@ -105,6 +105,7 @@ impl Analyzer<'_> {
                 creation_schema(&self.names, &table.schemaname, temporary, !self.names_changed)
             }
         };
+        self.made.changed_names.insert(name.to_owned());
         self.covers(&schema, name);
     }
 
@@ -132,8 +133,7 @@ impl Analyzer<'_> {
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
                 if has_sequence(column) {
-                    let sequence = format!("{}_{}_seq", table.relname, column.colname);
-                    self.made.changed_names.insert(sequence);
+                    name_sequence(self, &table.relname, &column.colname);
                 }
                 column.constraints.iter().for_each(|part| self.keys_take_names(table, part));
             }
@@ -150,7 +150,6 @@ impl Analyzer<'_> {
                             option.arg.as_deref().and_then(|arg| arg.node.as_ref())
                         && let Some(name) = parse::strings(&name.items).last()
                     {
-                        self.made.changed_names.insert(name.clone());
                         self.takes_name_beside(table, name);
                     }
                 }
@@ -195,6 +194,25 @@ impl Analyzer<'_> {
             _ => self.names.role.clone(),
         }
     }
+}
+
+/// Records the names that a column's new sequence may get. PostgreSQL shortens a long name, and adds a
+/// number to one that is taken.
+pub(super) fn name_sequence(walk: &mut Analyzer<'_>, table: &str, column: &str) {
+    /// A name that was shortened has at least this many bytes, and keeps a third as many of the table's name.
+    const SHORTENED_BYTES_MIN: usize = 57;
+    let usual = format!("{table}_{column}_seq");
+    let start = table.get(..table.floor_char_boundary(SHORTENED_BYTES_MIN / 3)).unwrap_or(table);
+    let may_be = |name: &&String| {
+        let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+        stem == usual
+            || (name.len() >= SHORTENED_BYTES_MIN
+                && stem.starts_with(start)
+                && stem.ends_with("_seq"))
+    };
+    let existing = walk.catalog.base().relations().iter().map(|it| &it.name);
+    walk.made.changed_names.extend(existing.filter(may_be).cloned());
+    walk.made.changed_names.insert(usual);
 }
 
 /// Returns true for a serial or identity column.

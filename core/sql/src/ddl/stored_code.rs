@@ -311,7 +311,7 @@ fn is_own_sequence(
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }
         // A sequence is dropped with its owner, and its name may then find another.
-        _ if walk.dropped
+        _ if (walk.dropped || walk.temporary_gone)
             && schema.is_empty()
             && walk.catalog.relations().any(|it| it.name == *name) =>
         {

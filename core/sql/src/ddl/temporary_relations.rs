@@ -35,6 +35,7 @@ pub(super) fn changes_permanent(walk: &Analyzer<'_>, statement: &Node) -> bool {
         Some(N::CreateStmt(_) | N::CreateTableAsStmt(_) | N::ViewStmt(_) | N::CreateSeqStmt(_)) => {
             false
         }
+        Some(N::DropStmt(drop)) if walk.drops_own(drop) => false,
         _ => !new_relations::all_targets(statement, is_temporary),
     }
 }
@@ -58,6 +59,7 @@ impl Analyzer<'_> {
     /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
     /// This includes those that the query string created.
     pub(crate) fn drops_own(&self, drop: &pb::DropStmt) -> bool {
+        let is_index = drop.remove_type() == pb::ObjectType::ObjectIndex;
         let own = |object: &Node| {
             let Some(NodeEnum::List(list)) = &object.node else { return false };
             let parts = parse::strings(&list.items);
@@ -68,6 +70,7 @@ impl Analyzer<'_> {
             };
             match self.names.resolve(self.catalog, schema, name) {
                 ResolvedRelation::Temporary => true,
+                ResolvedRelation::Unknown if is_index => false,
                 ResolvedRelation::Unknown => {
                     let made =
                         self.made(schema, name).filter(|made| made.content == RowOrigin::Own);
@@ -79,7 +82,7 @@ impl Analyzer<'_> {
         };
         !self.names_changed
             && !self.definitions_changed
-            && is_relation(drop.remove_type())
+            && (is_index || is_relation(drop.remove_type()))
             && drop.behavior() != pb::DropBehavior::DropCascade
             && drop.objects.iter().all(own)
     }

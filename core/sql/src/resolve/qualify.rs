@@ -127,9 +127,11 @@ fn listed_names(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
     // DROP or COMMENT ON, then [MATERIALIZED | FOREIGN] TABLE [IF EXISTS] a, b
     let kind = if is(0, "comment") { 2 } else { 1 };
     let kind = kind + usize::from(is(kind, "materialized") || is(kind, "foreign"));
+    let kind = kind + usize::from(is(kind + 1, "concurrently"));
     let first = kind + if is(kind + 1, "if") && is(kind + 2, "exists") { 3 } else { 1 };
     // Or: TRIGGER name ON a
-    let first = (first..end).find(|at| is(*at, "on")).map_or(first, |at| at + 1);
+    let first =
+        (first..end).find(|at| is(*at, "on") && !is(at - 1, ".")).map_or(first, |at| at + 1);
     let names = (first..end).filter(|at| *at == first || is(at - 1, ","));
     names.filter_map(|at| tokens.get(at)).map(|token| token.start).collect()
 }
@@ -189,13 +191,22 @@ pub(crate) fn listed_object(
             | T::ObjectPolicy
             | T::ObjectRule
     );
+    let is_temporary = |name| {
+        let name = parse::string(name).unwrap_or_default();
+        walk.names.resolve(walk.catalog, "", name) == ResolvedRelation::Temporary
+    };
     let name = match list.items.as_slice() {
         [name] if is_relation(kind) => name,
+        // The edge knows only the session's temporary indexes.
+        [name] if kind == T::ObjectIndex && is_temporary(name) => name,
         [name, _] if is_part => name,
         _ => return None,
     };
     let name = parse::string(name).unwrap_or_default();
     let found = walk.names.resolve(walk.catalog, "", name);
+    if found == ResolvedRelation::Temporary && walk.made("", name).is_some() {
+        walk.meaning_changed(name);
+    }
     // A name that means nothing now must not reach a relation that is outside the path.
     let is_elsewhere = found == ResolvedRelation::Unknown
         && walk.made("", name).is_none()
@@ -296,6 +307,8 @@ mod tests {
             ("DROP TABLE a", "a"),
             ("drop table if exists a, /* , */ \"B\"\"c\" CASCADE; SELECT 2, 3", "a|\"B\"\"c\""),
             ("DROP MATERIALIZED VIEW IF EXISTS a,b", "a|b"),
+            ("DROP INDEX CONCURRENTLY IF EXISTS a", "a"),
+            ("DROP TABLE s.on, a", "s.on|a"),
             ("DROP TRIGGER IF EXISTS audit ON a CASCADE", "a"),
             ("COMMENT ON FOREIGN TABLE a IS 'on, b'", "a"),
             ("COMMENT ON COLUMN a.b IS NULL", "a.b"),

@@ -14,14 +14,31 @@ use crate::masking::{equality_filters, mask};
 use crate::resolve::qualify;
 use crate::resolve::scope::{ColumnLookup, RangeSource};
 use crate::resolve::search_path::ResolvedRelation;
-use crate::routines::implicit_code::makes_rows;
+use crate::routines::named_relations;
 use crate::statements::{guardrails, persisted_reads, settings};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
+/// Functions that build values of a row type from documents.
+const POPULATING: &[&str] = &[
+    "json_populate_record",
+    "json_populate_recordset",
+    "jsonb_populate_record",
+    "jsonb_populate_recordset",
+    "populate_record",
+];
+
+/// Returns true if a function builds rows of the type of its first argument.
+pub(crate) fn makes_rows(name: &str) -> bool {
+    POPULATING.contains(&name)
+}
+
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
     pub(crate) fn call(&mut self, call: &mut pb::FuncCall) {
+        if !self.in_view() && !self.in_body {
+            self.seen.calls.insert(call.location);
+        }
         let name = parse::strings(&call.funcname);
         let value = match (name.as_slice(), call.args.as_slice()) {
             ([_], [value]) => Some(value),
@@ -30,6 +47,14 @@ impl Analyzer<'_> {
         self.function_name(&name, value);
         if let [name] = name.as_slice() {
             qualify::function(self, name, call.location).into_iter().for_each(|oid| self.run(oid));
+        }
+        if self.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
+            let sequence =
+                call.args.first().and_then(parse::constant).filter(|it| !it.contains('.'));
+            let sequence = sequence.map(named_relations::identifier);
+            if let Some(shadowed) = sequence.filter(|it| self.names.temp_relations.contains(it)) {
+                self.meaning_changed(&shadowed);
+            }
         }
         // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(equality_filters::is_fixed) {

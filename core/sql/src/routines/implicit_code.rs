@@ -15,25 +15,14 @@ use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::Analyzer;
 use crate::resolve::qualify;
+use crate::routines::calls::makes_rows;
 use crate::syntax_tree::parse;
-
-/// Functions that build values of a row type from documents.
-const POPULATING: &[&str] = &[
-    "json_populate_record",
-    "json_populate_recordset",
-    "jsonb_populate_record",
-    "jsonb_populate_recordset",
-    "populate_record",
-];
-
-/// Returns true if a function builds rows of the type of its first argument.
-pub(crate) fn makes_rows(name: &str) -> bool {
-    POPULATING.contains(&name)
-}
 
 /// The constructs that can run implicit code, collected until the end of the query string.
 #[derive(Default)]
 pub(crate) struct ImplicitCodeUses {
+    /// The locations of the calls in the client's SQL that were analysed.
+    pub(crate) calls: BTreeSet<i32>,
     /// The unqualified names of the types that are used.
     pub(crate) types: BTreeSet<String>,
     /// The column types of the tables that the query string creates. They count only if something

@@ -11,5 +11,6 @@ pub(crate) mod named_relations;
 pub(crate) mod plpgsql;
 pub(crate) mod plpgsql_facts;
 pub(crate) mod refcursors;
+pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;
 pub(crate) mod trigger_writes;

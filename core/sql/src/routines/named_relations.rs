@@ -9,7 +9,11 @@
 use std::collections::BTreeSet;
 
 use pg_query::protobuf::{ScanToken, Token};
+use pg_query::{Node, NodeEnum};
 use writ_model::Catalog;
+
+use crate::masking::mask;
+use crate::syntax_tree::parse;
 
 /// The length at which PostgreSQL truncates a name, in bytes.
 const NAME_BYTES_MAX: usize = 63;
@@ -87,7 +91,7 @@ fn as_name(value: &str) -> [String; 2] {
 }
 
 /// Returns the name that an identifier stands for.
-fn identifier(written: &str) -> String {
+pub(super) fn identifier(written: &str) -> String {
     let mut name = match written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\""),
         None => written.to_ascii_lowercase(),
@@ -115,6 +119,14 @@ fn string_value(written: &str) -> String {
     }
 }
 
+/// Returns the value of `U&'…'`, or the name in `U&"…"`.
+fn unicode_value(written: &str) -> Option<String> {
+    match mask::expression(written)? {
+        NodeEnum::ColumnRef(name) => parse::strings(&name.fields).pop(),
+        constant => parse::constant(&Node { node: Some(constant) }).map(str::to_owned),
+    }
+}
+
 /// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
 fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     let mut tokens = pg_query::scan_tokens(text).ok()?;
@@ -127,9 +139,11 @@ fn names_in(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
         let rest = words.get(at + 1..).unwrap_or_default();
         match token.token() {
-            Token::Uident | Token::Usconst => return None,
-            Token::Sconst => {
-                let value = string_value(word);
+            Token::Uescape => return None,
+            Token::Uident => drop(found.insert(unicode_value(word)?)),
+            kind @ (Token::Sconst | Token::Usconst) => {
+                let value =
+                    if kind == Token::Sconst { string_value(word) } else { unicode_value(word)? };
                 // A part of a statement may end inside quotes.
                 let inner = string_depth.checked_sub(1).and_then(|depth| names_in(&value, depth));
                 let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
@@ -232,6 +246,8 @@ mod tests {
             "DECLARE r t.id%TYPE; BEGIN END",
             "DECLARE n int; r t; BEGIN END",
             "SELECT NULL::t",
+            r"EXECUTE U&'DELETE FROM \0074'",
+            "SELECT 1 FROM U&\"!0074\" UESCAPE '!'",
             r"EXECUTE E'DELETE FROM\nt'",
             "EXECUTE 'DELETE FROM '\n't'",
             "PERFORM nextval('app.t')",
@@ -252,6 +268,7 @@ mod tests {
             "INSERT INTO log (a, t) VALUES (1, t)",
             "UPDATE log SET a = 1, t = 2",
             "SELECT 1 FROM f(a, t) -- FROM t",
+            r#"SELECT U&'\20ac' FROM U&"\0075""#,
             "RAISE EXCEPTION 'the value t is wrong'",
         ] {
             assert!(!names_t(text), "{text}");

@@ -293,15 +293,15 @@ impl Analyzer<'_> {
         }
         let Some(relation) = copy.relation.clone() else { return };
         let named = parse::strings(&copy.attlist);
+        self.level(|walk| {
+            walk.push(RangeEntry::derived(&relation.relname));
+            copy.where_clause.children(walk);
+        });
         match self.resolve(&relation) {
             ResolvedRelation::Relation(found) if copy.is_from => {
                 let all = named.is_empty();
                 let columns = if all { all_columns(Some(found)) } else { named };
                 self.write(found, &columns, false);
-                self.level(|walk| {
-                    walk.push(RangeEntry::derived(&found.name));
-                    copy.where_clause.children(walk);
-                });
             }
             ResolvedRelation::Relation(found) => self.copy_out(copy, found, named),
             ResolvedRelation::System(schema) if !copy.is_from => {

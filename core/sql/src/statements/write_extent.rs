@@ -439,6 +439,8 @@ fn is_one(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
         | N::CoalesceExpr(_)
         | N::CollateClause(_)
         | N::FuncCall(_)
+        // The bounds of an array type.
+        | N::Integer(_)
         | N::List(_)
         | N::MinMaxExpr(_)
         | N::NamedArgExpr(_)

@@ -100,15 +100,15 @@ pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
 
 /// Returns true if two trees are equal apart from source locations.
 pub(crate) fn same_statements(mut a: pb::ParseResult, mut b: pb::ParseResult) -> bool {
-    a.stmts.iter_mut().chain(&mut b.stmts).for_each(ClearLocations::forget_places);
+    a.stmts.iter_mut().chain(&mut b.stmts).for_each(|it| it.forget_places(&mut |_| {}));
     a.stmts == b.stmts
 }
 
 /// Returns true if two expressions are equal apart from source locations.
 pub(crate) fn same(a: &Node, b: &Node) -> bool {
     let (mut a, mut b) = (a.clone(), b.clone());
-    a.forget_places();
-    b.forget_places();
+    a.forget_places(&mut |_| {});
+    b.forget_places(&mut |_| {});
     a == b
 }
 

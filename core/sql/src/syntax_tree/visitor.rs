@@ -83,55 +83,56 @@ impl<T: Children> Children for Box<T> {
 
 /// Removes source locations from a tree, so that trees can be compared by meaning.
 pub(crate) trait ClearLocations {
-    /// Sets every source location to zero.
-    fn forget_places(&mut self);
+    /// Sets every source location to zero. Calls `each` with every node, before it changes that node.
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum));
 }
 
 impl ClearLocations for Node {
-    fn forget_places(&mut self) {
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
         if let Some(inner) = &mut self.node {
-            inner.forget_places();
+            each(inner);
+            inner.forget_places(each);
         }
     }
 }
 
 impl ClearLocations for pb::RangeVar {
-    fn forget_places(&mut self) {
+    fn forget_places(&mut self, _: &mut dyn FnMut(&NodeEnum)) {
         // Its alias is names alone.
         self.location = 0;
     }
 }
 
 impl ClearLocations for pb::TypeName {
-    fn forget_places(&mut self) {
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
         self.location = 0;
         for list in [&mut self.names, &mut self.typmods, &mut self.array_bounds] {
-            list.forget_places();
+            list.forget_places(each);
         }
     }
 }
 
 impl ClearLocations for pb::SelectStmt {
-    fn forget_places(&mut self) {
-        select_fields(self);
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        select_fields(self, each);
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Vec<T> {
-    fn forget_places(&mut self) {
-        self.iter_mut().for_each(ClearLocations::forget_places);
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        self.iter_mut().for_each(|item| item.forget_places(each));
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Option<T> {
-    fn forget_places(&mut self) {
-        self.iter_mut().for_each(ClearLocations::forget_places);
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        self.iter_mut().for_each(|item| item.forget_places(each));
     }
 }
 
 impl<T: ClearLocations> ClearLocations for Box<T> {
-    fn forget_places(&mut self) {
-        (**self).forget_places();
+    fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
+        (**self).forget_places(each);
     }
 }
 
@@ -148,10 +149,11 @@ fn forget<T: 'static>(field: &str, value: &mut T) {
 macro_rules! children {
     ($($name:ident: $($field:ident)* | $($plain:ident)*;)*) => {$(
         impl ClearLocations for pb::$name {
-            fn forget_places(&mut self) {
+            fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
                 let pb::$name { $($field,)* $($plain,)* } = self;
-                $($field.forget_places();)*
+                $($field.forget_places(each);)*
                 $(forget(stringify!($plain), $plain);)*
+                let _ = each;
             }
         }
         impl Children for pb::$name {
@@ -194,7 +196,7 @@ macro_rules! descend {
         }
 
         impl ClearLocations for NodeEnum {
-            fn forget_places(&mut self) {
+            fn forget_places(&mut self, each: &mut dyn FnMut(&NodeEnum)) {
                 match self {
                     NodeEnum::Integer(_)
                     | NodeEnum::Float(_)
@@ -202,8 +204,8 @@ macro_rules! descend {
                     | NodeEnum::String(_)
                     | NodeEnum::BitString(_) => {}
                     NodeEnum::AConst(constant) => constant.location = 0,
-                    $(NodeEnum::$clause(inner) => inner.forget_places(),)*
-                    $(NodeEnum::$statement(inner) => inner.forget_places(),)*
+                    $(NodeEnum::$clause(inner) => inner.forget_places(each),)*
+                    $(NodeEnum::$statement(inner) => inner.forget_places(each),)*
                     // No raw parse tree has these nodes, so their locations are not cleared.
                     $(NodeEnum::$analysed(_) => {})*
                 }
@@ -212,7 +214,7 @@ macro_rules! descend {
     };
 }
 
-fn select_fields(select: &mut pb::SelectStmt) {
+fn select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEnum)) {
     let pb::SelectStmt {
         distinct_clause,
         into_clause,
@@ -245,15 +247,15 @@ fn select_fields(select: &mut pb::SelectStmt) {
         sort_clause,
         locking_clause,
     ] {
-        list.forget_places();
+        list.forget_places(each);
     }
     for node in [where_clause, having_clause, limit_offset, limit_count] {
-        node.forget_places();
+        node.forget_places(each);
     }
-    into_clause.forget_places();
-    with_clause.forget_places();
-    larg.forget_places();
-    rarg.forget_places();
+    into_clause.forget_places(each);
+    with_clause.forget_places(each);
+    larg.forget_places(each);
+    rarg.forget_places(each);
 }
 
 descend! {

@@ -274,6 +274,7 @@ fn rows_that_a_query_takes_from_values_are_listed() {
         (format!("SELECT a::int, upper(b) FROM {list} ORDER BY n"), Some(2)),
         (format!("SELECT v.a, v.b::varchar FROM {list} ORDER BY v.n DESC"), Some(2)),
         (format!("SELECT a, now()::text FROM {list}"), Some(2)),
+        (format!("SELECT a, b::text[] FROM {list}"), Some(2)),
         (format!("SELECT a, generate_series(1, 9)::text FROM {list}"), None),
         (format!("SELECT a, b FROM {list} ORDER BY generate_series(1, 9)"), None),
         (format!("SELECT a, v.series FROM {list}"), None),

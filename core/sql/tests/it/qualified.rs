@@ -249,3 +249,19 @@ fn long_inserts_are_qualified_where_they_are_longest() {
     let found = analyze(&text, &catalog(), &names).qualified(&text).expect("qualified");
     assert!(found == expected, "{}", &found[found.len() - 120..]);
 }
+
+#[test]
+fn a_temporary_target_hides_neither_a_call_nor_a_permanent_table() {
+    let names = NameContext {
+        temp_relations: vec!["mine".into(), "orders".into()],
+        ..NameContext::default()
+    };
+    let is_opaque = |text| !analyze(text, &catalog(), &names).facts().opaque.is_empty();
+    assert!(is_opaque("COPY mine FROM STDIN WHERE query_to_xml(a, true, true, '') IS NULL"));
+    assert!(!is_opaque("COPY mine FROM STDIN WHERE lower(a) IS NULL"), "control");
+    // The temporary `orders` is an index of `mine`.
+    assert!(is_opaque(
+        "DROP TABLE mine; PREPARE p AS SELECT INTO TEMP orders; DROP TRIGGER audit ON orders"
+    ));
+    assert_eq!(sent("DROP INDEX orders, other", &names), r#"DROP INDEX "pg_temp".orders, other"#);
+}

@@ -10,7 +10,7 @@ SELECT pg_catalog.encode(pg_catalog.convert_to(CURRENT_USER::pg_catalog.text, 'U
     FROM pg_catalog.pg_class AS c
     WHERE pg_catalog.pg_my_temp_schema() OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
       AND c.relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()
-      AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S,c}'::pg_catalog."char"[])),
+      AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S,c,i,I}'::pg_catalog."char"[])),
   pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting('search_path'), 'UTF8'), 'hex'),
   -- Temporary relations that run something of their own: rules and triggers, and code behind columns and constraints. Rows
   -- of foreign tables are not the session's own at all.

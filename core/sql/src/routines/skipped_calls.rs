@@ -1,0 +1,48 @@
+//! Checks that the analysis has reached every function call in a query string (E2).
+//!
+//! Each kind of statement has its own handler. If a handler forgets a clause, a call in that clause makes the
+//! statement opaque instead of running unexamined.
+
+use std::collections::BTreeSet;
+
+use pg_query::{NodeEnum, protobuf as pb};
+use writ_model::OpaqueReason;
+
+use crate::analyzer::Analyzer;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::ClearLocations;
+
+/// Marks the statement as opaque if `tree` has a call that the analysis did not reach.
+pub(crate) fn refuse(walk: &mut Analyzer<'_>, tree: pb::ParseResult) {
+    // The analysis stops at what it does not know, and does not look into code that needs an approval anyway.
+    let is_complete = walk.facts.defined.code.is_empty()
+        && walk.facts.opaque.iter().all(|why| matches!(why, OpaqueReason::UntrustedFunction(_)));
+    if is_complete && let Some(name) = find(tree, &walk.seen.calls) {
+        walk.opaque(OpaqueReason::UnknownNode(format!("a call of {name} in this clause")));
+    }
+}
+
+/// Returns the name of a call whose location is not in `analysed`.
+fn find(mut tree: pb::ParseResult, analysed: &BTreeSet<i32>) -> Option<String> {
+    let mut skipped = None;
+    tree.stmts.forget_places(&mut |node| {
+        if let NodeEnum::FuncCall(call) = node
+            && !analysed.contains(&call.location)
+        {
+            skipped = Some(parse::strings(&call.funcname).join("."));
+        }
+    });
+    skipped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_that_was_not_analysed_is_found() {
+        let tree = parse::parse("COPY t FROM STDIN WHERE f(g(a))").expect("parses");
+        assert_eq!(find(tree.clone(), &[24].into()).as_deref(), Some("g"));
+        assert_eq!(find(tree, &[24, 26].into()), None);
+    }
+}
