@@ -399,7 +399,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
     /// Returns the current version of the inputs to decisions.
     fn stamp(&self) -> DecisionVersion;
-    /// Returns true if the principal, the policies or the period of time rules changed since the last call.
+    /// Returns true if the principal, the policies, an override or the period of time rules changed since the last call.
     fn take_access_change(&mut self) -> bool {
         true
     }

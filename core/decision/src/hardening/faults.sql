@@ -23,3 +23,7 @@ SELECT 'owner', f.proname::pg_catalog.text
 FROM pg_catalog.pg_proc AS f JOIN limited AS r ON r.oid OPERATOR(pg_catalog.=) f.proowner
 JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace
 WHERE f.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_temp_')
+UNION ALL
+SELECT DISTINCT 'reads_files', f.proname::pg_catalog.text FROM pg_catalog.pg_proc AS f, limited AS r
+WHERE f.proname OPERATOR(pg_catalog.=) ANY ('{pg_read_file,pg_read_binary_file,lo_import,lo_export}'::pg_catalog.name[])
+  AND f.proacl IS NOT NULL AND NOT r.rolsuper AND pg_catalog.has_function_privilege(r.oid, f.oid, 'EXECUTE')

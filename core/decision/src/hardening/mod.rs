@@ -15,7 +15,9 @@ pub use privileges::{
     text_expression,
 };
 pub use readable::ReadableColumns;
-pub use sessions::{LimitedRoles, hides_everything, needs_main_login, stops_sessions};
+pub use sessions::{
+    LimitedRoles, RoleVersion, hides_everything, is_maintenance, needs_main_login, stops_sessions,
+};
 
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -265,7 +265,8 @@ impl<'a> RolePlan<'a> {
         for it in self.comparisons() {
             let table = format!("{}.{}", it.relation.schema, it.relation.name);
             if self.privileges.other_rows.contains(&it.relation.oid) {
-                add("row_security", &table, format!("{OTHER_ROWS}; {SAME_ROWS}"));
+                let (problem, remedy) = other_rows(it.relation.kind);
+                add("row_security", &table, format!("{problem}; {remedy}"));
             }
             for column in it.masked_but_readable() {
                 add(
@@ -302,10 +303,19 @@ impl<'a> RolePlan<'a> {
     }
 }
 
-/// The reason that a role has no privileges on a table with row security, and the remedy.
-pub(super) const OTHER_ROWS: &str =
-    "row security would give the role other rows than the main login";
-pub(super) const SAME_ROWS: &str = "give the role the main login's policies, or a policy USING (true) if the main login bypasses them";
+/// Returns the reason that a role would get other rows from a relation of this kind, and the remedy.
+pub(super) fn other_rows(kind: RelationKind) -> (&'static str, &'static str) {
+    match kind == RelationKind::View {
+        true => (
+            "the view uses current_user, so it would give the role other rows than the main login",
+            "use the main login's name or the setting writ.principal in the view",
+        ),
+        false => (
+            "row security would give the role other rows than the main login",
+            "give the role the main login's policies, or a policy USING (true) if the main login bypasses them",
+        ),
+    }
+}
 
 fn listed<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {
     let names: BTreeSet<&str> = names.map(String::as_str).collect();

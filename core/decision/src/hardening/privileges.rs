@@ -11,6 +11,8 @@ const PRIVILEGES: &str = include_str!("privileges.sql");
 /// A regular expression for the stored form of the constant `true`.
 const TRUE: &str =
     "'^.CONST :consttype 16 .* :constisnull false .* :constvalue 1 . 1 '::pg_catalog.text";
+/// A regular expression for the stored forms of `current_user` and its synonyms.
+const ASKS_ROLE: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text";
 
 /// Returns an SQL expression for `text`. Hexadecimal digits mean the same under every setting of a session.
 #[must_use]
@@ -40,6 +42,7 @@ pub fn privileges_query(role: &str, main: &str) -> String {
     PRIVILEGES
         .replace("$faults", FAULTS)
         .replace("$true", TRUE)
+        .replace("$asks_role", ASKS_ROLE)
         .replace("$role", &role_of(role, "NULL"))
         .replace("$main", &role_of(main, "SESSION_USER::pg_catalog.text"))
 }
@@ -50,6 +53,7 @@ pub fn role_fingerprint_query(role: &str) -> String {
     format!(
         "SELECT concat((SELECT concat(r, ARRAY(SELECT roleid FROM pg_auth_members WHERE member = r.oid ORDER BY 1)) FROM ({}) AS r),
            (SELECT concat(datdba, datacl) FROM pg_database WHERE datname = current_database()),
+           (SELECT sum(hashtext(s::text)) FROM pg_db_role_setting AS s),
            (SELECT sum(hashtext(concat(oid, nspowner, nspacl))) FROM pg_namespace WHERE nspname !~ '^pg_'))",
         role_of(role, "NULL")
     )
@@ -76,7 +80,7 @@ pub struct RoleFault {
 impl RoleFault {
     /// Returns true if the fault lets the role bypass its privileges. These are the kinds of [`faults_query`].
     pub(super) fn is_fatal(&self) -> bool {
-        matches!(self.kind.as_str(), "attribute" | "member" | "owner")
+        matches!(self.kind.as_str(), "attribute" | "member" | "owner" | "reads_files")
     }
 
     /// Returns a phrase that follows "the role", and the remedy.
@@ -87,6 +91,12 @@ impl RoleFault {
             "attribute" => (format!("has the attribute {object}"), "remove it with ALTER ROLE"),
             "member" => (format!("is a member of {object}"), "revoke the membership"),
             "owner" => (format!("owns {object}"), "give it another owner"),
+            "reads_files" => {
+                (format!("can use the server's files with {object}"), "revoke EXECUTE")
+            }
+            "search_path" => {
+                ("lacks this search path of the main login".to_owned(), "run `harden --apply`")
+            }
             "no_login" => ("may not log in to this database".to_owned(), "grant LOGIN and CONNECT"),
             "setting" => (
                 format!("lacks the main login's setting {object}"),
@@ -137,13 +147,19 @@ pub struct RolePrivileges {
     pub schemas: BTreeSet<String>,
     /// The schemas that the main login can use and the role cannot.
     pub(super) closed_schemas: BTreeSet<String>,
-    /// The tables in which row security would give the role other rows than the main login.
+    /// The tables in which row security would give the role other rows than the main login, and the views
+    /// that use `current_user`.
     pub(super) other_rows: BTreeSet<u32>,
     pub(super) of_main: BTreeMap<u32, RelationAccess>,
     pub(super) of_role: BTreeMap<u32, RelationAccess>,
 }
 
 impl RolePrivileges {
+    /// Returns true if an unqualified name can mean another relation for the role than for the main login.
+    pub(super) fn has_other_path(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind == "search_path")
+    }
+
     /// Returns true if the role exists.
     #[must_use]
     pub fn exists(&self) -> bool {

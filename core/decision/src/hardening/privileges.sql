@@ -1,7 +1,10 @@
 -- This can run in a client's session, so every function, operator and type is qualified.
-WITH limited AS ($role), main AS ($main), relations AS (
+WITH limited AS ($role), main AS ($main), logins (oid, is_main) AS (
+  SELECT oid, true FROM main UNION ALL SELECT oid, false FROM limited
+), relations AS (
   SELECT c.oid, c.relowner, c.relrowsecurity, c.relforcerowsecurity,
-    c.relkind OPERATOR(pg_catalog.=) 'S'::pg_catalog."char" AS is_sequence
+    c.relkind OPERATOR(pg_catalog.=) 'S'::pg_catalog."char" AS is_sequence,
+    c.relkind OPERATOR(pg_catalog.=) 'v'::pg_catalog."char" AS is_view
   FROM pg_catalog.pg_class AS c
   WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
     AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
@@ -20,7 +23,7 @@ WITH limited AS ($role), main AS ($main), relations AS (
       SELECT a.attname FROM pg_catalog.pg_attribute AS a
       WHERE NOT pg_catalog.has_table_privilege(r.oid, c.oid, 'SELECT') AND a.attrelid OPERATOR(pg_catalog.=) c.oid
         AND pg_catalog.has_column_privilege(r.oid, c.oid, a.attnum, 'SELECT'))) AS access
-  FROM relations AS c, (SELECT oid, true FROM main UNION ALL SELECT oid, false FROM limited) AS r (oid, is_main)
+  FROM relations AS c, logins AS r
 ), policies AS (
   SELECT p.polrelid, p.polpermissive, p.polcmd,
     0::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (p.polroles) AS is_public,
@@ -30,7 +33,7 @@ WITH limited AS ($role), main AS ($main), relations AS (
     -- Printing the expressions would wait for locks, so their stored form is examined.
     COALESCE(p.polqual::pg_catalog.text OPERATOR(pg_catalog.~) $true, false)
       AND COALESCE(p.polwithcheck::pg_catalog.text OPERATOR(pg_catalog.~) $true, true) AS is_true,
-    e.tree OPERATOR(pg_catalog.~) 'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text OR EXISTS (
+    e.tree OPERATOR(pg_catalog.~) $asks_role OR EXISTS (
       SELECT FROM pg_catalog.regexp_matches(e.tree, ':(?:op)?funcid ([0-9]+)', 'g') AS called
       JOIN pg_catalog.pg_proc AS f ON f.oid OPERATOR(pg_catalog.=) called[1]::pg_catalog.oid
       WHERE f.prosrc OPERATOR(pg_catalog.~*) 'current_user|session_user|current_role|has_role|_privilege'::pg_catalog.text
@@ -50,6 +53,17 @@ WITH limited AS ($role), main AS ($main), relations AS (
     ELSE EXISTS (SELECT FROM policies AS p WHERE p.polrelid OPERATOR(pg_catalog.=) c.oid
       AND (((p.is_public OR p.names_role) OPERATOR(pg_catalog.<>) (p.is_public OR p.names_main))
         OR ((p.is_public OR p.names_role) AND p.asks_role))) END
+  UNION ALL
+  SELECT c.oid FROM relations AS c JOIN pg_catalog.pg_rewrite AS w ON w.ev_class OPERATOR(pg_catalog.=) c.oid
+  WHERE c.is_view AND w.ev_action::pg_catalog.text OPERATOR(pg_catalog.~) $asks_role
+), paths AS (
+  -- A role that has no row here uses the server's default.
+  SELECT DISTINCT ON (r.is_main) r.is_main, pg_catalog.translate(pg_catalog.substr(setting, 13), '" ', '') AS path
+  FROM logins AS r, pg_catalog.pg_db_role_setting AS s, pg_catalog.pg_database AS d, pg_catalog.unnest(s.setconfig) AS setting
+  WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database() AND pg_catalog.starts_with(setting, 'search_path=')
+    AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, d.oid])
+    AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, r.oid])
+  ORDER BY r.is_main, s.setrole DESC, s.setdatabase DESC
 ), settings AS (
   SELECT DISTINCT ON (s.setrole, name) s.setrole, name, setting
   FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.pg_database AS d,
@@ -67,6 +81,12 @@ $faults
   SELECT 'setting', s.name FROM settings AS s, main AS m, limited AS r
   WHERE s.setrole OPERATOR(pg_catalog.=) m.oid AND NOT EXISTS (
     SELECT FROM settings AS own WHERE own.setrole OPERATOR(pg_catalog.=) r.oid AND own.setting OPERATOR(pg_catalog.=) s.setting)
+  UNION ALL
+  SELECT 'search_path', wanted
+  FROM limited, main AS m, COALESCE((SELECT path FROM paths WHERE NOT is_main), '$user,public') AS own,
+    pg_catalog.replace(COALESCE((SELECT path FROM paths WHERE is_main), own), '$user', COALESCE(
+      (SELECT n.nspname::pg_catalog.text FROM pg_catalog.pg_namespace AS n WHERE n.nspname OPERATOR(pg_catalog.=) m.rolname), '$user')) AS wanted
+  WHERE wanted OPERATOR(pg_catalog.<>) own
   UNION ALL
   SELECT 'creates', n.nspname::pg_catalog.text FROM pg_catalog.pg_namespace AS n, limited AS r
   WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(r.oid, n.oid, 'CREATE')

@@ -4,11 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use writ_model::config::{Database, LoginKind};
-use writ_model::{ColumnMasks, Denial, OpaqueReason, StatementFacts, StatementKind};
+use writ_model::{
+    Catalog, ColumnMasks, Denial, OpaqueReason, RelationKind, StatementFacts, StatementKind,
+};
 use writ_policy::ColumnSensitivity;
 
-use super::plan::{OTHER_ROWS, SAME_ROWS};
+use super::plan::other_rows;
 use super::privileges::RolePrivileges;
+
+/// The system relations with which a query can find the sessions to stop.
+const SESSION_CATALOGS: [&str; 7] = [
+    "pg_authid",
+    "pg_class",
+    "pg_database",
+    "pg_locks",
+    "pg_namespace",
+    "pg_roles",
+    "pg_stat_activity",
+];
 
 /// The edge's knowledge of a database's limited roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,37 +32,52 @@ pub struct LimitedRoles {
     pub excess: BTreeSet<(LoginKind, u32)>,
 }
 
+/// The properties of a role that its open connections depend on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RoleVersion {
+    oid: Option<u32>,
+    fatal_faults: usize,
+    has_other_path: bool,
+}
+
 impl LimitedRoles {
-    /// Returns the role's oid, and its number of fatal faults. A connection that was checked under one version
-    /// must not be reused under another.
+    /// Returns the role's version. A connection that was checked under one version must not be reused under another.
     #[must_use]
-    pub fn version(&self, kind: LoginKind) -> (Option<u32>, usize) {
-        let of = |it: &Arc<RolePrivileges>| {
-            (it.oid, it.faults.iter().filter(|fault| fault.is_fatal()).count())
+    pub fn version(&self, kind: LoginKind) -> RoleVersion {
+        let of = |it: &Arc<RolePrivileges>| RoleVersion {
+            oid: it.oid,
+            fatal_faults: it.faults.iter().filter(|fault| fault.is_fatal()).count(),
+            has_other_path: it.has_other_path(),
         };
         self.privileges.get(&kind).map(of).unwrap_or_default()
     }
 
-    /// Returns true if the role was dropped or got a fatal fault since `before`.
+    /// Returns the change to the role since `before` that ends its open sessions, if there is one.
     #[must_use]
-    pub fn is_damaged_since(&self, before: &Self, kind: LoginKind) -> bool {
-        let ((oid, faults), (earlier_oid, earlier_faults)) =
-            (self.version(kind), before.version(kind));
-        faults > earlier_faults || (earlier_oid.is_some() && oid != earlier_oid)
+    pub fn change_since(&self, before: &Self, kind: LoginKind) -> Option<&'static str> {
+        let (now, earlier) = (self.version(kind), before.version(kind));
+        if now.fatal_faults > earlier.fatal_faults
+            || (earlier.oid.is_some() && now.oid != earlier.oid)
+        {
+            return Some("was dropped, or has more rights than it should");
+        }
+        (earlier.has_other_path && !now.has_other_path).then_some("has a new search path")
     }
 
     /// Returns the refusal of a statement that uses a table for which the role is not set up correctly.
     #[must_use]
     pub fn refusal(
         &self,
-        database: &Database,
+        (database, catalog): (&Database, &Catalog),
         kind: LoginKind,
         facts: &StatementFacts,
     ) -> Option<Denial> {
         let (role, privileges) = (&database.limited(kind)?.username, self.privileges.get(&kind)?);
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
-                (OTHER_ROWS, SAME_ROWS)
+                other_rows(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
+            } else if privileges.has_other_path() && catalog.relations_named(&used.name).nth(1).is_some() {
+                ("several schemas have this name, and the role lacks the main login's search path", "run `writ databases harden --apply`")
             } else if self.excess.contains(&(kind, used.oid)) {
                 ("the role has too many privileges on it, and the edge cannot revoke them", "revoke them")
             } else {
@@ -58,7 +86,7 @@ impl LimitedRoles {
             Some(Denial {
                 reason: format!("{}.{} cannot be used under the role {role}: {problem}", used.schema, used.name),
                 next_step: format!(
-                    "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such tables",
+                    "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such problems",
                     database.name
                 ),
             })
@@ -120,6 +148,15 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
         || facts.functions.contains("pg_catalog.setval")
 }
 
+/// Returns true for a single VACUUM, ANALYZE, CLUSTER, REINDEX or REFRESH. These need the table's owner, but
+/// they return no rows and contain no expression.
+#[must_use]
+pub fn is_maintenance(facts: &StatementFacts) -> bool {
+    facts.statements == 1
+        && facts.kinds.iter().eq([&StatementKind::Maintenance])
+        && facts.opaque.is_empty()
+}
+
 /// Returns true for a query that stops server processes, and uses nothing but built-ins. A role can stop
 /// only its own processes, and the session that blocks others is usually the application's.
 #[must_use]
@@ -140,5 +177,7 @@ pub fn stops_sessions(facts: &StatementFacts) -> bool {
             .iter()
             .all(|why| matches!(why, OpaqueReason::UntrustedFunction(name) if stops(name)))
         && !facts.has_side_effects()
-        && facts.reads.iter().all(|read| read.schema == "pg_catalog")
+        && facts.reads.iter().all(|read| {
+            read.schema == "pg_catalog" && SESSION_CATALOGS.contains(&read.name.as_str())
+        })
 }

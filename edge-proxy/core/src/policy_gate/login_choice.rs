@@ -96,7 +96,8 @@ impl PolicyGate {
 
     /// Returns a refusal if the statement uses a table for which the session's role is not set up correctly.
     pub(super) fn role_refusal(&self, facts: &StatementFacts) -> Option<Decision> {
-        let denial = self.state.roles.refusal(&self.state.database, self.key.login, facts);
+        let denial =
+            self.state.roles.refusal((&self.state.database, self.catalog()), self.key.login, facts);
         let denial = denial.filter(|_| !needs_main_login(facts))?;
         Some(writ_decision::refusal(ROLE_RULE, denial, self.state.config.epoch))
     }

@@ -47,15 +47,13 @@ impl PolicyGate {
             self.state = state;
             return Ok(());
         }
-        if state.roles.is_damaged_since(&self.state.roles, self.key.login) {
-            return Err(format!(
-                "the {} was dropped, or has more rights than it should",
-                self.key.login.as_str()
-            ));
+        if let Some(change) = state.roles.change_since(&self.state.roles, self.key.login) {
+            return Err(format!("the {} {change}", self.key.login.as_str()));
         }
         let period = period(&state, now);
-        self.changes.has_access_changed |=
-            period != self.key.period || state.config.policies != self.state.config.policies;
+        self.changes.has_access_changed |= period != self.key.period
+            || state.config.policies != self.state.config.policies
+            || !state.known.has_overrides_of(&self.state.known);
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;

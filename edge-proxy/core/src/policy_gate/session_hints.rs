@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use writ_model::config::LoginKind;
 use writ_model::facts::SessionEffect;
-use writ_model::{Catalog, DurationMs, StatementFacts, Timestamp};
+use writ_model::{Catalog, DurationMs, StatementFacts, StatementKind, Timestamp};
 use writ_sql::StatementHints;
 
 use super::PolicyGate;
@@ -130,8 +131,11 @@ impl PolicyGate {
         ruling: Arc<StatementDecision>,
         now: Timestamp,
     ) -> Arc<StatementDecision> {
+        // The writer role cannot truncate, so the statement needs its approval to reach the main login.
+        let needs_owner = self.key.login == LoginKind::Writer
+            && ruling.facts.kinds.contains(&StatementKind::Truncate);
         let hints = StatementHints {
-            new_relations: if ruling.facts.may_write() {
+            new_relations: if ruling.facts.may_write() && !needs_owner {
                 self.new_relations()
             } else {
                 BTreeSet::new()

@@ -11,7 +11,7 @@ pub(super) mod transfer;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use transaction_log::TransactionLog;
+use transaction_log::{TransactionLog, changes_settings};
 pub use transfer::{on_connected, on_returned};
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::SqlState;
@@ -56,6 +56,8 @@ struct MainLoginVisit {
     names: Arc<SessionNames>,
     /// True if the client changed a setting on the main login.
     has_changed_settings: bool,
+    /// True if the client ran `DEALLOCATE ALL` on the main login.
+    has_deallocated: bool,
 }
 
 impl LimitedSession {
@@ -65,6 +67,16 @@ impl LimitedSession {
         if self.transfer.is_none() {
             self.log.keep_last(pending.iter().filter(|it| it.run().is_some()).count());
         }
+    }
+
+    /// Records that a statement of the open transaction failed.
+    pub(crate) fn note_error(&mut self) {
+        self.log.note_error();
+    }
+
+    /// Records a successful `DEALLOCATE ALL`.
+    pub(crate) fn note_deallocated(&mut self) {
+        self.visit.iter_mut().for_each(|visit| visit.has_deallocated = true);
     }
 
     /// Returns the body of an error with a hint added, if the role's privileges caused it.
@@ -89,6 +101,7 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     };
     let hint = format!(
         "This session uses the {}, which {limits}. Leave masked columns out of the statement; for LIKE, write CREATE TABLE AS. \
+         Send REFRESH and REINDEX outside a transaction. \
          If a trigger, a function or a new table is the cause, `writ databases harden {} --check` says what to change.",
         kind.as_str(),
         session.profile().database
@@ -137,9 +150,7 @@ pub(super) fn note_forwarded<G: Gate>(
     }
     login.moves = 0;
     login.log.push(ruling);
-    if !facts.settings.is_empty()
-        || facts.session.contains(&writ_model::facts::SessionEffect::Names)
-    {
+    if changes_settings(facts) {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         login.settings.extend(
             facts.settings.iter().filter(|name| transfer::is_carried(name)).take(room).cloned(),

@@ -1,12 +1,12 @@
 //! Decides whether a statement of a writer session runs on the main login.
 //!
 //! Only these do: a statement that was approved and needs more rights, the statements of a change that was
-//! approved as a whole, and a permitted call that stops another session. No other statement runs there.
+//! approved as a whole, a permitted call that stops another session, and permitted maintenance outside a transaction.
 
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::hardening::{needs_main_login, stops_sessions};
+use writ_decision::hardening::{is_maintenance, needs_main_login, stops_sessions};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
 
@@ -51,6 +51,11 @@ fn writer<G>(session: &Session<G>) -> Option<&LimitedSession> {
 
 fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
     login.log.can_move() && session.replies.transaction != TransactionStatus::Failed
+}
+
+/// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
+fn is_lone_maintenance<G>(session: &Session<G>, ruling: &StatementDecision) -> bool {
+    is_maintenance(&ruling.facts) && session.replies.transaction == TransactionStatus::Idle
 }
 
 fn uses_temporary(ruling: &StatementDecision) -> bool {
@@ -135,7 +140,7 @@ fn from_writer<G: Gate>(
                     && session.follows_changes()
             };
             let stops = stops_sessions(facts) && ruling.stops.is_none();
-            if !stops && !may_start_change() {
+            if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
             if !session.replies.drained(cx) {
@@ -144,7 +149,9 @@ fn from_writer<G: Gate>(
             let is_free = writer(session).is_some_and(|login| can_move(session, login));
             let moves = is_free
                 && !may_name_temporary(session, ruling)
-                && (stops || belongs_to_change(session, ruling));
+                && (stops
+                    || is_lone_maintenance(session, ruling)
+                    || belongs_to_change(session, ruling));
             if moves { change_login(session, cx) } else { Ok(false) }
         }
     }
@@ -176,7 +183,8 @@ fn check_request<G: Gate>(
     }
     let is_listable =
         |work: Vec<Arc<StatementDecision>>| work.iter().all(|it| digests(it, None).is_some());
-    match login.log.can_move() || login.log.work().is_some_and(is_listable) {
+    let can_repeat = || login.log.replay().is_some() && login.log.work().is_some_and(is_listable);
+    match login.log.can_move() || can_repeat() {
         true => Ok(false),
         false => Err((HAS_WORK.to_owned(), USE_A_FILE)),
     }
@@ -191,7 +199,8 @@ fn from_main_login<G: Gate>(
     let (facts, verdict) = (&ruling.facts, &ruling.decision.verdict);
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
-    if (is_allowed && (is_control(facts) || stops_sessions(facts)))
+    if (is_allowed
+        && (is_control(facts) || stops_sessions(facts) || is_lone_maintenance(session, ruling)))
         || (is_held && stage == RouteStage::Execute)
     {
         return Ok(false);

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use writ_decision::hardening::stops_sessions;
+use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
 use crate::gate::StatementDecision;
 
 /// The most statements to remember. A longer transaction can neither move nor be approved as a whole.
 const STATEMENTS_MAX: usize = 64;
+const SET_CONFIG: &str = "pg_catalog.set_config";
 
 #[derive(Debug, Default)]
 pub(super) struct TransactionLog {
@@ -40,6 +42,17 @@ pub(super) fn is_control(facts: &StatementFacts) -> bool {
     facts.opaque.is_empty() && facts.kinds.iter().all(controls)
 }
 
+/// Returns true if a statement may change a setting. `RESET ALL` names none.
+pub(super) fn changes_settings(facts: &StatementFacts) -> bool {
+    !facts.settings.is_empty() || facts.session.contains(&SessionEffect::Names)
+}
+
+/// Returns true if these tokens, in lower case, only select calls of `set_config` with literals.
+fn only_sets_literals(words: &str) -> bool {
+    let known = ["select", "pg_catalog", ".", "set_config", "(", ",", ")", "true", "false"];
+    words.split_terminator('\0').all(|word| known.contains(&word) || word.starts_with('\''))
+}
+
 impl TransactionLog {
     pub(super) fn push(&mut self, ruling: &Arc<StatementDecision>) {
         match self.statements.len() < STATEMENTS_MAX {
@@ -54,11 +67,18 @@ impl TransactionLog {
         self.statements.drain(..self.statements.len().saturating_sub(count));
     }
 
-    /// Returns true if the transaction can be committed, and begun again on another connection.
+    /// Records an error. The log no longer shows which statements took effect.
+    pub(super) fn note_error(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    /// Returns true if the transaction can be rolled back, and repeated on another connection.
     pub(super) fn can_move(&self) -> bool {
-        !self.is_incomplete
-            && self.statements.iter().all(|it| leaves_no_work(&it.facts))
-            && self.savepoints().is_some()
+        self.statements.iter().all(|it| leaves_no_work(&it.facts)) && self.replay().is_some()
+    }
+
+    pub(super) fn changes_settings(&self) -> bool {
+        self.statements.iter().any(|it| changes_settings(&it.facts))
     }
 
     /// Returns true if the transaction has read a table, and so may depend on its snapshot.
@@ -72,27 +92,37 @@ impl TransactionLog {
         (!self.is_incomplete).then(|| work.cloned().collect())
     }
 
-    /// Returns the statements that create the transaction's savepoints again, or `None` if they cannot be sent
-    /// in every encoding.
-    pub(super) fn savepoints(&self) -> Option<Vec<String>> {
+    /// Returns the statements that give a new transaction the same settings and savepoints. Returns `None` if
+    /// one of them is not known, depends on data or parameters, or cannot be sent in every encoding.
+    pub(super) fn replay(&self) -> Option<Vec<String>> {
         let mut found = Vec::new();
-        for ruling in
-            self.statements.iter().filter(|it| it.facts.kinds.contains(&StatementKind::Transaction))
-        {
-            let text = std::str::from_utf8(&ruling.text).ok()?;
+        for ruling in &self.statements {
+            let facts = &ruling.facts;
+            let calls_set_config = facts.functions.contains(SET_CONFIG);
+            let controls = [StatementKind::Set, StatementKind::Transaction];
+            if !calls_set_config && !controls.iter().any(|kind| facts.kinds.contains(kind)) {
+                continue;
+            }
+            let text = std::str::from_utf8(ruling.sent()).ok()?;
             for one in writ_sql::written(text).ok()? {
                 let words = one.words.to_ascii_lowercase();
-                match words.split('\0').collect::<Vec<_>>().as_slice() {
-                    ["savepoint" | "release", ..]
+                let is_repeated = match words.split('\0').collect::<Vec<_>>().as_slice() {
+                    ["set" | "reset" | "savepoint" | "release", ..]
                     | ["rollback", "to", ..]
-                    | ["rollback", _, "to", ..] => {
-                        found.push(text.get(one.range).filter(|it| it.is_ascii())?.to_owned());
+                    | ["rollback", _, "to", ..] => true,
+                    ["commit" | "end" | "rollback" | "abort", ..] => {
+                        found.clear();
+                        false
                     }
-                    ["commit" | "end" | "rollback" | "abort", ..] => found.clear(),
-                    _ => {}
+                    ["begin" | "start", ..] => false,
+                    _ if calls_set_config && !only_sets_literals(&words) => return None,
+                    _ => calls_set_config,
+                };
+                if is_repeated {
+                    found.push(text.get(one.range).filter(|it| it.is_ascii())?.to_owned());
                 }
             }
         }
-        Some(found)
+        (!self.is_incomplete).then_some(found)
     }
 }

@@ -1,7 +1,8 @@
 //! Carries a session's settings and its empty transaction from one connection to another.
 //!
-//! The edge reads the values from the server, because a SET may have failed or been rolled back. It reads
-//! only the settings that the client has changed itself.
+//! The edge rolls the transaction back, and reads from the server the settings that the client changed before it.
+//! The other connection gets these values, and then repeats the transaction's SET and SAVEPOINT statements. A later
+//! COMMIT or ROLLBACK therefore has the same effect as on one connection.
 
 use std::sync::Arc;
 
@@ -39,8 +40,8 @@ pub(super) struct Transfer {
 enum TransferStep {
     /// The state of the open transaction, if there is one, is being read.
     Reading,
-    /// The transaction is being committed, and the settings that outlast it are being read.
-    Committing { begin: String, local: Vec<Option<String>> },
+    /// The transaction is being rolled back, and the settings from before it are being read.
+    RollingBack { begin: String },
     /// The shell is changing the connection.
     Connecting,
     /// The state is being restored.
@@ -75,12 +76,12 @@ fn values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
     rows.iter().map(value).collect()
 }
 
-fn set(name: &str, digits: &str, is_local: bool) -> String {
+fn set(name: &str, digits: &str) -> String {
     let (name, value) = (
         text_expression(name),
         format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
     );
-    format!("SELECT pg_catalog.set_config({name}, {value}, {is_local}) IS NULL")
+    format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")
 }
 
 /// Parses the row of [`READ_TRANSACTION`] into a BEGIN statement. Fails if the transaction cannot move.
@@ -145,9 +146,9 @@ pub(crate) fn on_rows<G: Gate>(
 ) {
     let Some(login) = session.apart.login.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
-    let settings = |values: &[Option<String>], is_local| -> Vec<String> {
-        let named = login.settings.iter().zip(values);
-        named.filter_map(|(name, value)| Some(set(name, value.as_ref()?, is_local))).collect()
+    let settings = |rows: &[Vec<u8>]| -> Vec<String> {
+        let named = login.settings.iter().zip(values(rows));
+        named.filter_map(|(name, value)| Some(set(name, &value?))).collect()
     };
     match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
         TransferStep::Reading => {
@@ -159,37 +160,29 @@ pub(crate) fn on_rows<G: Gate>(
                 return finish(session);
             };
             if session.replies.transaction == TransactionStatus::Idle {
-                let restore = settings(&values(rest), false);
+                let restore = settings(rest);
                 return connect(login, restore, cx);
             }
             match begin_like(first, login.log.has_read()) {
-                Ok(begin) => {
-                    transfer.step = TransferStep::Committing { begin, local: values(rest) }
-                }
+                Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
                 Err(reason) => {
                     login.failure = Some(reason.to_owned());
                     return finish(session);
                 }
             }
             // Its locks would block the other connection.
-            let texts = ["COMMIT".to_owned(), read_settings(login)];
+            let texts = ["ROLLBACK".to_owned(), read_settings(login)];
             send(session, &texts, cx);
         }
-        TransferStep::Committing { begin, local } => {
-            let lasting = values(rows);
-            let differing = local
-                .into_iter()
-                .zip(&lasting)
-                .map(|(local, lasting)| local.filter(|it| Some(it) != lasting.as_ref()));
-            let mut restore = settings(&lasting, false);
+        TransferStep::RollingBack { begin } => {
+            let mut restore = settings(rows);
             // Without a transaction of their own, the settings would take the snapshot of the client's.
             if !restore.is_empty() {
                 restore.insert(0, "BEGIN".to_owned());
                 restore.push("COMMIT".to_owned());
             }
             restore.push(begin);
-            restore.extend(settings(&differing.collect::<Vec<_>>(), true));
-            restore.extend(login.log.savepoints().unwrap_or_default());
+            restore.extend(login.log.replay().unwrap_or_default());
             connect(login, restore, cx);
         }
         TransferStep::Restoring => finish(session),
@@ -222,7 +215,8 @@ pub fn on_connected<G: Gate>(
             login.visit = Some(MainLoginVisit {
                 lease,
                 names: Arc::clone(session.gate.names()),
-                has_changed_settings: false,
+                has_changed_settings: login.log.changes_settings(),
+                has_deallocated: false,
             });
             session.recorder.set_role(Some(&names.role));
             session.gate.set_names(names.clone());
@@ -237,10 +231,15 @@ pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     let Some(login) = session.apart.login.as_deref_mut() else { return };
     let (Some(transfer), Some(visit)) = (&mut login.transfer, login.visit.take()) else { return };
     transfer.lease = visit.lease;
-    if let (true, ConnectionLease::Shared { pin, .. }) =
-        (visit.has_changed_settings && !login.settings.is_empty(), &mut transfer.lease)
-    {
-        pin.get_or_insert("SET");
+    if let ConnectionLease::Shared { pin, backend } = &mut transfer.lease {
+        if visit.has_changed_settings && !login.settings.is_empty() {
+            pin.get_or_insert("SET");
+        }
+        // Only PREPARE leaves names that the lease does not track, and it has pinned the connection.
+        if visit.has_deallocated && !session.prepared.by_sql.is_empty() {
+            transfer.restore.push("DEALLOCATE ALL".to_owned());
+            backend.doubt();
+        }
     }
     session.recorder.set_role(None);
     session.gate.set_names(SessionNames::clone(&visit.names));

@@ -90,7 +90,7 @@ impl BackendStatements {
 
     /// Marks all names as unknown, because a statement in flight may prepare or deallocate any of
     /// them.
-    fn doubt(&mut self) {
+    pub(crate) fn doubt(&mut self) {
         self.statements.values_mut().for_each(|known| *known = None);
         self.changed_by_sql = true;
     }
@@ -398,7 +398,10 @@ impl<G: Gate> Session<G> {
             match name {
                 Some(name) => drop(self.prepared.statements.remove(name.as_bytes())),
                 // DEALLOCATE ALL does not affect the unnamed statement.
-                None => self.prepared.statements.retain(<[u8]>::is_empty),
+                None => {
+                    self.prepared.statements.retain(<[u8]>::is_empty);
+                    self.apart.login.iter_mut().for_each(|login| login.note_deallocated());
+                }
             }
         }
     }

@@ -387,6 +387,7 @@ impl<G: Gate> Session<G> {
         self.freshness.stale.transaction_may_end();
         self.note_guess_failed();
         self.apart.changes.note_undone();
+        self.apart.login.iter_mut().for_each(|login| login.note_error());
         self.gate.note_failure();
         match self.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
