@@ -28,7 +28,7 @@ pub(super) fn data_dir(name: &str) -> PathBuf {
 }
 
 /// Returns the directory with the edge's database passwords.
-pub(super) fn credentials_dir() -> PathBuf {
+pub(crate) fn credentials_dir() -> PathBuf {
     under_root("etc/writ/credentials")
 }
 

@@ -17,9 +17,7 @@ use crate::commands::databases::await_edge;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{note, whole_rows};
 use crate::settings::{ClientSettings, secret_file};
-
-/// The default of the edge's `credentials_dir`.
-const CREDENTIALS_DIR: &str = "/etc/writ/credentials";
+use crate::setup::layout;
 
 /// Returns a client for the Vault that the `vault` command is logged in to.
 fn vault() -> Result<Option<VaultClient>> {
@@ -95,7 +93,7 @@ pub(super) async fn run(
     };
     // A name without a directory works on every edge, wherever its credentials_dir is.
     let prefix = beside_main.filter(|_| dir.is_none()).map(Path::to_owned).unwrap_or_default();
-    let dir = dir.as_deref().or(beside_main).unwrap_or(Path::new(CREDENTIALS_DIR));
+    let dir = dir.as_deref().or(beside_main).map_or_else(layout::credentials_dir, Path::to_owned);
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
     let entry = with_roles(entry, roles, &prefix);

@@ -126,7 +126,10 @@ pub(super) async fn run(
     );
     let mut value = document(&explained);
     if settings.format == crate::output::OutputFormat::Table {
-        let masks = explained.masked.iter().map(|(column, mask)| format!("{column}: {mask}"));
+        let masks = explained.masked.iter().map(|(column, mask)| match visibility::caveat(mask) {
+            Some(caveat) => format!("{column}: {mask} ({caveat})"),
+            None => format!("{column}: {mask}"),
+        });
         value["masks"] = json!(masks.collect::<Vec<_>>().join("\n"));
     }
     let fields = [

@@ -20,6 +20,8 @@ use crate::output::{now_micros, rows};
 use crate::settings::ClientSettings;
 
 const AS_IT_IS: &str = "as it is";
+const REDACTED: &str = "a mask";
+const NULL: &str = "NULL";
 
 /// The arguments of `writ policy sees`.
 pub(crate) struct VisibilityQuery {
@@ -129,7 +131,9 @@ fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Va
     let (sees, why) = match (&read.verdict, mask) {
         (Verdict::Deny(denial), _) => ("nothing", denial.reason.clone()),
         (Verdict::Hold(terms), _) => ("what is approved", terms.reason.clone()),
-        (Verdict::Allow, Some(mask)) => (shown(mask), String::new()),
+        (Verdict::Allow, Some(mask)) => {
+            (shown(mask), caveat(shown(mask)).unwrap_or_default().to_owned())
+        }
         (Verdict::Allow, None) => (AS_IT_IS, String::new()),
     };
     json!({
@@ -140,11 +144,17 @@ fn row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Va
     })
 }
 
+/// Returns the exception to a description from [`shown`]. Only an edge knows which login a session gets.
+pub(super) fn caveat(shown: &str) -> Option<&'static str> {
+    (![REDACTED, NULL].contains(&shown))
+        .then_some("a constant under the restricted role or the writer role")
+}
+
 /// Describes what a mask shows.
 pub(super) fn shown(mask: &ColumnMask) -> &'static str {
     match mask.kind {
-        MaskKind::Redact => "a mask",
-        MaskKind::Null => "NULL",
+        MaskKind::Redact => REDACTED,
+        MaskKind::Null => NULL,
         MaskKind::Partial(_) => "a part",
         MaskKind::Hash { .. } => "a hash",
         MaskKind::Token => "a token",

@@ -3,6 +3,7 @@
 use axum::Extension;
 use axum::extract::Query;
 use maud::{Markup, html};
+use writ_model::sqlstate;
 use writ_model::text::grouped;
 
 use super::audit_filter::AuditFilter;
@@ -172,9 +173,17 @@ fn statement_row(row: &LakeRow) -> Markup {
     }
 }
 
+/// Returns the badge of a statement. A limit or a budget can stop a statement that policy has allowed.
+pub(super) fn decision_badge(row: &LakeRow) -> Markup {
+    match row.text("sqlstate") == sqlstate::LIMIT_REACHED.0 && row.text("decision") != "deny" {
+        true => view::badge(view::Tone::Bad, "Over limit"),
+        false => view::decision_badge(row.text("decision")),
+    }
+}
+
 pub(super) fn decision_cell(row: &LakeRow) -> Markup {
     html! {
-        (view::decision_badge(row.text("decision")))
+        (decision_badge(row))
         @if row.text("decision") == "hold" { small { @if row.text("effect") == "forwarded" { "ran after approval" } @else if row.text("effect") == "dry_run" { "dry run, rolled back" } @else { "not run" } } }
     }
 }

@@ -88,7 +88,7 @@ pub(crate) async fn show(Extension(user): CurrentUser, Path(index): Path<u64>) -
 fn facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     html! {
         dl.facts {
-            (fact("Decision", &html! { (view::decision_badge(row.text("decision"))) " " (Untrusted(row.text("reason"))) }))
+            (fact("Decision", &html! { (super::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
             (fact("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
             (fact("Approval", &html! {
                 @if row.text("approval_id").is_empty() { "None" } @else {
