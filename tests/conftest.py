@@ -10,7 +10,7 @@ import pytest
 pytest.register_assert_rewrite("testkit")
 
 from testkit import tools
-from testkit.dev import COMPUTES_ON_MASKS, CREATES_TABLES, ON_MAIN_LOGIN, WritDev
+from testkit.dev import COMPUTES_ON_MASKS, CREATES_TABLES, ON_MAIN_LOGIN, WritDev, until
 from testkit.leftovers import Leftovers
 from testkit.paths import DEBUG_BINARY
 
@@ -93,12 +93,29 @@ def creates_tables(dev):
     dev.apply_policy("")
 
 
+def main_login_with(dev, rules):
+    """Moves the developer to the main login, and back. Unlike `apply_policy`, it leaves `payments` readable."""
+    def apply(text, role):
+        path = dev.dir / "guardrails.cedar"
+        path.write_text(text, encoding="utf-8")
+        dev.writ("policy", "apply", path, token="ADMIN")
+        until("the policy", lambda: dev.psql("DEVELOPER", "SELECT current_user", check=False).stdout == f"{role}\n")
+
+    apply(ON_MAIN_LOGIN + rules, "shop_app")
+    yield
+    apply("// nothing beside the default pack\n", "shop_writer")
+
+
+@pytest.fixture
+def on_main_login(dev):
+    """Gives the developer the role of a direct connection, for a test that compares the two."""
+    yield from main_login_with(dev, "")
+
+
 @pytest.fixture
 def computes_on_masks(dev):
     """Lets statements compute on masks, on the main login, for a test of the rewrite itself."""
-    dev.apply_policy(COMPUTES_ON_MASKS + ON_MAIN_LOGIN)
-    yield
-    dev.apply_policy("")
+    yield from main_login_with(dev, COMPUTES_ON_MASKS)
 
 
 @pytest.fixture(scope="module")

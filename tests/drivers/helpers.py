@@ -38,8 +38,8 @@ def execute(dev, who, text):
 
 
 def definitions(dev, *schemas):
-    """Returns the DDL of these schemas, dumped without the edge."""
-    args = ["pg_dump", dev.url("DIRECT"), "--schema-only"]
+    """Returns the DDL of these schemas, dumped without the edge. The edge grants privileges a moment later, so they are left out."""
+    args = ["pg_dump", dev.url("DIRECT"), "--schema-only", "--no-acl"]
     for schema in schemas:
         args += ["--schema", schema]
     return plain_dump(run(dev, args).stdout)

@@ -2,6 +2,7 @@
 
 They run as the developer, and a DBA approves every held statement. Migrations must leave the same definitions. An
 administrator's dump must be identical; a developer's dump may differ only in masked columns.
+Migration tools mix DDL with their own bookkeeping, so they run on the main login. So do tools that print their role's privileges.
 """
 
 import json
@@ -142,7 +143,7 @@ def rows_of(dev, schema):
     return found
 
 
-def test_psql(dev):
+def test_psql(dev, on_main_login):
     """Each command, its output and its errors."""
     commands = PSQL.strip().splitlines()
     wrong = []
@@ -230,7 +231,7 @@ def java(dev, name):
     return args
 
 
-def test_jdbc(dev):
+def test_jdbc(dev, on_main_login):
     # `pg_attribute.attmissingval` holds a value of the table's rows: nobody who reads masked sees it.
     sample = re.compile(r"\|\{42\}\|")
     # Who comes second sees the temporary schemas of who came first; and who has masked columns reads the table beside an index.
@@ -238,15 +239,15 @@ def test_jdbc(dev):
     print(f"{len(both(dev, java(dev, 'Metadata'), lambda text: others.sub('', sample.sub('|null|', text))).splitlines())} lines")
 
 
-def test_alembic(dev):
+def test_alembic(dev, creates_tables):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "alembic_migrations.py"), u, phase])
 
 
-def test_django(dev):
+def test_django(dev, creates_tables):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "django_migrations.py"), u, phase])
 
 
-def test_dbt(dev):
+def test_dbt(dev, creates_tables):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "dbt_project.py"), u, phase])
 
 
@@ -255,11 +256,11 @@ def replay_migrations(dev, name):
     migrate(dev, lambda u, phase: args(u, name, phase))
 
 
-def test_flyway(dev):
+def test_flyway(dev, creates_tables):
     replay_migrations(dev, "flyway")
 
 
-def test_liquibase(dev):
+def test_liquibase(dev, creates_tables):
     replay_migrations(dev, "liquibase")
 
 
@@ -267,27 +268,27 @@ def migrate_with_node(dev, name):
     migrate(dev, lambda u, phase: ["node", os.path.join(PROGRAMS, "orms.js"), name, u, phase])
 
 
-def test_script(dev):
+def test_script(dev, creates_tables):
     migrate_with_node(dev, "script")
 
 
-def test_knex(dev):
+def test_knex(dev, creates_tables):
     migrate_with_node(dev, "knex")
 
 
-def test_sequelize(dev):
+def test_sequelize(dev, creates_tables):
     migrate_with_node(dev, "sequelize")
 
 
-def test_typeorm(dev):
+def test_typeorm(dev, creates_tables):
     migrate_with_node(dev, "typeorm")
 
 
-def test_drizzle(dev):
+def test_drizzle(dev, creates_tables):
     migrate_with_node(dev, "drizzle")
 
 
-def test_psql_restores_a_dump(dev):
+def test_psql_restores_a_dump(dev, creates_tables):
     """What pg_dump wrote, run by psql statement by statement and as one text."""
     schema = plain_dump(run(dev, ["pg_dump", dev.url("DIRECT"), "--schema-only", "--schema", "tools", "--no-owner", "--no-acl"]).stdout)
     wanted = ["CREATE TABLE", "CREATE SEQUENCE", "CREATE TYPE", "CREATE DOMAIN", "CREATE VIEW", "CREATE INDEX", "ALTER SEQUENCE"]

@@ -67,10 +67,15 @@ SELECT count(*) FROM tools.parent WHERE ARRAY[id] && ARRAY[1, 2]::bigint[];
 """
 
 
+def answers_of(dev, name):
+    """Returns the statement, the columns and the rows of each result, through the edge and directly."""
+    return ([json.loads(line) for line in run(dev, [PYTHON, PROGRAMS / "replays.py", dev.url(who), name]).stdout.splitlines()]
+            for who in ["DEVELOPER", "DIRECT"])
+
+
 def replay(dev, name):
     """Each result as directly, but for masked columns: those have one mask in all rows."""
-    edge, direct = ([json.loads(line) for line in run(dev, [PYTHON, PROGRAMS / "replays.py", dev.url(who), name]).stdout.splitlines()]
-                    for who in ["DEVELOPER", "DIRECT"])
+    edge, direct = answers_of(dev, name)
     same("the results", *("\n".join(f"{names} {text}" for text, names, _ in answers) for answers in [edge, direct]))
     masks = {}
     for (text, names, rows), (_, _, real_rows) in zip(edge, direct):
@@ -87,12 +92,22 @@ def replay(dev, name):
     return f"{len(edge)} results, {len(masks)} masked columns, a replay"
 
 
-def test_duckdb(dev, client_tools):
+def test_duckdb(dev, client_tools, on_main_login):
     print(replay(dev, "duckdb"))
 
 
-def test_pgadmin(dev, client_tools):
+def test_pgadmin(dev, client_tools, on_main_login):
     print(replay(dev, "pgadmin"))
+
+
+def test_pgadmin_under_the_writer_role(dev, client_tools):
+    """Only masked columns, and results about the role and its privileges, differ from those of the main login."""
+    assert dev.psql("DEVELOPER", "SELECT current_user") == "shop_writer"
+    for (text, names, rows), (_, real_names, real_rows) in zip(*answers_of(dev, "pgadmin"), strict=True):
+        assert names == real_names and bool(rows) == bool(real_rows), text
+        if not any(word in text for word in ("_privilege(", "rolsuper", "pg_settings")):
+            for row, real in zip(rows, real_rows, strict=True):
+                assert {name for name, a, b in zip(names, row, real) if a != b} == MASKED & set(names), text
 
 
 def as_superuser(dev, text):
@@ -108,7 +123,7 @@ def postgis():
     tools.debian("postgresql-postgis")
 
 
-def test_postgis(dev, postgis):
+def test_postgis(dev, postgis, on_main_login):
     """The last check, since the extension changes what the others describe. Each statement and its errors."""
     statements = POSTGIS.strip().split("\n\n")
     outputs, wrong = [], []

@@ -9,7 +9,9 @@ import psycopg2
 import pytest
 
 from approvals.helpers import approve, wait_for_edge
-from testkit.dev import SSN, until
+from drivers.helpers import PROGRAMS
+from testkit import tools
+from testkit.dev import ON_MAIN_LOGIN, SSN, until
 
 pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.timeout(180)]
 
@@ -80,6 +82,21 @@ def test_saving_a_whole_row_keeps_the_masked_values(dev, binary):
     assert dev.direct(PRIVATE.format(7)).split("|") == expected
 
 
+@pytest.fixture(scope="module")
+def python_with_orms():
+    return tools.venv("orms", "django", "sqlalchemy", "psycopg[binary]")
+
+
+@pytest.mark.parametrize("orm", ["django", "sqlalchemy"])
+def test_an_orm_saves_rows_without_changing_their_masked_values(dev, python_with_orms, orm):
+    others = "SELECT to_jsonb(c) - 'loyalty_tier' FROM customers c WHERE id <= 10 ORDER BY id"
+    before = dev.direct(others)
+    out = dev.run([python_with_orms, PROGRAMS / "saved_rows.py", dev.url("DEVELOPER"), orm]).stdout
+    assert out.startswith("shop_writer\n") and "public.customers.email is masked" in out, out
+    assert dev.direct(f"SELECT count(*) FROM customers WHERE loyalty_tier = '{orm}'") == "10"
+    assert dev.direct(others) == before
+
+
 def test_other_forms_of_writing_back_a_mask_keep_the_value_or_fail(dev):
     before = dev.direct(PRIVATE.format(8))
     assert dev.psql("DEVELOPER", "UPDATE customers SET ssn = '***-**-****', birth_date = '1900-01-01'::date WHERE id = 8",
@@ -99,6 +116,43 @@ def test_an_ordinary_value_counts_as_a_mask_if_the_whole_row_is_saved(dev):
     until("the mask", lambda: dev.psql("DEVELOPER", "SELECT team, salary FROM staff WHERE id = 1", check=False).stdout == "1|0\n")
     dev.psql("DEVELOPER", "UPDATE staff SET team = 2, salary = 0 WHERE id = 1", "UPDATE staff SET salary = 0 WHERE id = 2")
     assert dev.direct("TABLE staff ORDER BY id") == "1|2|5000\n2|1|0"
+    # The edge cannot omit this assignment.
+    assert "update that column alone" in error(dev, "PREPARE p AS UPDATE staff SET team = 2, salary = $1 WHERE id = 1", "EXECUTE p(0)")
+    dev.direct("ALTER TABLE staff ADD floor int")
+    until("the column", lambda: can_read(dev, "staff", "floor") and dev.psql("DEVELOPER", "SELECT floor FROM staff", check=False).stdout)
+    assert "update that column alone" in error(dev, "UPDATE staff SET team = 2, salary = 0 WHERE id = 1")
+
+
+def test_padded_and_numeric_masks_keep_their_values_on_both_logins(dev):
+    dev.direct("CREATE TABLE padded (id int PRIMARY KEY, ssn char(20)); INSERT INTO padded VALUES (1, '113-17-1017');"
+               "CREATE TABLE wages (id int PRIMARY KEY, team int, salary int); INSERT INTO wages VALUES (1, 1, 5000)")
+    shown = "***-**-****".ljust(20)
+    until("the masks", lambda: dev.psql("DEVELOPER", "SELECT ssn, salary FROM padded, wages", check=False).stdout == f"{shown}|0\n")
+    for rules, role in ((ON_MAIN_LOGIN, "shop_app"), ("", "shop_writer")):
+        dev.apply_policy(rules)
+        assert dev.psql("DEVELOPER", f"UPDATE padded SET ssn = '{shown}' WHERE id = 1", "UPDATE wages SET team = 2, salary = 0 WHERE id = 1",
+                        WHO).endswith(role)
+        assert "cannot insert masked values" in error(dev, f"INSERT INTO padded VALUES (2, '{shown}')")
+        assert dev.direct("SELECT ssn::text, team, salary FROM padded, wages") == "113-17-1017|2|5000"
+    dev.writ("policy", "apply", token="ADMIN")
+    wait_for_edge(dev)
+
+
+def test_screened_text_is_not_saved_over_the_real_text(dev):
+    dev.direct("CREATE TABLE remarks AS SELECT n AS id, 0 AS stars, 'The parcel came late but everyone was kind about it ' || n AS remark "
+               "FROM generate_series(1, 400) n")
+    query, real = "SELECT remark FROM remarks WHERE id = 1", "paid with 4111 1111 1111 1111"
+    until("the table", lambda: "parcel" in dev.psql("DEVELOPER", query, check=False).stdout)
+    dev.direct(f"UPDATE remarks SET remark = '{real}' WHERE id = 1")
+    save = "UPDATE remarks SET stars = 5, remark = %s WHERE id = 1"
+    for cursor in (psycopg.Cursor, psycopg.ClientCursor):
+        with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, cursor_factory=cursor) as connection:
+            shown, = connection.execute(query).fetchone()
+            for text in (shown, f"Edited: {shown}"):
+                with pytest.raises(psycopg.errors.InsufficientPrivilege, match="would overwrite real text"):
+                    connection.execute(save, [text])
+            assert dev.direct(query) == real
+            assert connection.execute(save, [real]).rowcount == 1
 
 
 def test_a_view_with_a_masked_column_can_be_updated(dev):
@@ -157,6 +211,34 @@ def test_an_empty_transaction_moves_and_nothing_else_runs_in_it(dev):
         assert connection.execute("SELECT a FROM moved").fetchall() == []
 
 
+@pytest.mark.parametrize("end, after", [("COMMIT", "2s|0"), ("ROLLBACK", "1s|0")])
+def test_settings_follow_savepoints_and_the_end_of_a_transaction_that_moved(dev, end, after):
+    show = "SELECT current_setting('lock_timeout'), current_setting('vacuum_cost_delay')"
+    held = dev.hold("SET lock_timeout = '1s'", "PREPARE p AS SELECT 1", "BEGIN", "SELECT set_config('lock_timeout', '2s', false)",
+                    "SAVEPOINT s", "SET LOCAL vacuum_cost_delay = 7", "CREATE TABLE undone (a int)", "SHOW vacuum_cost_delay",
+                    "ROLLBACK TO s", "SHOW vacuum_cost_delay", "DEALLOCATE ALL", end, show, "PREPARE p AS SELECT 2")
+    approve(dev, held.id)
+    out, err = held.end()
+    assert out.splitlines()[-8:] == ["CREATE TABLE", "7ms", "ROLLBACK", "0", "DEALLOCATE ALL", end, after, "PREPARE"], (out, err)
+
+
+def test_a_transaction_that_cannot_be_repeated_does_not_move_and_the_session_goes_on(dev):
+    done = dev.psql("DEVELOPER", "BEGIN", "SAVEPOINT s", "RELEASE other", "ROLLBACK TO s", "CREATE TABLE never (a int)", "ROLLBACK", WHO,
+                    check=False, stop=False)
+    assert "outside this transaction" in done.stderr and done.stdout.endswith("shop_writer\n"), done
+    assert "outside this transaction" in error(dev, "BEGIN", "SELECT set_config('my.role', current_user, true)", "CREATE TABLE never (a int)")
+
+
+def test_an_index_of_a_temporary_table_needs_no_approval_and_hides_no_permanent_index(dev):
+    dev.direct("CREATE INDEX by_status ON orders (status)")
+    temporary = ["CREATE TEMP TABLE scratch (a int)", "CREATE INDEX by_status ON scratch (a)"]
+    assert dev.psql("DEVELOPER", *temporary, "ALTER INDEX by_status RENAME TO by_a", "DROP INDEX by_a").endswith("DROP INDEX")
+    # The administrator is on the main login, which could drop the permanent index.
+    for drops in ("DROP INDEX by_status; DROP INDEX by_status", "DROP TABLE scratch; DROP INDEX by_status"):
+        assert "does not exist" in error(dev, *temporary, drops, who="ADMIN")
+    dev.direct("DROP INDEX by_status")
+
+
 def test_a_transaction_with_earlier_work_is_approved_and_run_again_as_a_whole(dev):
     dev.direct("CREATE TABLE steps (who name DEFAULT current_user, n int)")
     until("the grants", lambda: can_read(dev, "steps", "n"))
@@ -204,6 +286,65 @@ def test_a_dba_can_stop_a_session_of_the_application(dev):
     assert dev.psql("DBA1", f"SELECT pg_terminate_backend({connection.get_backend_pid()})", WHO) == "t\nshop_writer"
     with pytest.raises(psycopg2.OperationalError):
         until("the session to end", lambda: cursor.execute("SELECT 1"))
+
+
+def test_permitted_maintenance_runs_on_the_main_login_outside_a_transaction(dev):
+    dev.direct("CREATE MATERIALIZED VIEW tally AS SELECT count(*) AS n FROM orders")
+    until("the grants", lambda: can_read(dev, "tally", "n"))
+    refresh = "REFRESH MATERIALIZED VIEW tally"
+    assert "outside a transaction" in error(dev, "BEGIN", refresh)
+    assert "must be owner" in error(dev, f"{refresh}; {WHO}")
+    done = dev.psql("DEVELOPER", refresh, "REINDEX TABLE products", "VACUUM ANALYZE products", "TABLE tally", WHO, check=False)
+    assert done.stdout.endswith("2000\nshop_writer\n") and done.stderr == "", done
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, prepare_threshold=0) as connection:
+        for statement in ("SET search_path = public", "VACUUM products", refresh, refresh):
+            connection.execute(statement)
+        assert connection.execute(WHO).fetchone() == ("shop_writer",)
+
+
+def test_truncating_a_new_table_can_be_approved(dev):
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        for statement in ("CREATE TABLE emptied AS SELECT 1 AS n", "TRUNCATE emptied"):
+            approved(dev, lambda: connection.execute(statement))
+    assert dev.direct("TABLE emptied") == ""
+
+
+def test_a_name_or_view_that_depends_on_the_role_gives_no_other_rows(dev):
+    dev.direct("CREATE TABLE public.home AS SELECT 2 AS n; CREATE VIEW public.own_rows AS SELECT 1 AS n WHERE current_user = 'shop_app';"
+               "CREATE SCHEMA shop_app; CREATE TABLE shop_app.home AS SELECT 1 AS n")
+    try:
+        until("the refusal", lambda: "main login's search path" in error(dev, "TABLE home"))
+        assert "uses current_user" in error(dev, "TABLE own_rows")
+        problems = harden(dev, "--check").stdout
+        assert "search path" in problems and "public.own_rows" in problems, problems
+        dev.as_superuser(harden(dev).stdout)
+        until("the same table", lambda: dev.psql("DEVELOPER", "TABLE home", check=False).stdout == "1\n")
+    finally:
+        dev.direct("DROP SCHEMA shop_app CASCADE; DROP VIEW own_rows")
+
+
+def test_a_temporary_sequence_cannot_replace_one_that_a_trigger_uses(dev):
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        connection.execute("CREATE TEMP SEQUENCE serials_id_seq1")
+        dev.direct("""CREATE SEQUENCE serials_id_seq1; CREATE TABLE numbered (n bigint);
+            CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.n := nextval('serials_id_seq1'); RETURN NEW; END $$;
+            CREATE TRIGGER number BEFORE INSERT ON numbered FOR EACH ROW EXECUTE FUNCTION number()""")
+        insert = "INSERT INTO numbered VALUES (0)"
+        until("the control", lambda: dev.psql("DEVELOPER", insert, check=False).returncode == 0)
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="code attached to public.numbered"):
+            connection.execute(insert)
+    held = dev.hold("CREATE TEMP TABLE serials ()", "ALTER TABLE serials ADD id serial")
+    approve(dev, held.id)
+    assert "pack.hold-code" in held.end()[1]
+
+
+def test_a_running_statement_ends_when_its_column_is_tagged(dev):
+    with psycopg.connect(dev.url("DIRECT")) as blocker, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        blocker.execute("SELECT FROM orders WHERE id = 1 FOR UPDATE")
+        running = pool.submit(error, dev, "SELECT order_number FROM orders WHERE id = 1 FOR SHARE")
+        until("the statement to wait", lambda: dev.direct("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1")
+        dev.writ("databases", "classify", "shop", "public.orders.order_number", "--set", "secret.key", token="ADMIN")
+        assert "depends on has ended" in running.result(60)
 
 
 def test_the_edge_keeps_the_grants_current(dev):
@@ -259,6 +400,7 @@ def test_a_trigger_that_reads_a_masked_column_is_explained(dev):
     ("ALTER ROLE shop_writer BYPASSRLS", "ALTER ROLE shop_writer NOBYPASSRLS", "has the attribute BYPASSRLS"),
     ("GRANT shop_app TO shop_writer", "REVOKE shop_app FROM shop_writer", "is a member of shop_app"),
     ("CREATE TABLE owned (); ALTER TABLE owned OWNER TO shop_writer", "DROP TABLE owned", "owns owned"),
+    ("GRANT ALL ON FUNCTION pg_read_file(text) TO shop_writer", "REVOKE ALL ON FUNCTION pg_read_file(text) FROM shop_writer", "server's files"),
 ])
 def test_a_role_with_too_many_rights_is_refused(dev, damage, repair, said):
     dev.as_superuser(damage)
