@@ -151,9 +151,16 @@ pub async fn leave_during(service: &Service, pid: i32, sql: &str) {
     let (client, connection) = config.connect_raw(tls, NoTls).await.expect("connected");
     let connection = tokio::spawn(connection);
     let before = ticks(pid);
-    let gone = tokio::time::timeout(Duration::from_secs(2), client.simple_query(sql));
-    gone.await.expect_err("it has no end");
-    assert!(ticks(pid) - before > IDLE_TICKS_MAX, "it was at work");
+    let has_worked = async {
+        // A busy machine may give the process too little time in one period.
+        while ticks(pid) - before <= IDLE_TICKS_MAX {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    };
+    tokio::select! {
+        ended = client.simple_query(sql) => panic!("it has no end: {ended:?}"),
+        worked = tokio::time::timeout(IN_TIME, has_worked) => worked.expect("it was at work"),
+    }
     connection.abort();
     tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
 }
