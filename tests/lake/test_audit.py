@@ -120,9 +120,17 @@ def test_tampering_is_found(dev):
     until("everything sealed", lambda: re.search(r": (\d+) records .* (\d+) records sealed", intact() or "") and True)
     copy = os.path.join(dev.dir, "copy")
 
-    def tampered(change):
+    def is_copied():
+        """The lake keeps writing and merging files, so a copy can fail or be inconsistent."""
         shutil.rmtree(copy, ignore_errors=True)
-        shutil.copytree(os.path.join(dev.dir, "lake"), copy)
+        try:
+            shutil.copytree(os.path.join(dev.dir, "lake"), copy)
+        except shutil.Error:
+            return False
+        return verify(copy).returncode == 0
+
+    def tampered(change):
+        until("an intact copy", is_copied)
         name = change(sorted(glob.glob(f"{copy}/tables/records/*.parquet"), key=os.path.getsize))
         done = verify(copy)
         assert done.returncode == 1 and os.path.basename(name) in done.stdout, (name, done.stdout, done.stderr)
