@@ -38,12 +38,6 @@ pub struct KnownColumns {
 }
 
 impl KnownColumns {
-    /// Returns true if overrides tag and clear the same columns as in `other`.
-    #[must_use]
-    pub fn has_overrides_of(&self, other: &Self) -> bool {
-        self.said == other.said && self.cleared == other.cleared
-    }
-
     /// Merges classifications. Overrides take precedence over this edge's findings, which take
     /// precedence over findings reported earlier.
     #[must_use]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_decision::role_of;
 use writ_model::Timestamp;
+use writ_model::config::{ClassificationSource, ColumnClassification};
 
 use super::connection::{database_gone, may_connect};
 use super::state::DatabaseState;
@@ -16,6 +17,14 @@ pub(super) struct InputChanges {
     pub(super) stamp: u64,
     /// See [`crate::Gate::take_access_change`].
     pub(super) has_access_changed: bool,
+}
+
+/// Returns the classifications that people have set. Unlike the known columns, they do not follow a rename.
+fn configured_overrides(
+    state: &super::DatabaseState,
+) -> impl Iterator<Item = &ColumnClassification> {
+    let all = state.config.classifications.get(&state.database.name).into_iter().flatten();
+    all.filter(|it| it.source == ClassificationSource::Override)
 }
 
 impl PolicyGate {
@@ -51,9 +60,10 @@ impl PolicyGate {
             return Err(format!("the {} {change}", self.key.login.as_str()));
         }
         let period = period(&state, now);
-        self.changes.has_access_changed |= period != self.key.period
+        self.changes.has_access_changed |= (period != self.key.period
+            && state.policies.looks_at_time())
             || state.config.policies != self.state.config.policies
-            || !state.known.has_overrides_of(&self.state.known);
+            || !configured_overrides(&state).eq(configured_overrides(&self.state));
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;

@@ -195,3 +195,33 @@ fn a_running_statement_ends_with_the_access_that_it_depends_on() {
     real.regroup("developers");
     assert!(!real.loses_access(copy, "admins"), "more access ends nothing");
 }
+
+#[test]
+fn an_override_that_follows_a_rename_is_no_loss_of_access() {
+    for is_configured in [true, false] {
+        let mut real = Real::new(&[]);
+        real.regroup("developers");
+        assert!(!real.loses_access("SELECT status FROM orders", "developers"));
+        let mut current = real.current.0.lock().expect("no panic");
+        let mut config = EdgeConfig::clone(&current.config);
+        let overrides = vec![writ_model::config::ColumnClassification {
+            source: writ_model::config::ClassificationSource::Override,
+            ..writ_edge_testkit::gates::classified("orders", "status", Some("pii.name"))
+        }];
+        let known = KnownColumns::new(&overrides, &[]);
+        if is_configured {
+            config.classifications.insert(current.database.name.clone(), overrides);
+        }
+        let (policies, catalog) = (Arc::clone(&current.policies), Arc::clone(&current.catalog));
+        *current = Arc::new(DatabaseState::new(
+            Arc::new(config),
+            policies,
+            current.database.clone(),
+            catalog,
+            known,
+        ));
+        drop(current);
+        let mut cx = StepContext { now: NOW, journal: &mut real.journal, out: &mut real.out };
+        assert_eq!(lost_access(&mut real.session, &mut cx).is_some(), is_configured);
+    }
+}
