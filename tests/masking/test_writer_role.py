@@ -125,15 +125,21 @@ def test_an_ordinary_value_counts_as_a_mask_if_the_whole_row_is_saved(dev):
 
 def test_padded_and_numeric_masks_keep_their_values_on_both_logins(dev):
     dev.direct("CREATE TABLE padded (id int PRIMARY KEY, ssn char(20)); INSERT INTO padded VALUES (1, '113-17-1017');"
-               "CREATE TABLE wages (id int PRIMARY KEY, team int, salary int); INSERT INTO wages VALUES (1, 1, 5000)")
+               "CREATE TABLE wages (id int PRIMARY KEY, team int, salary int); INSERT INTO wages VALUES (1, 1, 5000);"
+               "CREATE TABLE offers (id int PRIMARY KEY, salary int); INSERT INTO offers VALUES (1, 5000)")
     shown = "***-**-****".ljust(20)
-    until("the masks", lambda: dev.psql("DEVELOPER", "SELECT ssn, salary FROM padded, wages", check=False).stdout == f"{shown}|0\n")
+    until("the masks", lambda: dev.psql("DEVELOPER", "SELECT ssn, wages.salary, offers.* FROM padded, wages, offers", check=False).stdout
+          == f"{shown}|0|1|0\n")
     for rules, role in ((ON_MAIN_LOGIN, "shop_app"), ("", "shop_writer")):
         dev.apply_policy(rules)
         assert dev.psql("DEVELOPER", f"UPDATE padded SET ssn = '{shown}' WHERE id = 1", "UPDATE wages SET team = 2, salary = 0 WHERE id = 1",
                         WHO).endswith(role)
         assert "cannot insert masked values" in error(dev, f"INSERT INTO padded VALUES (2, '{shown}')")
         assert dev.direct("SELECT ssn::text, team, salary FROM padded, wages") == "113-17-1017|2|5000"
+        assert "SET total = (SELECT 0)" in error(dev, "UPDATE offers SET salary = 0 WHERE id = 1")
+        dev.psql("DEVELOPER", "UPDATE offers SET salary = (SELECT 0) WHERE id = 1")
+        assert dev.direct("SELECT salary FROM offers") == "0"
+        dev.direct("UPDATE offers SET salary = 5000")
     dev.writ("policy", "apply", token="ADMIN")
     wait_for_edge(dev)
 

@@ -150,18 +150,10 @@ fn a_record_is_saved_without_its_masks() {
             "1|Di|113-17-1017|1980-02-03|4000.00|t|silver",
         ),
         ("UPDATE people SET pay = 0 WHERE id = 1", "1|Ann|113-17-1017|1980-02-03|0.00|t|silver"),
-        (
-            "UPDATE people SET paid = false, tier = 'gold' WHERE id = 1",
-            "1|Ann|113-17-1017|1980-02-03|4000.00|f|gold",
-        ),
-        (
-            "UPDATE people SET pay = 0, name = 'Di' WHERE id = 1",
-            "1|Di|113-17-1017|1980-02-03|0.00|t|silver",
-        ),
         ("UPDATE people SET ssn = NULL WHERE id = 1", "1|Ann||1980-02-03|4000.00|t|silver"),
         (
-            "UPDATE people SET name = COALESCE('Di', name), ssn = COALESCE(ssn, 'x'), pay = abs(0) WHERE id = 1",
-            "1|Di|113-17-1017|1980-02-03|0.00|t|silver",
+            "UPDATE people SET name = COALESCE('Di', name), ssn = COALESCE(ssn, 'x'), pay = abs(5) WHERE id = 1",
+            "1|Di|113-17-1017|1980-02-03|5.00|t|silver",
         ),
         (
             "UPDATE people SET name = initcap('di'), (born, tier) = (SELECT '1981-01-01'::date, t FROM (SELECT 'x' AS t) v) WHERE id = 1",
@@ -170,6 +162,15 @@ fn a_record_is_saved_without_its_masks() {
     ] {
         assert_eq!(run(&server, text), format!("{expected}\n{BO}"), "{text}");
     }
+    // A form that shows part of a row may have sent these.
+    for set in
+        ["paid = false, tier = 'gold'", "pay = 0, name = 'Di'", "pay = abs(0), tier = 'gold'"]
+    {
+        let out = run(&server, &format!("UPDATE people SET {set} WHERE id = 1"));
+        assert!(out.contains(writ_sql::MASK_NOT_OMITTED), "{set}: {out}");
+    }
+    let twice = "UPDATE people SET pay = NULL, tier = 'x' WHERE id = 1;".repeat(2);
+    assert_eq!(run(&server, &twice), format!("1|Ann|113-17-1017|1980-02-03||t|x\n{BO}"));
     let long = run(&server, "UPDATE people SET ssn = '113-17-1017-and-more' WHERE id = 1");
     assert!(long.contains("value too long"), "{long}");
 }

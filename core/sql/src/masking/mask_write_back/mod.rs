@@ -45,7 +45,7 @@ pub struct MaskWriteBack {
     /// The mask as text, or `None` if it differs from row to row.
     pub mask: Option<String>,
     /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
-    /// value is taken as intended.
+    /// value is stored or fails the statement.
     pub ordinary: bool,
     /// Set if the session's role cannot read the column. The assignment must then be omitted if the
     /// parameter is a mask.
@@ -253,14 +253,11 @@ impl Analyzer<'_> {
         let values: Vec<Node> =
             backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        // A role that cannot read the column gets an error, so it can be strict without dropping an intended value.
-        let is_saved_row = match is_readable {
-            true => assigns_whole_row(self, targets, relation),
-            false => targets.len() > 1,
-        };
+        let extent = SetListExtent::of(self, targets, relation);
+        let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
-            let Some(text) = kept(&backs, n, &entry.alias, is_saved_row) else { continue };
+            let Some(text) = kept(&backs, n, &entry.alias, extent) else { continue };
             match back.seen {
                 EvaluationSite::Anywhere => self.put(targets, back.at, &text, &values),
                 EvaluationSite::Once => {
@@ -375,17 +372,41 @@ impl Analyzer<'_> {
     }
 }
 
-/// Returns true if several columns are assigned, and only generated columns and the primary key are not.
-fn assigns_whole_row(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> bool {
-    let assigned = crate::statements::dml::assigned(targets);
-    let mut keys = walk.catalog.base().keys(relation.oid);
-    let key = keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
-    let is_covered = |it: &Column| {
-        it.generated
-            || assigned.contains(&it.name)
-            || key.is_some_and(|key| key.columns.contains(&it.number))
-    };
-    assigned.len() > 1 && relation.columns.iter().all(is_covered)
+/// How much of a row a SET list assigns. This decides whether an ordinary value such as 0 is a mask.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SetListExtent {
+    /// One of several columns. The client means the value.
+    OneColumn,
+    /// Some columns, or a table's only column beside its key. The client's intent is unknown.
+    Ambiguous,
+    /// Several columns, which are all but the generated ones and the primary key.
+    WholeRow,
+}
+
+impl SetListExtent {
+    fn of(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
+        let assigned = crate::statements::dml::assigned(targets);
+        let mut keys = walk.catalog.base().keys(relation.oid);
+        let key =
+            keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
+        let is_covered = |it: &Column| {
+            it.generated
+                || assigned.contains(&it.name)
+                || key.is_some_and(|key| key.columns.contains(&it.number))
+        };
+        match (assigned.len() > 1, relation.columns.iter().all(is_covered)) {
+            (true, true) => Self::WholeRow,
+            (false, false) => Self::OneColumn,
+            // A subquery is the way to store such a value on purpose.
+            (false, true)
+                if value_at(targets, 0)
+                    .is_some_and(|it| matches!(it.node, Some(NodeEnum::SubLink(_)))) =>
+            {
+                Self::OneColumn
+            }
+            (true, false) | (false, true) => Self::Ambiguous,
+        }
+    }
 }
 
 fn value_at(targets: &[Node], at: usize) -> Option<Node> {
@@ -424,37 +445,42 @@ fn backs<'m>(
 /// mask. Without a limit, the SQL would grow quadratically for wide records.
 const OTHERS_MAX: usize = 8;
 
-/// Returns the expression that replaces value `n`, or `None` if the value is always taken as
-/// intended. In a saved row, an ordinary value such as 0 counts as a mask even if it is the only one.
+/// Returns the expression that replaces value `n`, or `None` if the value is always taken as intended.
 fn kept(
     backs: &[MaskedAssignment<'_>],
     n: usize,
     alias: &str,
-    is_saved_row: bool,
+    extent: SetListExtent,
 ) -> Option<String> {
     let back = backs.get(n)?;
     let seen = back.given(n, back)?;
-    let own = back.comparison(&seen, alias);
-    let condition = if back.is_ordinary() && !is_saved_row {
-        let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
-        // A mask that is not an ordinary value is the strongest evidence.
-        let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());
-        let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
-        let others =
-            others.filter_map(|(n, other)| Some(other.comparison(&other.given(n, back)?, alias)));
-        let others: Vec<String> = others.collect();
-        if others.is_empty() {
-            return None;
-        }
-        format!("{own} AND ({})", others.join(" OR "))
-    } else {
-        own
-    };
+    let (own, value) = (back.comparison(&seen, alias), back.typed(&seen));
+    if back.is_ordinary() && extent == SetListExtent::OneColumn {
+        return None;
+    }
     if back.unreadable_in.is_some() {
-        return Some(failing_if(&condition, MASK_NOT_OMITTED, &back.typed(&seen)));
+        return Some(failing_if(&own, MASK_NOT_OMITTED, &value));
     }
     let name = format!("{}.{}", quoted(alias), quoted(&back.column.name));
-    Some(format!("CASE WHEN {condition} THEN {name} ELSE {} END", back.typed(&seen)))
+    if !back.is_ordinary() || extent == SetListExtent::WholeRow {
+        return Some(format!("CASE WHEN {own} THEN {name} ELSE {value} END"));
+    }
+    let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
+    // A mask that is not an ordinary value is the strongest evidence.
+    let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());
+    let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
+    let others =
+        others.filter_map(|(n, other)| Some(other.comparison(&other.given(n, back)?, alias)));
+    let mut evidence: Vec<String> = others.collect();
+    if mask_expressions::preserves_null(&back.column, back.mask, false) {
+        // NULL replaces NULL, so the intent does not matter.
+        evidence.push(format!("{value} IS NULL"));
+    }
+    let checked = failing_if(&own, MASK_NOT_OMITTED, &value);
+    if evidence.is_empty() {
+        return Some(checked);
+    }
+    Some(format!("CASE WHEN {own} AND ({}) THEN {name} ELSE {checked} END", evidence.join(" OR ")))
 }
 
 /// Returns an expression that raises an error with `marker` if `condition` holds, and is `value` otherwise.

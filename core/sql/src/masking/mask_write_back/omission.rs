@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, ColumnMasks, MaskKind, Relation};
 
-use super::{MaskWriteBack, assigns_whole_row, given_text, inner, unbounded};
+use super::{MaskWriteBack, SetListExtent, given_text, inner, unbounded};
 use crate::analyzer::Analyzer;
 use crate::hints::ParameterValues;
 use crate::masking::mask::{expression, quoted};
@@ -115,7 +115,7 @@ pub(crate) fn omit_masks(
     }
     walk.keep_masked(targets, (relation, entry), &masked);
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
-    let is_whole_row = assigns_whole_row(walk, targets, relation);
+    let is_whole_row = SetListExtent::of(walk, targets, relation) == SetListExtent::WholeRow;
     let count = candidates.iter().filter(|it| it.is_kept && !it.is_patch()).count();
     let mut parameters = Vec::new();
     for Candidate { at, column, mut back, is_kept } in candidates {

@@ -165,7 +165,7 @@ pub(in crate::session) fn masks_as_data(body: &[u8]) -> Option<DiagnosticMessage
         return Some(DiagnosticMessage::error(
             sqlstate::REFUSED,
             "the statement would overwrite a real value with its mask",
-            "leave the masked columns out of the SET list, or supply real values; to store 0, false or NULL, update that column alone",
+            "leave the masked columns out of the SET list, or supply real values; to store 0, false or NULL, update that column alone, as in SET total = (SELECT 0)",
         ));
     }
     has(MASKS_AS_DATA).then(|| {
