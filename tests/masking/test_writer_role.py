@@ -151,14 +151,15 @@ def test_screened_text_is_not_saved_over_the_real_text(dev):
     until("the table", lambda: "parcel" in dev.psql("DEVELOPER", query, check=False).stdout)
     dev.direct(f"UPDATE remarks SET remark = '{real}' WHERE id = 1")
     save = "UPDATE remarks SET stars = 5, remark = %s WHERE id = 1"
+    shown = dev.psql("DEVELOPER", query)
     for cursor in (psycopg.Cursor, psycopg.ClientCursor):
         with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, cursor_factory=cursor) as connection:
-            shown, = connection.execute(query).fetchone()
             for text in (shown, f"Edited: {shown}"):
                 with pytest.raises(psycopg.errors.InsufficientPrivilege, match="would overwrite real text"):
                     connection.execute(save, [text])
             assert dev.direct(query) == real
-            assert connection.execute(save, [real]).rowcount == 1
+            assert connection.execute(f"{save} /* writ:verbatim */", [shown]).rowcount == 1
+            assert connection.execute(f"/********/ {save}", [real]).rowcount == 1
 
 
 def test_a_view_with_a_masked_column_can_be_updated(dev):

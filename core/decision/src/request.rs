@@ -81,6 +81,8 @@ pub struct MaskingEffect {
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub lost_costs: bool,
+    /// The screened columns whose values it replaces, if there are any. The edge sets this.
+    pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
 
 /// Returns a denial by one of Writ's built-in rules, without evaluating policy.

@@ -49,6 +49,7 @@ pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
 pub use sql_text::ascii::in_ascii;
 pub use sql_text::escape_strings::with_escape_strings;
+pub use sql_text::given_values::{GivenValue, given_values};
 pub use sql_text::normalize::{NormalizedStatement, written};
 pub use sql_text::redact::{VALUE, without_values};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};

@@ -16,7 +16,7 @@ use crate::wire::frame::{DescribedColumn, HEADER_BYTES};
 /// The maximum size of a row in a screened result, in bytes. Each row is buffered whole.
 pub const SCREENED_ROW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The length in bytes of the shortest value that a detector can recognize.
-pub(crate) const VALUE_BYTES_MIN: usize = 6;
+const VALUE_BYTES_MIN: usize = 6;
 /// The first OID of user-defined objects.
 const FIRST_USER_OID: u32 = 16_384;
 /// `json` and `jsonb`. Binary `jsonb` starts with a version byte, which the detectors skip.

@@ -4,6 +4,7 @@ pub(crate) mod application_name;
 pub(crate) mod ascii;
 pub(crate) mod bulk_values;
 pub(crate) mod escape_strings;
+pub(crate) mod given_values;
 pub(crate) mod normalize;
 pub(crate) mod operands;
 pub(crate) mod redact;

@@ -62,7 +62,7 @@ fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-fn span(token: &ScanToken) -> Option<(usize, usize)> {
+pub(super) fn span(token: &ScanToken) -> Option<(usize, usize)> {
     Some((usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?))
 }
 

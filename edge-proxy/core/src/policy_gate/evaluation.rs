@@ -238,6 +238,8 @@ impl PolicyGate {
                 screen.get_or_insert_default().adds_costs = true;
             }
             ruling.screen = screen.map(Arc::new);
+            ruling.masking.replaces_screened =
+                super::screening::replaced_columns(self, &ruling.facts, question.asker.context.now);
         }
         ruling.inputs = inputs;
         ruling.expected = expected;
@@ -312,7 +314,8 @@ fn is_built_from(
         return false;
     };
     *known.decision == *decision
-        && known.masking == *masking
+        && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
+            == *masking
         && written_back.is_empty()
         && known.guesses == masks.guesses(facts).max(u32::from(*asks_constraints))
         && (known.sqlstate, known.tries, known.frees_keys) == (*sqlstate, *tries, *frees_keys)

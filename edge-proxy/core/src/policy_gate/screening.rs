@@ -2,8 +2,9 @@
 //! harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use writ_model::{ColumnRef, Relation, StatementFacts, Timestamp};
+use writ_model::{ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
 use writ_policy::ColumnSensitivity;
 
 use super::PolicyGate;
@@ -70,6 +71,30 @@ impl PolicyGate {
             ask()
         }
     }
+}
+
+/// Returns the columns that a statement updates and that are screened for the principal.
+pub(super) fn replaced_columns(
+    gate: &PolicyGate,
+    facts: &StatementFacts,
+    now: Timestamp,
+) -> Option<Arc<Vec<ColumnRef>>> {
+    let updates =
+        [StatementKind::Update, StatementKind::Merge].iter().any(|kind| facts.kinds.contains(kind));
+    let detect = gate.detect.as_deref().filter(|_| updates || facts.rows.upserts)?;
+    let mut columns = Vec::new();
+    for write in &facts.writes {
+        let Some(relation) = gate.catalog().relation(&write.schema, &write.name) else { continue };
+        let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
+        let screened = written.filter(|it| is_screened(relation, it, &gate.state.known));
+        columns.extend(
+            screened
+                .map(|it| column_ref(relation, &it.name))
+                .filter(|it| gate.sensitive().tag(it).is_none()),
+        );
+    }
+    (!columns.is_empty() && !gate.hidden(&columns, detect, now).is_empty())
+        .then(|| Arc::new(columns))
 }
 
 fn column_ref(relation: &Relation, column: &str) -> ColumnRef {

@@ -1,79 +1,70 @@
 //! Refuses an update that would store screened text over the real text (E3).
 //!
-//! An ORM that saves a whole row writes back the `card **** **** **** ****` that it was shown. The session
-//! remembers how each hidden value began, so the check also finds it in edited text and in reformatted JSON.
+//! An ORM that saves a whole row writes back the `card **** **** **** ****` that it was shown, perhaps on another
+//! connection or edge. So the check looks only at the form of the new value.
 
-use std::collections::{BTreeSet, HashSet};
-
-use writ_model::{StatementKind, Verdict, sqlstate};
+use writ_model::{ColumnRef, sqlstate};
+use writ_sql::GivenValue;
 
 use crate::gate::{Gate, StatementDecision};
-use crate::screen::{ScreeningRules, VALUE_BYTES_MIN, ValueDetector};
 use crate::session::Session;
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
 
-/// The number of bytes that are remembered of a hidden value. Only punctuation distinguishes such prefixes.
-const PREFIX_BYTES_MAX: usize = 12;
-/// The most prefixes that one session remembers.
-const PREFIXES_MAX: usize = 4_096;
+/// The comment with which a client says that it means the text as it is.
+const VERBATIM: &str = "/* writ:verbatim */";
+/// The number of hidden characters from which a run is not ordinary text, such as Markdown's `** **`.
+const HIDDEN_MIN: usize = 6;
+/// The punctuation that recognized values have between their words.
+const SEPARATORS: &[u8] = b" -.@+()_/:=%!$#&";
 
-/// The hidden values that a session was shown.
-#[derive(Debug, Default)]
-pub(super) struct ShownValues {
-    prefixes: HashSet<Box<[u8]>, ahash::RandomState>,
-    /// The tables that the values may come from.
-    tables: BTreeSet<u32>,
+/// Returns true if `value` has a run of words that screening may have hidden.
+fn looks_screened(value: &[u8]) -> bool {
+    // In JSON, screening replaces each digit with 1.
+    let is_json = value.iter().take(4).any(|byte| b"{[\"".contains(byte));
+    let is_hidden = |byte: &u8| *byte == b'*' || (is_json && *byte == b'1');
+    let mut runs = value.split(|byte| !is_hidden(byte) && !SEPARATORS.contains(byte));
+    runs.any(|run| {
+        let count = |byte| run.iter().filter(|it| **it == byte).count();
+        let hidden = count(b'*') + count(b'1');
+        let is_address = hidden >= 4 && count(b'.') >= 3 || run.windows(3).any(|it| it == b"*@*");
+        // Dates, times and IDs can have several ones.
+        let is_number =
+            count(b'1') >= 9 && run.trim_ascii().iter().skip(1).all(|byte| *byte != b':');
+        is_address || is_number || (count(b'*') > 0 && hidden >= HIDDEN_MIN)
+    })
 }
 
-impl ShownValues {
-    /// Remembers the values that screening hid in a DataRow.
-    pub(super) fn note(
-        &mut self,
-        [real, shown]: [&[u8]; 2],
-        screen: &ScreeningRules,
-        detect: &dyn ValueDetector,
-    ) {
-        let screened = screen.tables.iter().filter(|(_, columns)| !columns.is_empty());
-        self.tables.extend(screened.map(|(table, _)| table));
-        let values = |row| frame::data_row(frame::body(row)).into_iter().flatten().flatten();
-        for (real, shown) in values(real).zip(values(shown)).filter(|(real, shown)| real != shown) {
-            detect.find(real, &mut |_, range| {
-                let hidden = shown.get(range.clone()).filter(|it| Some(*it) != real.get(range));
-                let prefix = hidden.map(|it| it.get(..PREFIX_BYTES_MAX).unwrap_or(it));
-                if self.prefixes.len() < PREFIXES_MAX {
-                    self.prefixes.extend(prefix.map(Box::from));
-                }
-            });
-        }
+/// Returns true if a value that can reach one of the screened `columns` looks screened.
+#[cold]
+fn writes_screened_text(ruling: &StatementDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
+    // Most updates end here, before their SQL is scanned.
+    let may_have = |bytes: &[u8]| {
+        bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
+    };
+    let text = String::from_utf8_lossy(&ruling.text);
+    if !(may_have(&ruling.text) || may_have(bind)) || text.contains(VERBATIM) {
+        return false;
     }
-
-    fn occur_in(&self, value: &[u8]) -> bool {
-        let is_shown =
-            |part: &[u8]| !part.iter().any(u8::is_ascii_alphabetic) && self.prefixes.contains(part);
-        (VALUE_BYTES_MIN..=PREFIX_BYTES_MAX).any(|length| value.windows(length).any(is_shown))
-    }
-
-    #[cold]
-    fn are_written_by(&self, ruling: &StatementDecision, bind: &[u8]) -> bool {
-        let facts = &ruling.facts;
-        let replaces = facts.rows.upserts
-            || [StatementKind::Update, StatementKind::Merge]
-                .iter()
-                .any(|kind| facts.kinds.contains(kind));
-        if !replaces || !facts.writes.iter().any(|it| self.tables.contains(&it.oid)) {
-            return false;
-        }
-        let mut values: Vec<&[u8]> = ruling.text.split(|byte| *byte == b'\'').collect();
-        frame::walk_values(bind, |_, value| values.extend(value));
+    let mut parameters = Vec::new();
+    frame::walk_values(bind, |_, value| parameters.push(value));
+    let is_screened = |given: GivenValue<'_>| {
+        let number = given.token.strip_prefix('$').and_then(|it| it.parse::<usize>().ok());
+        let parameter = number.and_then(|number| *parameters.get(number.checked_sub(1)?)?);
+        let value = parameter.unwrap_or(given.token.as_bytes());
         // A column's mask can look the same. The rewrite keeps that column's value.
-        for mask in ruling.written_back.iter().filter_map(|it| it.mask.as_deref()) {
-            if let Some(at) = values.iter().position(|it| it.trim_ascii_end() == mask.as_bytes()) {
-                values.swap_remove(at);
-            }
-        }
-        values.into_iter().any(|value| self.occur_in(value))
-    }
+        let may_be_mask = || {
+            ruling.touched.iter().any(|it| it.written && !it.tag.is_empty())
+                && !(value.iter().any(|it| b" {".contains(it))
+                    && value.iter().any(u8::is_ascii_alphabetic))
+        };
+        let reaches = match given.column {
+            Some(name) => columns.iter().any(|it| it.column.eq_ignore_ascii_case(name)),
+            None => !may_be_mask(),
+        };
+        reaches && looks_screened(value)
+    };
+    writ_sql::given_values(&text).is_none_or(|values| values.into_iter().any(is_screened))
 }
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
@@ -83,13 +74,35 @@ pub(in crate::session) fn refusal<G: Gate>(
     ruling: &StatementDecision,
     bind: &[u8],
 ) -> Option<LimitCheck> {
-    let is_refused = session.screening.shown()?.are_written_by(ruling, bind)
-        && !matches!(ruling.decision.verdict, Verdict::Deny(_));
-    is_refused.then(|| {
+    let columns = ruling.masking.replaces_screened.as_deref()?;
+    writes_screened_text(ruling, columns, bind).then(|| {
         LimitCheck::Refused(session.gate.refuse(
             sqlstate::REFUSED,
-            "the statement would overwrite real text with a copy in which Writ hid sensitive values",
-            "save only the columns that you changed; to store that text on purpose, use a new session",
+            "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",
+            &format!("save only the columns that you changed; to store that text on purpose, add {VERBATIM} to the statement"),
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn screened_text_is_told_from_ordinary_text() {
+        for (value, expected) in [
+            ("paid with **** **** **** ****", true),
+            ("mail *@*.**", true),
+            ("from **.*.*.*", true),
+            (r#"{"ssn": "111-11-1111"}"#, true),
+            (r#"{"card": 1111111111111111}"#, true),
+            (r#"{"key": "**_1*1*11"}"#, true),
+            ("**bold** **words**", false),
+            ("* * * * *", false),
+            ("order 111111111", false),
+            (r#"{"at": "2011-11-11 11:11:11", "all": [1, 1, 1, 1, 1, 1, 1, 1, 1]}"#, false),
+        ] {
+            assert_eq!(looks_screened(value.as_bytes()), expected, "{value}");
+        }
+    }
 }

@@ -10,7 +10,6 @@ use writ_model::sqlstate;
 
 use super::plan_costs;
 use super::retained_access::RetainedData;
-use super::screened_write_back::ShownValues;
 use crate::gate::{Gate, StatementDecision};
 use crate::outbox::EndReason;
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
@@ -26,8 +25,6 @@ pub(crate) struct ScreeningState {
     plan: ScreeningPlan,
     /// Boxed, because few sessions need it.
     kept: Option<Box<RetainedScreening>>,
-    /// Set once screening has hidden a value in a row.
-    shown: Option<Box<ShownValues>>,
     /// True if the current COPY uses binary format.
     binary_copy: bool,
     /// The client was told that notifications are masked.
@@ -46,10 +43,6 @@ struct RetainedScreening {
 }
 
 impl ScreeningState {
-    pub(super) fn shown(&self) -> Option<&ShownValues> {
-        self.shown.as_deref()
-    }
-
     /// Returns the session's open cursors and stored values, if it has any.
     pub(crate) fn taken(&mut self) -> Option<&mut RetainedData> {
         self.kept.as_deref_mut().map(|kept| &mut kept.taken)
@@ -180,9 +173,6 @@ impl<G: Gate> Session<G> {
             b'D' => screen::row(passed, &self.screening.plan, screen, detect),
             _ => screen::copied(passed, self.screening.binary_copy, screen, detect),
         };
-        if hidden > 0 && tag == b'D' {
-            self.screening.shown.get_or_insert_default().note([whole, passed], screen, detect);
-        }
         cx.out.values_screened += hidden;
     }
 }
