@@ -157,17 +157,23 @@ impl<'a> LineagePass<'a> {
                     false => masked::test(self, sum, operands),
                 }
             }
-            NodeEnum::BoolExpr(e) => self.each(&e.args, scope, sum),
+            NodeEnum::BoolExpr(e) => {
+                masked::test(self, sum, |pass, sum| pass.each(&e.args, scope, sum))
+            }
             NodeEnum::FuncCall(call) => self.call(call, scope, sum),
             NodeEnum::TypeCast(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::CollateClause(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::NullTest(e) => masked::test(self, sum, |pass, sum| {
                 masked::null_test(pass, e.arg.as_deref(), scope, sum)
             }),
-            NodeEnum::BooleanTest(e) => self.optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::BooleanTest(e) => {
+                masked::test(self, sum, |pass, sum| pass.optional(e.arg.as_deref(), scope, sum))
+            }
             NodeEnum::NamedArgExpr(e) => self.optional(e.arg.as_deref(), scope, sum),
             NodeEnum::CoalesceExpr(e) => self.each(&e.args, scope, sum),
-            NodeEnum::MinMaxExpr(e) => self.each(&e.args, scope, sum),
+            NodeEnum::MinMaxExpr(e) => {
+                masked::test(self, sum, |pass, sum| pass.each(&e.args, scope, sum))
+            }
             NodeEnum::AArrayExpr(e) => self.each(&e.elements, scope, sum),
             NodeEnum::RowExpr(e) => self.each(&e.args, scope, sum),
             NodeEnum::List(e) => self.each(&e.items, scope, sum),
@@ -235,7 +241,7 @@ impl<'a> LineagePass<'a> {
     ) {
         let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
         if self.masks.is_some() {
-            return masked::call(self, (call, AGGREGATES.binary_search(&name).is_ok()), scope, sum);
+            return masked::call(self, call, scope, sum);
         }
         sum.aggregate |= call.agg_star
             || call.agg_distinct

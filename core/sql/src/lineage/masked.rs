@@ -19,8 +19,18 @@ use crate::masking::{mask, mask_expressions};
 use crate::resolve::search_path::NameContext;
 use crate::syntax_tree::parse;
 
-/// The aggregates with which APIs and ORMs nest rows. The masks stay visible in their result.
-const NESTING: [&str; 4] = ["json_agg", "json_object_agg", "jsonb_agg", "jsonb_object_agg"];
+/// The functions that only nest, select or format values, so that the masks stay visible in their result. A name
+/// that starts with `jsonb` is listed with `json`.
+#[rustfmt::skip]
+const SHOWING_MASKS: &[&str] = &[
+    "json_agg", "json_object_agg", "to_json", "to_jsonb", "row_to_json", "array_to_json", "json_build_array", "json_build_object",
+    "json_object", "json_extract_path", "json_extract_path_text", "json_insert", "json_populate_record", "json_pretty",
+    "json_set", "json_strip_nulls", "array_to_string", "unnest", "first_value", "lag", "last_value", "lead", "nth_value",
+    "btrim", "concat", "concat_ws", "encode", "format", "initcap", "left", "lower", "lpad", "ltrim", "quote_ident",
+    "quote_literal", "quote_nullable", "regexp_replace", "replace", "right", "rpad", "rtrim", "split_part", "substr",
+    "substring", "text", "translate", "upper", "date", "host", "round", "timezone", "to_char", "pg_typeof",
+    "st_asbinary", "st_asewkb", "st_asewkt", "st_asgeojson", "st_astext",
+];
 
 /// The deepest query level at which the references inside a recursive query are followed.
 const RECURSION_DEPTH_MAX: usize = 4;
@@ -166,24 +176,16 @@ pub(super) fn filter<'a>(
     }
 }
 
-/// Adds a call. Only an aggregate of a masked column makes the value an aggregate. The flag is true for a
-/// built-in aggregate.
+/// Adds a call. Its result is computed from the masks, unless they stay visible in it.
 pub(super) fn call<'a>(
     pass: &mut LineagePass<'a>,
-    (call, is_aggregate): (&'a pb::FuncCall, bool),
+    call: &'a pb::FuncCall,
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
     let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
-    let is_users_aggregate = || {
-        pass.catalog
-            .functions_named(name)
-            .any(|it| pass.catalog.body(it.oid).is_some_and(|it| !it.support.is_empty()))
-    };
-    let computes = (is_aggregate && !NESTING.contains(&name))
-        || call.agg_distinct
-        || call.agg_within_group
-        || is_users_aggregate();
+    let listed = name.replacen("jsonb_", "json_", 1);
+    let computes = !SHOWING_MASKS.contains(&listed.as_str()) || call.agg_distinct;
     let mut part = LineageAccumulator::new();
     match call.args.as_slice() {
         // `count(t.*)` and `count(t)` count rows.

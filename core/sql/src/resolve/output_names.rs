@@ -90,6 +90,13 @@ impl Analyzer<'_> {
                 self.grouped(&mut set.content, outputs);
                 continue;
             }
+            // PostgreSQL reads `(a, b)` as a list of items, and `ROW(a, b)` as one expression.
+            if let Some(NodeEnum::RowExpr(row)) = item.node.as_mut()
+                && row.row_format() == pg_query::protobuf::CoercionForm::CoerceImplicitCast
+            {
+                self.grouped(&mut row.args, outputs);
+                continue;
+            }
             match bare(item) {
                 Some(_) if !self.afford() => {}
                 Some(name) if self.is_here(name) => item.children(self),
