@@ -309,6 +309,24 @@ def test_permitted_maintenance_runs_on_the_main_login_outside_a_transaction(dev)
         assert connection.execute(WHO).fetchone() == ("shop_writer",)
 
 
+def test_maintenance_reveals_no_masked_value(dev):
+    dev.direct("CREATE TABLE picks (n int); CREATE MATERIALIZED VIEW picked AS SELECT id, ssn FROM customers JOIN picks ON n = id;"
+               "CREATE UNIQUE INDEX ON picked (id); INSERT INTO picks VALUES (1), (1);"
+               "CREATE MATERIALIZED VIEW guessed AS SELECT id FROM customers JOIN picks ON ssn LIKE n || '%'")
+    refresh, ssn = "REFRESH MATERIALIZED VIEW CONCURRENTLY picked", dev.direct("SELECT ssn FROM customers WHERE id = 1")
+    until("the control", lambda: ssn in dev.psql("ADMIN", refresh, check=False).stderr)
+    said = error(dev, refresh)
+    assert "21000" in said and ssn not in said, said
+    assert "42501" in dev.psql("AGENT", "REFRESH MATERIALIZED VIEW guessed", check=False).stderr
+    assert "has changed settings" in error(dev, "SET app.tenant = 7", refresh)
+    assert "live rows" not in dev.psql("DEVELOPER", "SET client_min_messages = debug2", "ANALYZE customers", check=False).stderr
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege), connection.pipeline():
+            connection.execute("ANALYZE picks")
+            connection.execute("SHOW data_directory")
+    dev.direct("DROP TABLE picks CASCADE")
+
+
 def test_truncating_a_new_table_can_be_approved(dev):
     with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
         for statement in ("CREATE TABLE emptied AS SELECT 1 AS n", "TRUNCATE emptied"):
@@ -322,6 +340,7 @@ def test_a_name_or_view_that_depends_on_the_role_gives_no_other_rows(dev):
     try:
         until("the refusal", lambda: "main login's search path" in error(dev, "TABLE home"))
         assert "uses current_user" in error(dev, "TABLE own_rows")
+        assert "uses current_user" in error(dev, "ANALYZE products; TABLE own_rows")
         problems = harden(dev, "--check").stdout
         assert "search path" in problems and "public.own_rows" in problems, problems
         dev.as_superuser(harden(dev).stdout)

@@ -31,5 +31,5 @@ def test_fidelity(readable_sources):
     cache = os.environ.get("WRIT_FIDELITY_SOURCES", pathlib.Path.home() / ".cache/writ-fidelity")
     env = {"WRIT_FIDELITY_REPORT": os.path.join(cache, "report"), **os.environ, "WRIT_FIDELITY_REGRESS": readable_sources}
     print(f"the full report is in {env['WRIT_FIDELITY_REPORT']}")
-    subprocess.run(["cargo", "test", "-p", "writ-edge-core", "--test", "it", "--", "--nocapture", "fidelity::regression"],
+    subprocess.run(["cargo", "test", "--workspace", "--test", "it", "--", "--nocapture", "fidelity::regression"],
                    cwd=ROOT, env=env, check=True)

@@ -149,7 +149,7 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true for a single VACUUM, ANALYZE, CLUSTER, REINDEX or REFRESH. These need the table's owner, but
-/// they return no rows and contain no expression.
+/// they return no rows, and the client writes no expression in them.
 #[must_use]
 pub fn is_maintenance(facts: &StatementFacts) -> bool {
     facts.statements == 1

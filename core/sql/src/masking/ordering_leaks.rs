@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
+use writ_model::lineage::IndirectUse;
 use writ_model::{
     Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
 };
 
 use crate::analyzer::Analyzer;
 use crate::builtin_functions::is_system_schema;
+use crate::lineage;
 use crate::masking::mask;
 use crate::statements::dml::all_columns;
 use crate::syntax_tree::parse;
@@ -86,6 +88,25 @@ impl Analyzer<'_> {
         }
         if let Some(found) = self.mention_one(relation) {
             self.compares(&found, all_columns(Some(&found)));
+        }
+    }
+}
+
+/// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows whether they matched.
+pub(crate) fn note_refresh(walk: &mut Analyzer<'_>, view: &Relation) {
+    let catalog = walk.catalog.base();
+    let traced = || {
+        lineage::of_definition(view.definition.as_deref()?, catalog, lineage::ViewExpansion::All)
+    };
+    let Ok(Some((_, below))) = parse::on_large_stack(traced) else { return walk.any_order() };
+    for (_, source) in below
+        .uses
+        .iter()
+        .filter(|(place, _)| matches!(place, IndirectUse::Filter | IndirectUse::Join))
+    {
+        if let Some(relation) = catalog.relation_by_oid(source.relation) {
+            let columns = relation.columns.iter().filter(|it| it.number == source.column);
+            walk.compares(relation, columns.map(|it| it.name.clone()));
         }
     }
 }

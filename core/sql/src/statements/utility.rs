@@ -400,6 +400,7 @@ impl Analyzer<'_> {
                     if self.masks.is_none() {
                         // The query runs again; its rows stay in the server.
                         self.follow_view(&found);
+                        crate::masking::ordering_leaks::note_refresh(self, &found);
                     }
                 }
             }

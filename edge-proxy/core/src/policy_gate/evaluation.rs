@@ -168,7 +168,9 @@ impl PolicyGate {
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
-        if let Some(refusal) = self.stale_decision(facts).or_else(|| self.role_refusal(facts)) {
+        if let Some(refusal) =
+            self.stale_decision(facts).or_else(|| self.role_refusal(question, facts))
+        {
             return (refusal, DecisionSource::default());
         }
         let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use writ_decision::hardening::{hides_everything, needs_main_login};
+use writ_decision::DecisionRequest;
+use writ_decision::hardening::{hides_everything, is_maintenance, needs_main_login};
 use writ_model::config::LoginKind;
 use writ_model::facts::{DdlFacts, WriteExtent};
 use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
@@ -95,10 +96,18 @@ impl PolicyGate {
     }
 
     /// Returns a refusal if the statement uses a table for which the session's role is not set up correctly.
-    pub(super) fn role_refusal(&self, facts: &StatementFacts) -> Option<Decision> {
+    pub(super) fn role_refusal(
+        &self,
+        question: &DecisionRequest<'_>,
+        facts: &StatementFacts,
+    ) -> Option<Decision> {
         let denial =
             self.state.roles.refusal((&self.state.database, self.catalog()), self.key.login, facts);
-        let denial = denial.filter(|_| !needs_main_login(facts))?;
+        let moves = || {
+            is_maintenance(facts)
+                || (needs_main_login(facts) && question.ask(facts).verdict != Verdict::Allow)
+        };
+        let denial = denial.filter(|_| !moves())?;
         Some(writ_decision::refusal(ROLE_RULE, denial, self.state.config.epoch))
     }
 }

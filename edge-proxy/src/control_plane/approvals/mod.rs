@@ -221,6 +221,11 @@ impl ApprovalClient {
                 }
                 state = self.next(&mut followed) => {
                     let Some(state) = state else {
+                        if for_later && !followed.granted {
+                            // An earlier session has requested the same change.
+                            news.tell(ApprovalUpdate::NotAtOnce);
+                            return Ok(());
+                        }
                         return unknown(&followed);
                     };
                     if state.confirmed_at_micros != 0 || !state.votes.is_empty() {

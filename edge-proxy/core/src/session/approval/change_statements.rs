@@ -90,7 +90,11 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
         return false;
     }
     let Some(statements) = digests(ruling, None) else { return false };
-    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login);
+    // Otherwise another session has run the change.
+    let is_own = |one: &&ChangeProgress| {
+        one.change.used.last().is_none_or(|last| (*last as usize) < one.now.next)
+    };
+    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login).filter(is_own);
     if !has_place(&ruling.facts) {
         let lists =
             |one: &ChangeProgress, it| one.change.footing.things.contains_key(&listed(it).0);

@@ -417,6 +417,12 @@ impl<G: Gate> Session<G> {
                 "write out the SQL instead",
             ));
         }
+        if facts.parameters > 0 && facts.defined.code.is_empty() {
+            return Some((
+                "has parameters, whose values approvers cannot see",
+                "replace them with literal values",
+            ));
+        }
         if facts.session.contains(&SessionEffect::Undo) {
             return Some((
                 "rolls back earlier statements",

@@ -18,6 +18,7 @@ use crate::session::approval::change_statements::{
     belongs_to_change, digests, has_place, is_within_change,
 };
 use crate::session::approval::hold::{HeldStatement, HoldKind};
+use crate::session::approval::settings::SettingChange;
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -56,6 +57,14 @@ fn can_move<G>(session: &Session<G>, login: &LimitedSession) -> bool {
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
 fn is_lone_maintenance<G>(session: &Session<G>, ruling: &StatementDecision) -> bool {
     is_maintenance(&ruling.facts) && session.replies.transaction == TransactionStatus::Idle
+}
+
+/// Returns true for SHOW, except of the transaction's modes. The main login may read more settings than the writer role.
+fn shows_setting(ruling: &StatementDecision) -> bool {
+    let shows =
+        |words: String| words.starts_with("show\0") && !words.starts_with("show\0transaction");
+    let statements = writ_sql::written(&String::from_utf8_lossy(&ruling.text));
+    statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }
 
 fn uses_temporary(ruling: &StatementDecision) -> bool {
@@ -146,6 +155,13 @@ fn from_writer<G: Gate>(
             if !session.replies.drained(cx) {
                 return Ok(true);
             }
+            if is_maintenance(facts)
+                && !facts.writes.is_empty()
+                && session.apart.changes.otherwise.change() == SettingChange::Any
+            {
+                let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
+                return Err((reason.to_owned(), "run it in a new session"));
+            }
             let is_free = writer(session).is_some_and(|login| can_move(session, login));
             let moves = is_free
                 && !may_name_temporary(session, ruling)
@@ -200,7 +216,9 @@ fn from_main_login<G: Gate>(
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
     if (is_allowed
-        && (is_control(facts) || stops_sessions(facts) || is_lone_maintenance(session, ruling)))
+        && ((is_control(facts) && !shows_setting(ruling))
+            || stops_sessions(facts)
+            || is_lone_maintenance(session, ruling)))
         || (is_held && stage == RouteStage::Execute)
     {
         return Ok(false);

@@ -47,6 +47,20 @@ fn is_in_masked_block<G: Gate>(session: &Session<G>) -> bool {
         && session.gate.hidden_in_messages().is_some()
 }
 
+/// The message that replaces an error of maintenance.
+const MAINTENANCE_FAILED: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
+/// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
+const WITHOUT_VALUES: [&[u8]; 9] =
+    [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
+
+/// Returns true if a masked principal's maintenance is running. REFRESH and ANALYZE evaluate stored expressions on real values.
+fn is_in_masked_maintenance<G: Gate>(session: &Session<G>) -> bool {
+    let front = session.replies.pending.front().and_then(PendingReply::run);
+    front
+        .is_some_and(|run| run.ruling.facts.kinds.contains(&writ_model::StatementKind::Maintenance))
+        && session.gate.hides_values()
+}
+
 impl<G: Gate> Session<G> {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
@@ -72,7 +86,9 @@ impl<G: Gate> Session<G> {
 
     /// Forwards a notice, redacted if necessary.
     pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        if is_in_masked_block(self) {
+        // Debug messages report what VERBOSE would.
+        let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
+        if is_in_masked_block(self) || (is_debug && is_in_masked_maintenance(self)) {
             return;
         }
         match self.cleared_fields(body) {
@@ -83,22 +99,18 @@ impl<G: Gate> Session<G> {
 
     /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
     pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
+        let field = |name| frame::error_field(body, name).unwrap_or_default();
+        let only = |message| {
+            [b"S", field(b'S'), b"\0V", field(b'V'), b"\0C", field(b'C'), b"\0M", message, b"\0\0"]
+                .concat()
+        };
         if is_in_masked_block(self) {
-            let field = |name| frame::error_field(body, name).unwrap_or_default();
-            return Some(
-                [
-                    b"S",
-                    field(b'S'),
-                    b"\0V",
-                    field(b'V'),
-                    b"\0C",
-                    field(b'C'),
-                    b"\0M",
-                    BLOCK_FAILED,
-                    b"\0\0",
-                ]
-                .concat(),
-            );
+            return Some(only(BLOCK_FAILED));
+        }
+        if is_in_masked_maintenance(self)
+            && !WITHOUT_VALUES.iter().any(|code| field(b'C').starts_with(code))
+        {
+            return Some(only(MAINTENANCE_FAILED));
         }
         let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
         let of_code = is_of_code(body);
