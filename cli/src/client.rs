@@ -4,6 +4,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -21,25 +22,49 @@ use crate::commands::approvals::wait_for;
 use crate::failure::{Failure, Result, chain, file};
 use crate::known_nodes;
 use crate::output::note;
-use crate::settings::ClientSettings;
+use crate::settings::{ClientSettings, claims};
 
 /// Timeout for one connection attempt.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval and timeout of HTTP/2 keep-alive pings while a response is pending.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// An interceptor that adds the bearer token to each request.
+/// The interval at which a token's age is checked, and the pause after an attempt to renew it.
+const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(1);
+const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
+
+/// An interceptor that adds the bearer token to each request. The token is renewed for as long as its client exists.
 #[derive(Clone)]
-pub(crate) struct BearerInterceptor(MetadataValue<Ascii>);
+pub(crate) struct BearerInterceptor(watch::Receiver<MetadataValue<Ascii>>);
+
+fn bearer(token: &str) -> Result<MetadataValue<Ascii>> {
+    let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
+        .parse()
+        .map_err(|_| Failure::usage("the token contains invalid characters; paste it again"))?;
+    bearer.set_sensitive(true);
+    Ok(bearer)
+}
 
 impl BearerInterceptor {
     async fn of(settings: &ClientSettings) -> Result<Self> {
-        let token = settings.session().await?;
-        let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
-            .parse()
-            .map_err(|_| Failure::usage("the token contains invalid characters; paste it again"))?;
-        bearer.set_sensitive(true);
-        Ok(Self(bearer))
+        let (mut token, settings) = (settings.session().await?, settings.clone());
+        let (current, receiver) = watch::channel(bearer(&token)?);
+        tokio::spawn(async move {
+            let mut pause = RENEWAL_CHECK_EVERY;
+            while tokio::time::timeout(pause, current.closed()).await.is_err() {
+                pause = RENEWAL_CHECK_EVERY;
+                if claims(&token).is_some_and(|it| !it.is_fresh()) {
+                    let is_exiting = settings.renewal.lock().await;
+                    if *is_exiting {
+                        return;
+                    }
+                    // If this fails until the token expires, the next call reports it.
+                    (token, pause) = (settings.session().await.unwrap_or(token), RENEWAL_PAUSE);
+                    let _ = bearer(&token).map(|it| current.send(it));
+                }
+            }
+        });
+        Ok(Self(receiver))
     }
 }
 
@@ -48,7 +73,7 @@ impl tonic::service::Interceptor for BearerInterceptor {
         &mut self,
         mut request: tonic::Request<()>,
     ) -> std::result::Result<tonic::Request<()>, tonic::Status> {
-        request.metadata_mut().insert("authorization", self.0.clone());
+        request.metadata_mut().insert("authorization", self.0.borrow().clone());
         Ok(request)
     }
 }

@@ -93,7 +93,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         return Ok(commands::completions::run(shell));
     }
     let settings = ClientSettings::resolve(&cli.connection)?;
-    match cli.command {
+    let outcome = match cli.command {
         Command::ControlPlane(server) => planes::run_control_plane(server.config.as_deref()).await,
         Command::Edge(edge) => planes::run_edge(&edge).await,
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
@@ -115,6 +115,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Token(token) => commands::auth::token(&settings, token).await,
         Command::JoinToken(join) => setup::token::print_join_tokens(&settings, &join).await,
         Command::Approvals { command } => commands::approvals::run(&settings, command).await,
+        Command::Migrate(migrate) => commands::connect::migrate::run(&settings, &migrate).await,
         Command::Access { command } => commands::approvals::access::run(&settings, command).await,
         Command::Templates { command } => {
             commands::approvals::templates::run(&settings, command).await
@@ -132,5 +133,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Audit { command } => commands::audit::run(&settings, command).await,
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),
-    }
+    };
+    settings.stop_renewing().await;
+    outcome
 }

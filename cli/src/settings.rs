@@ -94,6 +94,8 @@ pub(crate) struct ClientSettings {
     workload: Option<WorkloadToken>,
     /// The token from the last workload login of this process.
     workload_session: Arc<tokio::sync::Mutex<Option<String>>>,
+    /// Held while a token is renewed in the background. True once the process is about to exit.
+    pub(crate) renewal: Arc<tokio::sync::Mutex<bool>>,
     stored: SavedLogin,
     /// Table or JSON.
     pub(crate) format: OutputFormat,
@@ -147,6 +149,7 @@ impl ClientSettings {
             token_file,
             workload: WorkloadToken::from_environment(),
             workload_session: Arc::default(),
+            renewal: Arc::default(),
             stored,
             format: if connection.json { OutputFormat::Json } else { OutputFormat::Table },
         })
@@ -161,6 +164,7 @@ impl ClientSettings {
             token_file: None,
             workload: None,
             workload_session: Arc::default(),
+            renewal: Arc::default(),
             stored: SavedLogin::default(),
             format: OutputFormat::Table,
         }
@@ -222,6 +226,11 @@ impl ClientSettings {
         self.token.is_none() && (self.workload.is_some() || self.stored.refresh_token.is_some())
     }
 
+    /// Waits for a renewal in progress, and prevents others. An exit during a renewal would lose the refresh token.
+    pub(crate) async fn stop_renewing(&self) {
+        *self.renewal.lock().await = true;
+    }
+
     /// Returns the principal and the login key of the saved login.
     pub(crate) fn login(&self) -> Option<(&str, &str)> {
         self.stored.principal.as_deref().zip(self.stored.key.as_deref())
@@ -237,10 +246,16 @@ impl ClientSettings {
         }
         if let Some(workload) = &self.workload {
             let mut session = self.workload_session.lock().await;
-            session.take_if(|token| !claims(token).is_some_and(|claims| claims.is_fresh()));
-            return match &*session {
-                Some(token) => Ok(token.clone()),
-                None => Ok(session.insert(workload.log_in(self).await?).clone()),
+            let known = session.clone().and_then(|token| Some((claims(&token)?, token)));
+            if let Some((_, token)) = known.as_ref().filter(|(claims, _)| claims.is_fresh()) {
+                return Ok(token.clone());
+            }
+            return match workload.log_in(self).await {
+                Ok(token) => Ok(session.insert(token).clone()),
+                Err(failure) => known
+                    .filter(|(claims, _)| claims.is_valid())
+                    .map(|(_, token)| token)
+                    .ok_or(failure),
             };
         }
         if self.stored.refresh_token.is_some() {
@@ -332,6 +347,11 @@ impl UnverifiedClaims {
 
 /// Decodes a token's claims without verifying them. Only servers make decisions based on claims.
 pub(crate) fn claims(token: &str) -> Option<UnverifiedClaims> {
+    payload(token)
+}
+
+/// Decodes the payload of any JWT, without verifying it.
+pub(crate) fn payload<T: serde::de::DeserializeOwned>(token: &str) -> Option<T> {
     let body = token.split('.').nth(1)?;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(body).ok()?;
     serde_json::from_slice(&bytes).ok()

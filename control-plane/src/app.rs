@@ -368,7 +368,10 @@ impl AppComponents {
             smtp: Default::default(),
         });
         self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
+        let leases = Arc::new(crate::grpc::delegations::deployments::DeploymentLeases::default());
+        self.spawn(Arc::clone(&leases).end_overdue(Arc::clone(&self.leader)));
         AdminHandler {
+            leases,
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,

@@ -166,7 +166,7 @@ impl Gateway for EdgeGateway {
             // The rest of the message tells a person how to log in.
             other => Refusal::invalid_token(other.to_string().split(';').next().unwrap_or_default()),
         })?;
-        let delegation = verified.delegation().cloned();
+        let delegation = verified.delegation().filter(|it| it.deployment.is_none()).cloned();
         Ok(Caller {
             delegation: delegation
                 .ok_or_else(|| Refusal::invalid_token("the token is not for a delegation"))?,

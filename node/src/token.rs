@@ -144,7 +144,7 @@ impl TokenClaims {
 
     /// Returns the token's actor if the token is not revoked. Ignores expiry.
     fn acting(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
-        let person = self.delegation.as_ref().map(|delegation| &delegation.person);
+        let person = self.delegation.as_ref().and_then(Delegation::acts_for);
         let actor = resolve_delegated(principals, &self.sub, person)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.

@@ -1,6 +1,9 @@
 //! Conversions for the parts of an approval request: steps, templates, access and the impact report.
 
 use writ_model::approval::access::{OBSERVE_GROUP, RequestedAccess, TemporaryMembership};
+use writ_model::approval::deployment::{
+    COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentRun, RequestedDeployment,
+};
 use writ_model::approval::impact::Impact;
 use writ_model::approval::template::Template;
 use writ_model::ids::IdError;
@@ -146,7 +149,13 @@ impl v1::ApprovalRequest {
     /// Returns true if the request is for SQL on one database.
     #[must_use]
     pub fn has_statement(&self) -> bool {
-        self.access.is_none() && self.config.is_none()
+        self.access.is_none() && self.config.is_none() && self.deployment_json.is_empty()
+    }
+
+    /// Returns the deployment that the request is for, if any.
+    #[must_use]
+    pub fn deployment(&self) -> Option<RequestedDeployment> {
+        serde_json::from_str(&self.deployment_json).ok()
     }
 
     /// Returns the impact report, or `None` if there is none that this version can read.
@@ -217,6 +226,37 @@ impl v1::ApprovalRequest {
 }
 
 impl v1::Approval {
+    /// Returns the run of a deployment that has started.
+    #[must_use]
+    pub fn run(&self) -> Option<DeploymentRun> {
+        serde_json::from_str(&self.run_json).ok()
+    }
+
+    /// Returns `running`, `succeeded`, `failed` or `interrupted` for a deployment that has started.
+    #[must_use]
+    pub fn deployment_status(&self) -> Option<&'static str> {
+        Some(match self.run()?.ended_at {
+            None => "running",
+            Some(_) if self.ended_reason == COMMAND_SUCCEEDED => "succeeded",
+            Some(_) if self.ended_reason.starts_with(COMMAND_FAILED) => "failed",
+            Some(_) => "interrupted",
+        })
+    }
+
+    /// Returns a query for the lake that lists the first `rows_max` statements of this deployment, without plain reads.
+    #[must_use]
+    pub fn deployment_statements_query(&self, rows_max: usize) -> String {
+        format!(
+            "SELECT lake_index, session_id, statement_text, command_tag, sqlstate, duration_us, ended_at FROM statements \
+             WHERE delegation_id = '{}' AND time >= to_timestamp({}) \
+             AND (statement_kinds NOT IN ('select', 'set') OR replace(functions, 'pg_catalog.', '') LIKE '%.%') \
+             ORDER BY time, lake_index LIMIT {rows_max}",
+            self.id.replace('\'', "''"),
+            // The edge's clock may be behind.
+            self.requested_at_micros / 1_000_000 - 3_600,
+        )
+    }
+
     /// Returns the change that the request is for, if it is a change to the configuration.
     #[must_use]
     pub fn config(&self) -> Option<&v1::ConfigChange> {

@@ -2,6 +2,8 @@
 
 import datetime
 import json
+import re
+import time
 
 from testkit.dev import until
 
@@ -43,3 +45,45 @@ def create(dev, table, *statements):
     """Runs DDL on the database, and waits until the edge knows `table`."""
     dev.direct(*statements)
     until("the edge to see the table", lambda: dev.psql("DEVELOPER", f"SELECT count(*) FROM {table}", check=False).returncode == 0, 60, 0.2)
+
+
+class Deployment:
+    """A `writ migrate` process. `id` identifies its request, which an administrator approves unless `approver` is None."""
+
+    def __init__(self, dev, *command, options=(), approver="ADMIN", database="shop", **variables):
+        name = f"migrate-{time.monotonic_ns()}"
+        self.log = dev.work / f"{name}.log"
+        self.process = dev.spawn(name, dev.binary, "migrate", database, "--reason", "release 7", *options, "--", *command,
+                                 **{"WRIT_TOKEN": dev.env["WRIT_TOKEN_DEVELOPER"], **variables})
+        self.id = self.request(0)
+        if approver:
+            approve(dev, self.id, approver)
+
+    def output(self):
+        return self.log.read_text(encoding="utf-8")
+
+    def requests(self):
+        return re.findall(r"writ: (apr-\w+) waits for", self.output())
+
+    def request(self, number):
+        """Waits until the command has printed its own request (0) or that of a held statement, and returns the id."""
+        until("the request", lambda: len(self.requests()) > number or self.process.poll() is not None, 60)
+        assert len(self.requests()) > number, self.output()
+        return self.requests()[number]
+
+    def end(self, status=0, requests=1):
+        """Waits for the command to exit, and returns its output."""
+        until("the deployment to end", lambda: self.process.poll() is not None or len(self.requests()) > requests, 600, 0.1)
+        assert (self.process.poll(), len(self.requests())) == (status, requests), self.output()[-4000:]
+        return self.output()
+
+
+def psql(*statements):
+    """Returns the command line that runs these statements in one session."""
+    return "psql", "-XAtv", "ON_ERROR_STOP=1", *(f"-c{it}" for it in statements)
+
+
+def deployment_url(dev, *options):
+    """Starts a deployment whose command only waits. Returns it with the URL that the command got."""
+    run = Deployment(dev, "sh", "-c", 'echo "url $DATABASE_URL ${WRIT_TOKEN:-without a token}"; exec sleep 900', options=options)
+    return run, until("the command", lambda: re.search(r"url (\S+) without a token", run.output()), 60)[1]

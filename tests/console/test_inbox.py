@@ -32,7 +32,7 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
     page.wait_for_url("**/approvals/*")
     for text in ["UPDATE and DELETE without WHERE", "INC-214 reset the import", "pack.hold-unbounded", " left"]:
         assert text in page.locator("article").inner_text()
-    press_tab_until(page, "Approve: delete up to 4,001 rows")
+    press_tab_until(page, "Approve: delete up to 4,401 rows")
     page.keyboard.press("Enter")
     assert held.end()[0] == "DELETE 4001"
     shows(page, "The database answered DELETE 4001")

@@ -88,7 +88,7 @@ def test_webhook_slack_and_mail_get_the_sentence_and_a_link(dev, add):
     hook, slack, mailbox = add("hook"), add("slack", "--slack"), Mailbox()
     smtp = Controller(mailbox, hostname="127.0.0.1", port=dev.spare_port(0))
     smtp.start()
-    mail = ["--email", "dba@example.com", "--from", "Writ <writ@example.com>", "--smtp", f"smtp://127.0.0.1:{smtp.port}", "--allow-private"]
+    mail = ["--email", "dba@example.com", "--email", "{requester}@example.com", "--from", "Writ <writ@example.com>", "--smtp", f"smtp://127.0.0.1:{smtp.port}", "--allow-private"]
     channels(dev, "add", "mail", *mail)
     assert "STARTTLS" in channels(dev, "test", "mail", check=False).stderr and not mailbox, "TLS is required by default"
     channels(dev, "add", "mail", *mail, "--no-tls", "--replace")
@@ -96,6 +96,7 @@ def test_webhook_slack_and_mail_get_the_sentence_and_a_link(dev, add):
     deny(dev, held)
     until("two messages each", lambda: len(hook.requests) == len(slack.requests) == len(mailbox) == 2)
     smtp.stop()
+    assert mailbox[0]["To"] == "dba@example.com, dana@example.com"
     link = f"{dev.env['WRIT_CONSOLE']}/approvals/{held.id}"
 
     requested, decided = (Webhook(hook.secret).verify(it["body"], it["headers"]) for it in hook.requests)

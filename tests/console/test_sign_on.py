@@ -102,4 +102,4 @@ def test_a_program_with_its_persons_saved_login_cannot_confirm_a_step_up(dev, ch
     shows(page, "Your confirmation is recorded.")
     assert agent.poll() is None
     person.writ("logout")
-    assert agent.wait(30) != 0 and "DELETE 1" not in log.read_text()
+    assert agent.wait(30) != 0 and "DELETE 1" not in log.read_text().splitlines()

@@ -2,7 +2,7 @@
 
 They run as the developer, and a DBA approves every held statement. Migrations must leave the same definitions. An
 administrator's dump must be identical; a developer's dump may differ only in masked columns.
-Migration tools mix DDL with their own bookkeeping, so they run on the main login. So do tools that print their role's privileges.
+Migration tools run in a deployment. Tools that print their role's privileges run on the main login.
 """
 
 import json
@@ -13,6 +13,8 @@ from urllib.parse import unquote, urlsplit
 
 import psycopg2
 import pytest
+
+from approvals.helpers import deployment_url
 
 from .helpers import PROGRAMS, PYTHON, definitions, execute, plain_dump, run, same
 
@@ -115,10 +117,19 @@ def both(dev, args_of, normal=lambda text: text):
     return outputs[0]
 
 
+@pytest.fixture
+def deployed(dev):
+    """Makes `dev.url("DEPLOYMENT")` lead into a running deployment."""
+    deployment, dev.env["WRIT_URL_DEPLOYMENT"] = deployment_url(dev, "--may-drop", "*")
+    yield
+    deployment.process.terminate()
+    deployment.end(143)
+
+
 def migrate(dev, args_of):
     """Up and down, at the edge and directly: the same words, and the same definitions in between."""
     results = []
-    for who in ["DEVELOPER", "DIRECT"]:
+    for who in ["DEPLOYMENT", "DIRECT"]:
         up = run(dev, args_of(dev.url(who), "up"))
         made = definitions(dev, "mig") + json.dumps(rows_of(dev, "mig"))
         down = run(dev, args_of(dev.url(who), "down"))
@@ -239,15 +250,15 @@ def test_jdbc(dev, on_main_login):
     print(f"{len(both(dev, java(dev, 'Metadata'), lambda text: others.sub('', sample.sub('|null|', text))).splitlines())} lines")
 
 
-def test_alembic(dev, creates_tables):
+def test_alembic(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "alembic_migrations.py"), u, phase])
 
 
-def test_django(dev, creates_tables):
+def test_django(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "django_migrations.py"), u, phase])
 
 
-def test_dbt(dev, creates_tables):
+def test_dbt(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "dbt_project.py"), u, phase])
 
 
@@ -256,11 +267,11 @@ def replay_migrations(dev, name):
     migrate(dev, lambda u, phase: args(u, name, phase))
 
 
-def test_flyway(dev, creates_tables):
+def test_flyway(dev, deployed):
     replay_migrations(dev, "flyway")
 
 
-def test_liquibase(dev, creates_tables):
+def test_liquibase(dev, deployed):
     replay_migrations(dev, "liquibase")
 
 
@@ -268,34 +279,34 @@ def migrate_with_node(dev, name):
     migrate(dev, lambda u, phase: ["node", os.path.join(PROGRAMS, "orms.js"), name, u, phase])
 
 
-def test_script(dev, creates_tables):
+def test_script(dev, deployed):
     migrate_with_node(dev, "script")
 
 
-def test_knex(dev, creates_tables):
+def test_knex(dev, deployed):
     migrate_with_node(dev, "knex")
 
 
-def test_sequelize(dev, creates_tables):
+def test_sequelize(dev, deployed):
     migrate_with_node(dev, "sequelize")
 
 
-def test_typeorm(dev, creates_tables):
+def test_typeorm(dev, deployed):
     migrate_with_node(dev, "typeorm")
 
 
-def test_drizzle(dev, creates_tables):
+def test_drizzle(dev, deployed):
     migrate_with_node(dev, "drizzle")
 
 
-def test_psql_restores_a_dump(dev, creates_tables):
+def test_psql_restores_a_dump(dev, deployed):
     """What pg_dump wrote, run by psql statement by statement and as one text."""
     schema = plain_dump(run(dev, ["pg_dump", dev.url("DIRECT"), "--schema-only", "--schema", "tools", "--no-owner", "--no-acl"]).stdout)
     wanted = ["CREATE TABLE", "CREATE SEQUENCE", "CREATE TYPE", "CREATE DOMAIN", "CREATE VIEW", "CREATE INDEX", "ALTER SEQUENCE"]
     kept = [s for s in split_dump(schema) if any(s.startswith(w) for w in wanted) or "ADD CONSTRAINT" in s or s.startswith(("SET", "SELECT pg_catalog.set_config"))]
     text = "CREATE SCHEMA mig;\n" + "\n".join(kept).replace("tools.", "mig.")
     results = []
-    for who in ["DEVELOPER", "DIRECT"]:
+    for who in ["DEPLOYMENT", "DIRECT"]:
         for way in [["-f", "-"], ["-1", "-f", "-"]]:
             done = subprocess.run(["psql", dev.url(who), "-X", "-v", "ON_ERROR_STOP=1", *way], input=text, capture_output=True,
                                   text=True, env=dev.env)

@@ -5,6 +5,8 @@ import re
 
 import pytest
 
+from approvals.helpers import Deployment
+
 from .helpers import definitions, execute, run, same
 
 pytestmark = [pytest.mark.edge, pytest.mark.long, pytest.mark.timeout(900)]
@@ -37,7 +39,7 @@ def test_pgbench(dev):
             "pipeline": ["-M", "prepared", "-f", script]}
     results = []
     for who in ["DEVELOPER", "DIRECT"]:
-        run(dev, ["pgbench", "-i", "-q", "-s", "1", dev.url(who)])
+        Deployment(dev, "pgbench", "-iq").end() if who == "DEVELOPER" else run(dev, ["pgbench", "-iq", dev.url(who)])
         found = [value(dev, "SELECT count(*) FROM pgbench_accounts")]
         for name, args in ways.items():
             done = run(dev, ["pgbench", *BENCH, *args, dev.url(who)])
@@ -61,7 +63,7 @@ def test_pg_restore(dev):
     run(dev, ["pg_dump", dev.url("DIRECT"), "-Fc", "--schema", "mig", "--no-owner", "-f", dump])
     for args in [[], ["-1"], ["-j", "2"]]:
         execute(dev, "DIRECT", "DROP SCHEMA mig CASCADE")
-        run(dev, ["pg_restore", "--no-owner", "--exit-on-error", *args, "-d", dev.url("DEVELOPER"), dump])
+        Deployment(dev, "pg_restore", "--no-owner", "--no-acl", "--exit-on-error", *args, "-d", "shop", dump).end()
         same("what was restored", definitions(dev, "mig") + value(dev, content), wanted)
     execute(dev, "DIRECT", "DROP SCHEMA mig CASCADE")
     print("plain, in one transaction, two jobs")

@@ -129,7 +129,7 @@ def test_a_change_of_many_rows_is_undone_and_then_asks(dev):
     assert held.request["reason"].startswith("the statement changes more rows"), held.request
     dev.writ("approvals", "approve", held.id, token="DBA1")
     out, err = held.end()
-    assert out.startswith("UPDATE ") and "run it again to request approval" in err, (out, err)
+    assert out.startswith("UPDATE ") and "run it again in this session to request approval" in err, (out, err)
 
 
 def test_rows_that_foreign_keys_delete_along_are_counted(dev):

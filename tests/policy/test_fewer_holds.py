@@ -6,9 +6,9 @@ import re
 import psycopg
 import pytest
 
-from approvals.helpers import approve, create, deny, wait_for_edge, writ_json
+from approvals.helpers import create, deny, refusal
 from policy.test_policy_as_code import decision_at_edge
-from testkit.dev import SSN, until
+from testkit.dev import until
 
 pytestmark = [pytest.mark.edge]
 
@@ -27,28 +27,29 @@ def extended(dev, *commands):
             return error.sqlstate
 
 
-def test_ddl_on_a_new_table_passes_only_in_its_own_session(dev, creates_tables):
-    changes = ["ALTER TABLE {0} ADD COLUMN b int", "INSERT INTO {0} VALUES (1), (2)", "UPDATE {0} SET b = a",
-               "ALTER TABLE {0} ADD PRIMARY KEY (a)", "COMMENT ON TABLE {0} IS 'new'"]
-    steps = lambda name: [it.format(name) for it in ["CREATE TABLE {0} (a int)", *changes]]
-    dev.psql("DEVELOPER", "BEGIN", *steps("in_transaction"), "DROP TABLE in_transaction", "COMMIT", *steps("in_session"))
-    assert decision_at_edge(dev.url("DEVELOPER"), "ALTER TABLE in_session ADD COLUMN b int") == "hold"
-    assert decision_at_edge(dev.url("DEVELOPER"), "UPDATE in_session SET b = a") == "hold"
-    deny(dev, dev.hold("CREATE TABLE IF NOT EXISTS in_session (a int)", "DROP TABLE in_session"))
-    until("the record", lambda: dev.lake("SELECT 1 FROM statements WHERE statement_kinds = 'alter_new' AND command_tag = 'DROP TABLE'"), 60, 0.5)
+def test_ddl_on_a_new_table_passes_only_if_the_table_is_temporary(dev, creates_tables):
+    changes = ["ALTER TABLE {0} ADD COLUMN b int", "UPDATE {0} SET a = 1", "TRUNCATE {0}", "DROP TABLE {0}"]
+    dev.psql("DEVELOPER", "CREATE TEMP TABLE scratch (a int)", *(it.format("scratch") for it in changes))
+    for number, change in enumerate(changes):
+        deny(dev, dev.hold(f"CREATE TABLE new_{number} (a int)", f"INSERT INTO new_{number} VALUES (1), (2)", change.format(f"new_{number}")))
 
 
-def test_a_failed_create_claims_no_name(dev, creates_tables):
-    connection, cursor = dev.connect()
-    for statement in ["BEGIN", "CREATE TABLE claimed (a int)", "ROLLBACK"]:
+def test_a_new_table_gives_an_agent_no_way_to_older_objects(dev, creates_tables):
+    create(dev, "numbered", "CREATE TABLE numbered (id serial)", "SELECT setval('numbered_id_seq', 500)")
+    for table in ("TABLE", "TEMP TABLE"):
+        done = dev.psql("AGENT", "BEGIN", f"CREATE {table} own AS SELECT 1 AS a", "UPDATE products SET stock = stock WHERE id = 1",
+                        "ALTER TABLE own ALTER a TYPE bigint USING setval('numbered_id_seq', 1)", check=False)
+        assert "UPDATE 1" in done.stdout and "42501" in done.stderr
+    assert dev.direct("SELECT last_value FROM numbered_id_seq") == "500"
+
+
+def test_a_session_cannot_claim_a_name(dev, creates_tables):
+    connection, cursor = dev.connect("AGENT")
+    for statement in ["CREATE TEMP TABLE base ()", "CREATE VIEW claimed AS TABLE base"]:
         cursor.execute(statement)
-    with pytest.raises(Exception, match="nonsense"):
-        cursor.execute("CREATE TABLE claimed (a nonsense)")
     create(dev, "claimed", "CREATE TABLE claimed (a int)")
-    connection.autocommit = False
-    cursor.execute("UPDATE products SET price_cents = price_cents WHERE id = 1")  # With a lock, a hold returns an error.
-    with pytest.raises(Exception, match="needs an approval"):
-        cursor.execute("DROP TABLE claimed")
+    with pytest.raises(Exception, match="agents may not DROP"):
+        cursor.execute("DROP TABLE public.claimed")
     connection.close()
 
 
@@ -78,38 +79,6 @@ def test_a_masked_plan_has_constant_estimates(dev):
     assert "cost=" not in dev.psql("DEVELOPER", f"EXPLAIN (COSTS OFF) {query}")
 
 
-BLOCK = """DO $$ DECLARE secret text := (SELECT translate(ssn, '-', ' ') FROM customers WHERE id = 1); BEGIN
-  RAISE NOTICE 'noticed %%', secret; %s
-END $$;
-"""
-
-
-def approved_file(dev, path, text, approvers):
-    path.write_text(text, encoding="utf-8")
-    request = writ_json(dev, "approvals", "request", "--file", path, "--database", "shop", token="DEVELOPER")["id"]
-    assert dev.psql("DEVELOPER", args=["-f", path], check=False).returncode != 0, "it is not approved yet"
-    for who in approvers:
-        approve(dev, request, who)
-    wait_for_edge(dev)
-
-
-@pytest.mark.parametrize("as_one_string", [False, True])
-def test_a_do_block_runs_from_an_approved_file(dev, tmp_path, as_one_string):
-    table = f"shelves_{as_one_string:d}"
-    create(dev, table, f"CREATE TABLE {table} (id int)")
-    text = BLOCK % f"ALTER TABLE {table} ADD COLUMN IF NOT EXISTS aisle int;" + f"ALTER TABLE {table} ALTER COLUMN aisle SET DEFAULT 7;\n"
-    approved_file(dev, tmp_path / "up.sql", text, ["ADMIN", "DBA1"])
-    run = (lambda: dev.psql("DEVELOPER", text, check=False)) if as_one_string else (lambda: dev.psql("DEVELOPER", args=["-f", tmp_path / "up.sql"], check=False))
-    done = until("the edge to get the approval", lambda: (it := run()).returncode == 0 and it)
-    assert "noticed" not in done.stderr and "waiting for approval" not in done.stderr
-    assert dev.direct(f"INSERT INTO {table} DEFAULT VALUES", f"SELECT aisle FROM {table}").endswith("7")
-    assert "approvals request" in dev.psql("DEVELOPER", BLOCK % "PERFORM 2;", check=False).stderr
-
-
-def test_a_masked_requester_gets_no_details_from_a_block(dev, tmp_path):
-    text = BLOCK % "RAISE EXCEPTION 'failed %', secret USING DETAIL = secret, HINT = secret;"
-    secret = SSN.search(dev.direct("SELECT ssn FROM customers WHERE id = 1"))[0].replace("-", " ")
-    assert dev.psql("DIRECT", text, check=False).stderr.count(secret) == 4, "the control"
-    approved_file(dev, tmp_path / "up.sql", text, ["ADMIN"])
-    errors = until("the block to run", lambda: "P0001" in (it := dev.psql("DEVELOPER", text, check=False).stderr) and it)
-    assert "details are hidden" in errors and not re.search("noticed|failed \\d|" + secret, errors)
+def test_a_file_cannot_have_a_do_block(dev, tmp_path):
+    (tmp_path / "up.sql").write_text("DO $$ BEGIN CREATE TABLE backup AS TABLE customers; END $$; DELETE FROM orders;", encoding="utf-8")
+    assert "writ migrate" in refusal(dev, "approvals", "request", "--file", tmp_path / "up.sql", "--database", "shop", token="DEVELOPER")

@@ -258,6 +258,22 @@ def test_observe_mode_leads_to_rules_that_cover_only_what_was_observed(dev, poli
 
 
 @pytest.mark.evidence
+def test_a_service_that_creates_schemas_gets_a_rule_for_its_own_tables(dev, policies):
+    url = service_url(dev, "tenants")
+    steps = "CREATE SCHEMA {0}", "CREATE TABLE {0}.orders (id int)", "CREATE TABLE {0}.other ()", "ALTER TABLE {0}.orders ADD PRIMARY KEY (id)"
+    provision = lambda tenant: dev.run(["psql", url, "-Xv", "ON_ERROR_STOP=1", *(f"-c{it.format(tenant)}" for it in steps)], timeout=60)
+    observe(dev, "tenants", "1h")
+    provision("tenant_1")
+    until("the record", lambda: dev.lake("SELECT 1 FROM statements WHERE rules LIKE '%observe.hold%' AND actor_user = 'service:tenants'"), 60, 0.5)
+    apply(dev, policies(dev.writ("policy", "suggest", "service:tenants", token="ADMIN").stdout))
+    dev.writ("policy", "observe", "service:tenants", "--stop", token="ADMIN")
+    wait_for_edge(dev)
+    provision("tenant_2")
+    for other in ("ALTER TABLE public.orders ADD m int", "ALTER TABLE tenant_2.other ADD m int", "DROP TABLE tenant_2.orders"):
+        assert decision_at_edge(url, other) == "hold", other
+    dev.direct("DROP SCHEMA tenant_1, tenant_2 CASCADE")
+
+
 def test_observe_mode_shows_in_the_console_and_in_evidence(dev, chromium):
     create(dev, "counters", "CREATE TABLE counters (n int)")
     url, begin = service_url(dev, "counter"), now()

@@ -16,7 +16,7 @@ PROTO, FILES = sys.argv[1:3]
 
 with tempfile.TemporaryDirectory() as made:
     protoc.main(["", f"-I{PROTO}", f"--python_out={made}", f"--grpc_python_out={made}",
-                 *(os.path.join(PROTO, "writ/v1", f"{name}.proto") for name in ["admin", "config", "edge", "lake"])])
+                 *(os.path.join(PROTO, "writ/v1", name) for name in os.listdir(os.path.join(PROTO, "writ/v1")))])
     sys.path.insert(0, made)
     from writ.v1 import admin_pb2, admin_pb2_grpc, config_pb2
 

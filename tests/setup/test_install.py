@@ -2,6 +2,7 @@
 
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -22,6 +23,12 @@ def test_production_takes_at_most_ten_commands(site):
     until("three voters", lambda: "3 voters" in findings(first).get(("control plane", "ok"), {}).get("message", ""))
     assert len(json.loads(first.output("writ identities list --json"))) == 8
     assert sorted(node["kind"] for node in json.loads(first.output("writ edges list --json"))) == ["edge", "edge", "lake"]
+
+    with ThreadPoolExecutor() as threads:
+        report = threads.submit(site("laptop").output, "writ migrate shop --reason first -- psql -c 'CREATE TABLE migrated ()' 2>&1")
+        [request] = until("the request", lambda: json.loads(first.output("writ approvals list --json")))
+        first.output(f"writ approvals approve {request['id']}")
+        assert "table migrated: added" in report.result()
 
     # The leader learns of a backup that another node made.
     assert ("backup", "warn") in findings(first)

@@ -5,6 +5,7 @@ import concurrent.futures
 import http.server
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -238,6 +239,19 @@ def signed(key, claims):
     return f"{text}.{encoded(signature.stdout)}"
 
 
+def assert_waits_outlast_their_tokens(dev, machine):
+    (file := dev.work / "change.sql").write_text("ALTER TABLE products DROP stock")
+    commands = {"ADMIN": ["migrate", "shop", "--reason", "a test", "--", "psql", "-c", "ALTER TABLE orders ADD height int"],
+                "DBA1": ["approvals", "request", "--file", file, "--database", "shop", "--wait"]}
+    waits = {approver: machine.start(*command, until_output=r"apr-\w+") for approver, command in commands.items()}
+    token = machine.writ("token", "issue").stdout.strip()
+    until("the first tokens to expire", lambda: "expired" in dev.run(
+        ["psql", re.sub("//[^@]*@", f"//ci:{token}@", dev.url("DEVELOPER")), "-c", ""], check=False).stderr, 60, 1)
+    for approver, (process, log, _) in waits.items():
+        dev.writ("approvals", "approve", re.search(r"apr-\w+", log.read_text())[0], token=approver)
+        assert process.wait(120) == 0, log.read_text()
+
+
 def test_a_workload_logs_in_with_its_platforms_token(dev):
     key, other_key = dev.work / "platform.key", dev.work / "other.key"
     for path in key, other_key:
@@ -266,6 +280,10 @@ def test_a_workload_logs_in_with_its_platforms_token(dev):
     ]:
         assert reason in Machine(dev, WRIT_WORKLOAD_TOKEN=token).writ("whoami", check=False).stderr
         assert any(reason in event for event in events(dev, "command_refused"))
+    Platform.documents["/job?v=2&audience=writ"] = {"value": signed(key, claims)}
+    github = Machine(dev, ACTIONS_ID_TOKEN_REQUEST_URL=f"{issuer}/job?v=2", ACTIONS_ID_TOKEN_REQUEST_TOKEN="of the job",
+                     WRIT_WORKLOAD_TOKEN=signed(key, {**claims, "exp": int(time.time()) - 1}))
+    assert_waits_outlast_their_tokens(dev, github)
     dev.writ("identity-providers", "remove-workload", "deploy", token="ADMIN")
     assert "no workload rule matches" in job.writ("whoami", check=False).stderr
     server.shutdown()

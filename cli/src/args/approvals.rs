@@ -1,4 +1,4 @@
-//! Arguments of `writ approvals`, `writ access` and `writ templates`.
+//! Arguments of `writ approvals`, `writ access`, `writ migrate` and `writ templates`.
 
 use std::path::PathBuf;
 
@@ -28,9 +28,9 @@ pub(crate) enum ApprovalsCommand {
         /// Database that the script will run on
         #[arg(long)]
         database: String,
-        /// Address of an edge that serves the database
+        /// Address of an edge that serves the database [default: ask the control plane]
         #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
-        edge: String,
+        edge: Option<String>,
         /// Wait for the decision; exit with 0 if approved, 1 if not
         #[arg(long)]
         wait: bool,
@@ -136,4 +136,34 @@ pub(crate) enum TemplatesCommand {
         #[arg(long, default_value = "no longer needed")]
         reason: String,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MigrateArgs {
+    /// Database to change, as NAME or ENVIRONMENT/NAME
+    pub(crate) database: String,
+    /// What the deployment is for; shown to approvers and auditors
+    #[arg(long)]
+    pub(crate) reason: String,
+    /// How long the command may run, at most 4h
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::duration_ms, default_value = "30m")]
+    pub(crate) duration_ms: u64,
+    /// Tables or columns with data that the command may drop or truncate, such as orders.note or old.*
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) may_drop: Vec<String>,
+    /// Let the command change roles, grants and owners
+    #[arg(long)]
+    pub(crate) may_grant: bool,
+    /// File with the SQL or a description of the migration, for the approvers
+    #[arg(long, value_name = "FILE")]
+    pub(crate) plan: Option<PathBuf>,
+    /// Commit that is deployed [default: from git, or from the CI job]
+    #[arg(long)]
+    pub(crate) commit: Option<String>,
+    /// Address of an edge [default: ask the control plane]
+    #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
+    pub(crate) edge: Option<String>,
+    /// Program to run and its arguments, after `--`
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<std::ffi::OsString>,
 }

@@ -27,7 +27,7 @@ mod tokens;
 use std::path::PathBuf;
 
 pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
-pub(crate) use approvals::{AccessCommand, ApprovalsCommand, TemplatesCommand};
+pub(crate) use approvals::{AccessCommand, ApprovalsCommand, MigrateArgs, TemplatesCommand};
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
@@ -168,6 +168,11 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ApprovalsCommand,
     },
+    /// Run a migration tool under one approval
+    ///
+    /// Requests a deployment, waits for its approval, and runs COMMAND with DATABASE_URL and the PG* variables
+    /// set. The command has the access of the database's owner until it exits. Exits with the command's status.
+    Migrate(MigrateArgs),
     /// Request, list and end temporary access
     Access {
         #[command(subcommand)]

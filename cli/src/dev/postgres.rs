@@ -302,7 +302,7 @@ impl<'a> PrivatePostgres<'a> {
         if count("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? == 0 {
             let create = format!(
                 "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \
-                 GRANT pg_monitor TO {APP_ROLE}"
+                 GRANT pg_monitor, pg_signal_backend TO {APP_ROLE}"
             );
             root.batch_execute(&create).await.map_err(|e| sql(&e))?;
         }

@@ -2,6 +2,7 @@
 //! plane, which talks to the identity provider.
 
 mod browser;
+mod github;
 mod refresh;
 
 use std::time::Duration;
@@ -86,6 +87,8 @@ pub(crate) enum WorkloadToken {
     Value(writ_model::Secret<String>),
     /// `WRIT_WORKLOAD_TOKEN_FILE`. It is read for each login, because platforms replace it.
     File(std::path::PathBuf),
+    /// A job of GitHub Actions, which gets a new JWT for each login.
+    GitHub(github::JobTokenSource),
 }
 
 impl WorkloadToken {
@@ -93,6 +96,7 @@ impl WorkloadToken {
     pub(crate) fn from_environment() -> Option<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let value = variable("WRIT_WORKLOAD_TOKEN").map(writ_model::Secret::new).map(Self::Value);
+        let value = github::JobTokenSource::from_environment(variable).map(Self::GitHub).or(value);
         value.or_else(|| variable("WRIT_WORKLOAD_TOKEN_FILE").map(|path| Self::File(path.into())))
     }
 
@@ -100,6 +104,7 @@ impl WorkloadToken {
     pub(crate) async fn log_in(&self, settings: &ClientSettings) -> Result<String> {
         let token = match self {
             Self::Value(token) => token.expose().clone(),
+            Self::GitHub(source) => source.fetch().await?,
             Self::File(path) => std::fs::read_to_string(path).map_err(|error| file(path, error))?,
         };
         let mut admin = client::anonymous(settings).await?;

@@ -95,6 +95,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/inbox", get(inbox::show))
         .route("/inbox/changes", get(inbox::changes))
         .route("/approvals/{id}", get(request::show).post(request::vote))
+        .route("/approvals/{id}/end", post(pages::deployment::end))
         .route("/dashboard", get(dashboard::show))
         .route("/audit", get(audit::statements))
         .route("/audit/approvals", get(audit::approvals))

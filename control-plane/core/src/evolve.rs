@@ -4,7 +4,7 @@ use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
 use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, approval_events, notification_events};
+use crate::event::{Event, approval_events, deployment_events, notification_events};
 use crate::federation::evolve as federation;
 use crate::identity::{invitation, password, principals, tokens};
 use crate::state::ControlState;
@@ -72,6 +72,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
             access::evolve(state, at, event)
         }
         notification_events!() => notifications::evolve(state, envelope),
+        deployment_events!() => crate::approvals::deployments::evolve(state, at, &envelope.event),
         approval_events!() => evolve_approval(state, envelope),
     }
 }

@@ -2,10 +2,8 @@
 //! authorized here, and commands by the state machine.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -28,12 +26,13 @@ use crate::grpc::approvals::is_listed_for;
 use crate::grpc::cluster_status::LocalSettings;
 use crate::grpc::console::ConsoleLinks;
 use crate::grpc::convert::{id, status, wire_logins};
+use crate::grpc::delegations::deployments::DeploymentLeases;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::login::makes_backup;
 use crate::grpc::stream_limits::EventStreamLimiter;
-use crate::grpc::tokens::{Caller, bearer};
+use crate::grpc::tokens::{Caller, bearer, is_member};
 use crate::grpc::visibility::{DatabaseVisibility, without_place};
-use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
+use crate::grpc::watch_streams::WatchStream;
 use crate::grpc::{convert, federation, watch_streams};
 use crate::leader::{CommandOutcome, LeaderHandle};
 use crate::notifications::Notifier;
@@ -57,6 +56,7 @@ pub(crate) struct AdminHandler {
     pub(crate) recording: watch::Receiver<ShippingStatus>,
     pub(crate) readers: Arc<EventStreamLimiter>,
     pub(crate) links: ConsoleLinks,
+    pub(crate) leases: Arc<DeploymentLeases>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) local: Arc<LocalSettings>,
     pub(crate) stop: CancellationToken,
@@ -64,16 +64,6 @@ pub(crate) struct AdminHandler {
 
 pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
     Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
-}
-
-fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<(), Status> {
-    if state.is_member(id, groups) {
-        return Ok(());
-    }
-    let needs = groups.join(" or ");
-    Err(Status::permission_denied(format!(
-        "{id} may not do this; it requires membership in {needs}"
-    )))
 }
 
 impl AdminHandler {
@@ -90,19 +80,6 @@ impl AdminHandler {
         let caller = self.caller(metadata)?;
         is_member(&self.leader.state(), caller.id(), groups)?;
         Ok(caller)
-    }
-
-    /// Returns the authorization that keeps the caller's stream open. Unless `groups` is empty, the
-    /// caller must remain a member of one of them.
-    fn right(&self, caller: Caller, groups: &'static [&'static str]) -> StreamAuthorization {
-        let now = self.leader.now();
-        let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
-        let leader = Arc::clone(&self.leader);
-        let holds = move |state: &ControlState| {
-            caller.still(state, leader.now())?;
-            if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
-        };
-        StreamAuthorization { holds: Box::new(holds), ends: Instant::now() + lasts }
     }
 }
 
@@ -388,6 +365,22 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<v1::Approval>, Status> {
         let caller = self.caller(request.metadata())?;
         self.ask_for_access(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn request_deployment(
+        &self,
+        request: Request<v1::RequestDeploymentRequest>,
+    ) -> Result<Response<v1::Approval>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.ask_to_deploy(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn run_deployment(
+        &self,
+        request: Request<v1::RunDeploymentRequest>,
+    ) -> Result<Response<v1::RunDeploymentReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.advance_deployment(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn observe_service(

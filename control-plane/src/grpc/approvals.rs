@@ -127,7 +127,7 @@ impl AdminHandler {
     }
 
     /// Submits a command that makes a request, and returns that request.
-    async fn submit_request(
+    pub(super) async fn submit_request(
         &self,
         caller: &Caller,
         command: ApprovalCommand,
@@ -176,6 +176,13 @@ impl AdminHandler {
             access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
             summary: summary::sentence(&request) + &replacing.unwrap_or_default(),
             consequence: summary::consequence(&request),
+            link: self
+                .notifier
+                .console_url
+                .iter()
+                .map(|url| format!("{url}/approvals/{}", approval.id))
+                .next()
+                .unwrap_or_default(),
             cannot_vote: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
             ..wire
         }

@@ -5,6 +5,7 @@ use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ConfigChange, ControlState, RequestDelegation,
     TouchedColumn, Vote, Waiter,
 };
+use writ_model::approval::deployment::{DeploymentRun, RequestedDeployment};
 use writ_model::approval::template::Template;
 use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
@@ -88,6 +89,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         template: wire.template.map(model).transpose()?.map(Box::new),
         access: wire.access.map(model).transpose()?,
         config: None,
+        deployment: None,
     })
 }
 
@@ -144,6 +146,12 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         impact_json: String::new(),
         template: request.template.as_deref().map(Into::into),
         access: request.access.as_ref().map(Into::into),
+        deployment_json: json(
+            request
+                .deployment
+                .as_deref()
+                .map(|it| RequestedDeployment { plan: String::new(), ..it.clone() }),
+        ),
         config: request
             .config
             .as_ref()
@@ -193,6 +201,10 @@ fn wire_status(status: ApprovalStatus) -> v1::ApprovalStatus {
     }
 }
 
+fn json(value: Option<impl serde::Serialize>) -> String {
+    value.and_then(|it| serde_json::to_string(&it).ok()).unwrap_or_default()
+}
+
 fn count(sessions: usize) -> u32 {
     u32::try_from(sessions).unwrap_or(u32::MAX)
 }
@@ -225,6 +237,7 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
         confirmed_at_micros: approval.confirmed_at.unwrap_or_default().0,
+        run_json: json(approval.run.as_deref().map(|it| DeploymentRun { report: None, ..*it })),
         ..v1::Approval::default()
     }
 }
@@ -268,9 +281,15 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
     let config = approval.request.config.as_deref().map(wire_config);
     let request = wire.request.map(|it| v1::ApprovalRequest {
         config,
+        deployment_json: json(approval.request.deployment.as_ref()),
         ..it.with_impact(approval.request.impact.as_deref())
     });
-    v1::Approval { sessions: sessions.collect(), request, ..wire }
+    v1::Approval {
+        sessions: sessions.collect(),
+        request,
+        run_json: json(approval.run.as_ref()),
+        ..wire
+    }
 }
 
 /// Converts an approval from the viewpoint of one of its sessions.

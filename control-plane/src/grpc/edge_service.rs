@@ -401,6 +401,18 @@ impl EdgeService for EdgeHandler {
         Ok(Response::new(v1::FinishApprovalReply {}))
     }
 
+    async fn report_deployment(
+        &self,
+        request: Request<v1::ReportDeploymentRequest>,
+    ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
+        let (name, id) = (self.edge(&request)?, convert::id("id", &request.get_ref().id)?);
+        let report =
+            serde_json::from_str(&request.get_ref().report_json).map_err(convert::invalid)?;
+        let command = approvals::deployments::DeploymentCommand::Report(report);
+        self.submit(name, approvals::ApprovalCommand::Deployment { id, command }.into()).await?;
+        Ok(Response::new(v1::ReportDeploymentReply {}))
+    }
+
     async fn suspend_template(
         &self,
         request: Request<v1::SuspendTemplateRequest>,

@@ -11,7 +11,7 @@ mod config_changes;
 pub(crate) mod console;
 pub(crate) mod convert;
 pub(crate) mod convert_approvals;
-mod delegations;
+pub(crate) mod delegations;
 pub(crate) mod edge_router;
 pub(crate) mod edge_service;
 pub(crate) mod federation;

@@ -2,7 +2,9 @@
 //! and for how long.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use writ_control_core::identity::tokens::OutstandingToken;
@@ -20,6 +22,7 @@ use writ_proto::v1;
 use crate::app::IdGenerator;
 use crate::grpc::admin_service::{AdminHandler, READERS};
 use crate::grpc::convert::{id, invalid};
+use crate::grpc::watch_streams::StreamAuthorization;
 use crate::leader::LeaderHandle;
 use crate::pki::key_files::SigningKey;
 use crate::pki::keys::ControlPlaneKeys;
@@ -80,7 +83,9 @@ impl Caller {
         let token = match &own {
             Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
             {
-                Ok(token) if token.delegation().is_none() => own.clone(),
+                Ok(token) if token.delegation().and_then(Delegation::acts_for).is_none() => {
+                    own.clone()
+                }
                 other => other,
             },
             _ => own.clone(),
@@ -297,5 +302,38 @@ fn audience_of(state: &ControlState, text: &str) -> Result<Audience, Status> {
     match (environments.next(), environments.next()) {
         (Some(only), None) => Ok(Audience::Edge(only.clone())),
         _ => Err(invalid("specify the token's audience: edge/ENVIRONMENT, lake or control-plane")),
+    }
+}
+
+pub(super) fn is_member(
+    state: &ControlState,
+    id: &PrincipalId,
+    groups: &[&str],
+) -> Result<(), Status> {
+    if state.is_member(id, groups) {
+        return Ok(());
+    }
+    let needs = groups.join(" or ");
+    Err(Status::permission_denied(format!(
+        "{id} may not do this; it requires membership in {needs}"
+    )))
+}
+
+impl AdminHandler {
+    /// Returns the authorization that keeps the caller's stream open. Unless `groups` is empty, the
+    /// caller must remain a member of one of them.
+    pub(super) fn right(
+        &self,
+        caller: Caller,
+        groups: &'static [&'static str],
+    ) -> StreamAuthorization {
+        let now = self.leader.now();
+        let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
+        let leader = Arc::clone(&self.leader);
+        let holds = move |state: &ControlState| {
+            caller.still(state, leader.now())?;
+            if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
+        };
+        StreamAuthorization { holds: Box::new(holds), ends: Instant::now() + lasts }
     }
 }

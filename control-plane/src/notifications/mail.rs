@@ -37,7 +37,23 @@ fn mailbox(text: &str) -> Result<Mailbox, String> {
     text.parse().map_err(|_| format!("{text:?} is not an e-mail address"))
 }
 
+/// Stands for the requester's name in a recipient: alone if names are addresses, or before `@DOMAIN`.
+const REQUESTER: &str = "{requester}";
+
 impl MailTarget {
+    /// Returns the recipients of a message. Only a user has an address.
+    fn recipients(&self, message: &Notification) -> Vec<Mailbox> {
+        let chain: Vec<String> =
+            message.facts.on_behalf_of.iter().map(ToString::to_string).collect();
+        let mut people = message.facts.requester.iter().chain(&chain);
+        let name = people.find_map(|it| it.strip_prefix("user:"));
+        let address = |to: &String| match to.strip_prefix(REQUESTER) {
+            None => mailbox(to).ok(),
+            Some(domain) => mailbox(name?).or(mailbox(&format!("{}{domain}", name?))).ok(),
+        };
+        self.to.iter().filter_map(address).collect()
+    }
+
     /// Checks the settings, and returns the recipients.
     pub(super) fn validate(&self, url: &Url) -> Result<String, String> {
         let has_password = !self.password.is_empty();
@@ -63,7 +79,11 @@ impl MailTarget {
         if let Some((_, problem)) = problems.into_iter().find(|(applies, _)| *applies) {
             return Err(problem.to_owned());
         }
-        self.to.iter().chain([&self.from]).try_for_each(|address| mailbox(address).map(drop))?;
+        self.to
+            .iter()
+            .filter(|it| *it != REQUESTER)
+            .chain([&self.from])
+            .try_for_each(|address| mailbox(&address.replace(REQUESTER, "requester")).map(drop))?;
         Ok(self.to.join(", "))
     }
 
@@ -74,8 +94,8 @@ impl MailTarget {
             .from(from)
             .subject(format!("[Writ] {}", payload::headline(message)))
             .header(ContentType::TEXT_PLAIN);
-        for recipient in &self.to {
-            mail = mail.to(mailbox(recipient)?);
+        for recipient in self.recipients(message) {
+            mail = mail.to(recipient);
         }
         mail.body(payload::plain_text(message, link)).map_err(|error| error.to_string())
     }
@@ -87,6 +107,9 @@ impl MailTarget {
         message: &Notification,
         link: Option<&str>,
     ) -> Result<(), String> {
+        if self.recipients(message).is_empty() {
+            return Ok(());
+        }
         let is_implicit = url.scheme() == "smtps";
         let port = if is_implicit { SUBMISSIONS_PORT } else { SUBMISSION_PORT };
         let addresses =

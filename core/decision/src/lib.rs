@@ -7,6 +7,7 @@
 
 mod classified_catalog;
 mod delegation;
+pub mod deployment;
 pub mod hardening;
 mod labels;
 mod limit_checks;
@@ -22,6 +23,7 @@ pub mod sensitivity;
 pub mod simulation;
 mod undefined_objects;
 mod untrusted;
+mod unverified_calls;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
 pub use labels::is_label_only;

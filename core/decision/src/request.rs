@@ -12,7 +12,10 @@ use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_string
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{delegation, labels, limit_checks, mask_computations, observe, undefined_objects};
+use crate::{
+    delegation, deployment, labels, limit_checks, mask_computations, observe, undefined_objects,
+    unverified_calls,
+};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
@@ -132,9 +135,14 @@ impl DecisionRequest<'_> {
     /// report if it is a denial.
     #[must_use]
     pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
-        let decision = observe::relax(self, facts, decision);
-        let mut decision = self.asker.bound(decision, facts, &self.names.role);
+        let mut decision = match self.asker.context.deployment() {
+            Some(_) => decision,
+            None => {
+                self.asker.bound(observe::relax(self, facts, decision), facts, &self.names.role)
+            }
+        };
         let sqlstate = undefined_objects::refusal_code(facts, self.catalog, &mut decision);
+        unverified_calls::explain(self, facts, &mut decision);
         (decision, sqlstate)
     }
 
@@ -147,11 +155,30 @@ impl DecisionRequest<'_> {
         analysis: &Analysis,
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
+        let Some(terms) = self.asker.context.deployment() else {
+            return self.decide_by_policy(text, analysis, answer);
+        };
+        // Names are not qualified, because the analysis cannot follow everything that a migration does.
+        let facts = analysis.facts().clone();
+        let (decision, sqlstate) =
+            self.judge(&facts, deployment::guarded(self, terms, (text, &facts), answer(&facts)));
+        let rewritten =
+            self.labelled(analysis, None).ok().flatten().filter(|_| labels::is_label_only(&facts));
+        DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
+    }
+
+    fn decide_by_policy(
+        &self,
+        text: &str,
+        analysis: &Analysis,
+        answer: impl FnOnce(&StatementFacts) -> Decision,
+    ) -> DecisionOutcome {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
         facts.opaque.extend(analysis.stored_code());
         facts.opaque.extend(analysis.oracles(catalog, masks));
         facts.opaque.extend(self.shows_by_moving(&facts));
+        unverified_calls::propose(self, text, &mut facts);
         let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, written_back) = match rewrite {
@@ -226,7 +253,9 @@ impl PolicyContext<'_> {
     }
 
     fn ask(&self, facts: &StatementFacts, used: &[ColumnSensitivity]) -> Decision {
-        self.policies.decide(&self.subject, self.context, facts, used)
+        let approved =
+            self.context.deployment().and_then(|_| deployment::allowed(facts, self.subject.epoch));
+        approved.unwrap_or_else(|| self.policies.decide(&self.subject, self.context, facts, used))
     }
 
     /// Adds the session's limits, and denies a statement for which they could not be enforced.

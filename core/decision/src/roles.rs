@@ -32,7 +32,17 @@ pub fn connect(
 ) -> Result<Limits, Denial> {
     let decision = policies.connect(subject, context);
     match decision.verdict {
-        Verdict::Allow => Ok(decision.limits),
+        Verdict::Allow => match context.deployment() {
+            None => Ok(decision.limits),
+            Some(terms) if terms.database == subject.database.name => Ok(Limits::default()),
+            Some(terms) => Err(Denial {
+                reason: format!(
+                    "this deployment was approved only for the database {}",
+                    terms.database
+                ),
+                next_step: "run `writ migrate` for each database".into(),
+            }),
+        },
         Verdict::Deny(denial) => Err(denial),
         Verdict::Hold(_) => Err(Denial {
             reason: "policy requires an approval to connect, which is not supported".into(),
@@ -49,6 +59,9 @@ pub fn role_of(
     actor: &Actor,
     delegated: Option<&DelegatedContext>,
 ) -> Result<Option<String>, Denial> {
+    if delegated.is_some_and(|it| it.delegation.deployment.is_some()) {
+        return Ok(None);
+    }
     let person = actor.chain.split_first().filter(|_| delegated.is_some());
     let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
     let actor = person.as_ref().unwrap_or(actor);

@@ -150,6 +150,7 @@ pub fn sample_delegation(actor: &Actor, channel: SessionChannel) -> Option<Deleg
         purpose: String::new(),
         budget: DelegationAmounts::DEFAULT_BUDGET,
         expires_at: Timestamp(i64::MAX),
+        deployment: None,
     };
     Some(DelegatedContext::new(delegation, channel))
 }

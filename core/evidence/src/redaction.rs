@@ -22,8 +22,11 @@ const PLACE: &[&str] = &[
 const NEVER: &[(&str, &str, &[&str])] =
     &[("password_set", "", &["salt", "keys"]), ("database_set", "/database", PLACE)];
 /// Event fields that contain SQL text or values.
-const TEXTS: &[(&str, &str, &[&str])] =
-    &[("approval_requested", "/request", &["statement_text", "bind_summary", "ahead"])];
+const TEXTS: &[(&str, &str, &[&str])] = &[(
+    "approval_requested",
+    "/request",
+    &["statement_text", "bind_summary", "ahead", "deployment"],
+)];
 
 /// The source name prefix of control plane nodes.
 const CONTROL_PLANE: &str = "control-plane:";

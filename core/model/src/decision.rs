@@ -64,6 +64,9 @@ pub struct HoldTerms {
     /// True if the statement's effect is measured first, and the approval is limited to it.
     #[serde(default)]
     pub dry_run: bool,
+    /// The margin of that limit. `None` stands for the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_margin: Option<crate::approval::impact::RowMargin>,
 }
 
 impl HoldTerms {

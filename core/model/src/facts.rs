@@ -35,7 +35,7 @@ pub enum StatementKind {
     Alter,
     /// DROP of anything.
     Drop,
-    /// ALTER or DROP, but only of relations that the session has just created.
+    /// ALTER or DROP, but only of temporary relations.
     AlterNew,
     /// GRANT, REVOKE, ALTER DEFAULT PRIVILEGES.
     Grant,
@@ -164,8 +164,8 @@ pub enum OpaqueReason {
     Replacement(String),
     /// DDL that stores code, or changes what stored code does (E9). The detail names the code.
     StoredCode(String),
-    /// A DO block in a change that is approved as a whole. It covers the rest of its query string.
-    DoBlock(String),
+    /// A function that is not known to be harmless, in a statement whose author asks for an approval.
+    UnverifiedCall(String),
 }
 
 macro_rules! names_of_reasons {
@@ -182,6 +182,8 @@ macro_rules! names_of_reasons {
             pub fn named(name: &str, detail: &str) -> Option<Self> {
                 match name {
                     $( $name => Some(Self::$variant(detail.to_owned())), )*
+                    // Earlier versions ran DO blocks from approved files.
+                    "do_block" => Some(Self::DynamicSql(detail.to_owned())),
                     _ => None,
                 }
             }
@@ -208,7 +210,7 @@ names_of_reasons! {
     Comparison = "comparison",
     Replacement = "replacement",
     StoredCode = "stored_code",
-    DoBlock = "do_block",
+    UnverifiedCall = "unverified_call",
 }
 
 /// One relation that a statement uses, and which of its columns.
@@ -511,12 +513,6 @@ impl StatementFacts {
         use StatementKind as K;
         [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|kind| self.kinds.contains(kind))
             && self.defined.schemas.iter().any(|schema| schema.as_deref() != Some("pg_temp"))
-    }
-
-    /// Returns true if the query has a DO block that is approved as part of a change.
-    #[must_use]
-    pub fn has_do_block(&self) -> bool {
-        self.opaque.iter().any(|why| matches!(why, OpaqueReason::DoBlock(_)))
     }
 
     /// Returns true if the query creates or drops named prepared statements.

@@ -109,6 +109,17 @@ pub struct RelationHook {
     pub arguments: Vec<String>,
 }
 
+/// The changes that fire one trigger.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriggerEvents {
+    /// The function's oid.
+    pub function: u32,
+    /// `pg_trigger.tgtype`, or 0 for a disabled trigger.
+    pub kinds: u8,
+    /// The numbers of the columns in `UPDATE OF`.
+    pub columns: Vec<i16>,
+}
+
 /// A column that is read by a generated column or a row security policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDependency {
@@ -200,6 +211,9 @@ pub struct ImplicitCode {
     pub dependences: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
     pub keys: Vec<RelationConstraint>,
+    /// The events of each relation's triggers.
+    #[serde(default)]
+    pub triggers: BTreeMap<u32, Vec<TriggerEvents>>,
     /// Versions of definitions.
     #[serde(default)]
     pub versions: DefinitionVersions,

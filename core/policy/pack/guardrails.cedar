@@ -169,17 +169,21 @@ when { context.opaque.contains("replacement") && ["replacement", "stored_code"].
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("replacement") };
 
-// A DO block runs only from a file that was approved as a whole (`writ approvals request`). No mask
-// applies inside it, so its approver must be somebody who may see the data unmasked.
+// A function that is not known to be harmless is refused, unless the statement asks for an approval with the
+// comment /* writ:request-approval */. No mask applies inside the function, so its approver must be somebody
+// who may see the data unmasked.
 
-@id("pack.do-blocks-in-changes")
+@id("pack.may-propose-unverified-calls")
 permit (principal, action == Action::"RunOpaque", resource)
-when { context.opaque.contains("do_block") && !(principal is Agent) };
+when {
+  context.opaque.contains("unverified_call") && !(principal is Agent) &&
+  ["unverified_call", "stored_code"].containsAll(context.opaque)
+};
 
-@id("pack.hold-do-blocks")
+@id("pack.hold-unverified-calls")
 @approvers("admins")
 @quorum("1")
 @expires("5m")
-@reason("a DO block can read and copy masked data, so an administrator must approve it")
+@reason("Writ cannot verify a function that the statement runs; it can return masked data and change anything, so an administrator must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
-when { context.opaque.contains("do_block") };
+when { context.opaque.contains("unverified_call") };

@@ -17,3 +17,15 @@ permit (principal in Group::"developers", action == Action::"RequestAccess", res
 @approvers("dba, admins")
 @max_duration("1h")
 permit (principal in Group::"on-call", action == Action::"BreakGlass", resource == Group::"pii-readers");
+
+// `writ migrate` runs a migration tool with the access of the database's owner. It sees all data, so its
+// approver must be somebody who may see the data unmasked. Agents cannot ask.
+
+@id("pack.request-deployment")
+@approvers("admins")
+@expires("1h")
+@max_duration("4h")
+permit (principal, action == Action::"RequestDeployment", resource)
+when {
+  principal is Service || principal in Group::"developers" || principal in Group::"dba" || principal in Group::"admins"
+};

@@ -1,11 +1,16 @@
-//! Decides requests for temporary access.
+//! Decides requests for temporary access and for deployments.
 
 use cedar_policy::{ActionConstraint, Authorizer, Effect, Entities, Policy};
 use writ_model::approval::access::{DURATION_MAX, RequestedAccess};
-use writ_model::{Denial, DurationMs, HoldTerms, Principal, PrincipalKind, RuleId, Timestamp};
+use writ_model::{
+    Denial, DurationMs, HoldTerms, Principal, PrincipalKind, RuleId, StatementFacts, Timestamp,
+};
 
-use crate::compile::Policies;
-use crate::entities::{BuildError, access_context, principal_entity, principal_uid, uid};
+use crate::compile::{CompiledRule, Policies};
+use crate::entities::{
+    BuildError, ExtraEntities, PolicySubject, access_context, database_uid, entities,
+    principal_entity, principal_uid, uid,
+};
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{broken, errored, forbidden};
 use crate::holds;
@@ -14,6 +19,7 @@ pub(crate) const SCHEMA: &str = include_str!("../pack/temporary.cedarschema");
 
 const REQUEST: &str = "RequestAccess";
 const BREAK_GLASS: &str = "BreakGlass";
+pub(crate) const DEPLOY: &str = "RequestDeployment";
 
 /// The longest access that a rule without `@max_duration` permits.
 const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -21,13 +27,17 @@ const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
 /// Returns the action of a rule that is written as `action == …`.
 pub(crate) fn only_action(policy: &Policy) -> Option<&'static str> {
     let ActionConstraint::Eq(action) = policy.action_constraint() else { return None };
-    ["WithoutApproval", REQUEST, BREAK_GLASS].into_iter().find(|it| *it == action.id().unescaped())
+    ["WithoutApproval", REQUEST, BREAK_GLASS, DEPLOY]
+        .into_iter()
+        .find(|it| *it == action.id().unescaped())
 }
 
 /// Returns true if a rule names an action of temporary access. A rule about all actions does not.
 pub(crate) fn is_about_access(policy: &Policy) -> bool {
     policy.action_constraint() != ActionConstraint::Any
-        && crate::limits::covers_any(policy, |action| [REQUEST, BREAK_GLASS].contains(&action))
+        && crate::limits::covers_any(policy, |action| {
+            [REQUEST, BREAK_GLASS, DEPLOY].contains(&action)
+        })
 }
 
 /// Parses `@max_duration`.
@@ -36,7 +46,7 @@ pub(crate) fn duration_max(policy: &Policy) -> Result<DurationMs, String> {
     match holds::duration(policy, "max_duration")? {
         None => Ok(DURATION_DEFAULT),
         Some(_) if !permits_access => Err(format!(
-            "@max_duration is only valid on a rule that permits {REQUEST} or {BREAK_GLASS}; remove it"
+            "@max_duration is only valid on a rule that permits {REQUEST}, {BREAK_GLASS} or {DEPLOY}; remove it"
         )),
         Some(long) if long > DURATION_MAX => {
             Err(format!("@max_duration can be at most {}", DURATION_MAX.describe()))
@@ -74,26 +84,74 @@ impl Policies {
             let action = if *emergency { BREAK_GLASS } else { REQUEST };
             Ok(asker.ask(&principal_uid(user)?, action, &uid("Group", group.as_str())?))
         };
-        let what = if *emergency { "emergency access" } else { "access" };
-        let rules = match ask().map_err(|error: BuildError| broken(&error).1)? {
-            AuthorizationResult::Yes(rules) => rules,
-            AuthorizationResult::No(rules) if rules.is_empty() => {
-                let next = "check the group's name, or ask a policy author for a rule";
-                return Err(refused(
-                    format!("no rule lets {} request {what} to {group}", user.id),
-                    next,
-                ));
-            }
-            AuthorizationResult::No(rules) => return Err(forbidden(&rules).1),
-            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error).1),
-        };
-        let long_enough = rules.iter().filter(|rule| *duration <= rule.duration_max);
-        let rule = long_enough.min_by_key(|rule| rule.duration_max);
-        let Some((rule, hold)) = rule.and_then(|rule| Some((rule, rule.hold.as_ref()?))) else {
-            let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
-            let reason = format!("{what} to {group} can last at most {}", longest.describe());
-            return Err(refused(reason, "request a shorter time with --for"));
-        };
-        Ok((rule.id.clone(), hold.terms.clone()))
+        let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
+        let rules = permitting(ask(), user, (&what, "group"), *duration)?;
+        let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
+        rule.and_then(|rule| Some((rule.id.clone(), rule.hold.as_ref()?.terms.clone())))
+            .ok_or_else(no_approvers)
     }
+
+    /// Decides whether a principal may request a deployment. Returns the rules that permit it, and terms that
+    /// satisfy all of them.
+    pub fn request_deployment(
+        &self,
+        subject: &PolicySubject<'_>,
+        duration: DurationMs,
+        (now, amr): (Timestamp, &[String]),
+    ) -> Result<(Vec<RuleId>, HoldTerms), Denial> {
+        let requester = &subject.actor.principal;
+        let ask = || {
+            let asker = PolicyEvaluator {
+                policies: self,
+                set: &self.access,
+                entities: entities(subject, &[].into(), &[], &ExtraEntities::default())?,
+                context: access_context(now, amr)?,
+                authorizer: Authorizer::new(),
+            };
+            Ok(asker.ask(&principal_uid(requester)?, DEPLOY, &database_uid(subject)?))
+        };
+        let what = format!("a deployment to {}", subject.database.name);
+        // A long run must not escape the approvers of a rule that permits only short ones.
+        permitting(ask(), requester, (&what, "database"), duration)?;
+        let rules = permitting(ask(), requester, (&what, "database"), DurationMs(0))?;
+        let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
+        let terms = holds::combine(holds, &subject.database.owner, &StatementFacts::default())?;
+        Ok((rules.iter().map(|rule| rule.id.clone()).collect(), terms.ok_or_else(no_approvers)?))
+    }
+}
+
+fn no_approvers() -> Denial {
+    Denial {
+        reason: "the rule names no approvers".to_owned(),
+        next_step: "ask a policy author to correct it".to_owned(),
+    }
+}
+
+/// Returns the rules that permit a request of this duration. `what` describes the request, and `resource` is
+/// the kind of object that it is for.
+fn permitting<'p>(
+    answer: Result<AuthorizationResult<'p>, BuildError>,
+    requester: &Principal,
+    (what, resource): (&str, &str),
+    duration: DurationMs,
+) -> Result<Vec<&'p CompiledRule>, Denial> {
+    let mut rules = match answer.map_err(|error| broken(&error).1)? {
+        AuthorizationResult::Yes(rules) => rules,
+        AuthorizationResult::No(rules) if rules.is_empty() => {
+            return Err(Denial {
+                reason: format!("no rule lets {} request {what}", requester.id),
+                next_step: format!(
+                    "check the {resource}'s name, or ask a policy author for a rule"
+                ),
+            });
+        }
+        AuthorizationResult::No(rules) => return Err(forbidden(&rules).1),
+        AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error).1),
+    };
+    let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
+    rules.retain(|rule| duration <= rule.duration_max);
+    Some(rules).filter(|rules| !rules.is_empty()).ok_or_else(|| Denial {
+        reason: format!("{what} can last at most {}", longest.describe()),
+        next_step: "request a shorter time with --for".to_owned(),
+    })
 }

@@ -28,7 +28,7 @@ pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED, MATCH, COMPUTE_ON_MASK];
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 16] = [
+const ANNOTATIONS: [&str; 17] = [
     "id",
     "doc",
     "reason",
@@ -36,6 +36,7 @@ const ANNOTATIONS: [&str; 16] = [
     "approvers",
     "then_approvers",
     "exempt_from",
+    "row_margin",
     "dry_run",
     "max_duration",
     "quorum",

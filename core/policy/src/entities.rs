@@ -49,6 +49,12 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
+    /// Returns the terms of the session's deployment, if it belongs to one.
+    #[must_use]
+    pub fn deployment(&self) -> Option<&writ_model::approval::deployment::DeploymentTerms> {
+        self.delegated.as_ref()?.delegation.deployment.as_deref()
+    }
+
     /// Returns the context of a request at `now` about which nothing else is known.
     #[must_use]
     pub fn at(now: Timestamp) -> Self {

@@ -101,12 +101,13 @@ fn opaque_words(why: &OpaqueReason) -> (String, &'static str) {
         OpaqueReason::UntrustedFunction(_) => untrusted(detail),
         OpaqueReason::DynamicSql(_) if detail == "DO" => (
             "DO runs dynamic SQL that cannot be analysed".to_owned(),
-            "send the inner statement itself, or have the whole file approved with `writ approvals request --file FILE`",
+            "send the inner statement itself, or run the migration with `writ migrate`",
         ),
-        OpaqueReason::DoBlock(_) => (
-            "no policy permits this principal to run a DO block, even in an approved change"
-                .to_owned(),
-            "ask a person or a service to request and run the change",
+        OpaqueReason::UnverifiedCall(_) => (
+            format!(
+                "function {detail} is not known to be harmless, and no policy lets this principal ask for an approval"
+            ),
+            "leave the function out, or ask a person to run the statement",
         ),
         OpaqueReason::DynamicSql(_) => (
             format!("{detail} runs dynamic SQL that cannot be analysed"),

@@ -11,8 +11,8 @@ use crate::tokens::CedarToken::{self, Sign, Text, Word};
 use crate::tokens::{tokens, unescaped};
 
 /// The actions that masks, holds and limits still restrict.
-const ORDINARY_ACTIONS: [&str; 6] =
-    ["Connect", "Read", "Write", "Define", "Export", "RequestAccess"];
+const ORDINARY_ACTIONS: [&str; 7] =
+    ["Connect", "Read", "Write", "Define", "Export", "RequestAccess", "RequestDeployment"];
 
 /// The groups in which a change of membership can loosen a control.
 #[derive(Debug, Default)]

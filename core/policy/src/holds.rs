@@ -1,6 +1,7 @@
 //! Parses the annotations that say who approves, and combines those of several rules.
 
 use cedar_policy::{Effect, Policy};
+use writ_model::approval::impact::RowMargin;
 use writ_model::{
     ApprovalStep, Denial, DurationMs, GroupName, HoldTerms, RuleId, StatementFacts, StatementKind,
 };
@@ -13,8 +14,16 @@ const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 /// The name in `@approvers` that stands for the group that owns the database.
 pub(crate) const OWNER: &str = "owner";
 
-const KEYS: [&str; 7] =
-    ["approvers", "then_approvers", "quorum", "expires", "step_up", "confirm", "dry_run"];
+const KEYS: [&str; 8] = [
+    "approvers",
+    "then_approvers",
+    "quorum",
+    "expires",
+    "step_up",
+    "confirm",
+    "dry_run",
+    "row_margin",
+];
 
 /// The approval terms of one rule, before they are applied to a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +48,9 @@ impl RuleHold {
                 ))
             });
         }
-        if let Some(key) = ["confirm", "dry_run"].into_iter().find(has).filter(|_| of_access) {
+        if let Some(key) =
+            ["confirm", "dry_run", "row_margin"].into_iter().find(has).filter(|_| of_access)
+        {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }
         let dry_run = match policy.annotation("dry_run") {
@@ -49,7 +60,7 @@ impl RuleHold {
             Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
         };
         let hold = Self { terms: terms(id, policy)?, dry_run };
-        if of_access && hold.names_owner() {
+        if of_access && hold.names_owner() && access::only_action(policy) != Some(access::DEPLOY) {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
         Ok(Some(hold))
@@ -98,6 +109,7 @@ fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         expires: duration(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
         confirm_each_run: !wants_votes,
         dry_run: false,
+        row_margin: policy.annotation("row_margin").map(row_margin).transpose()?,
         approvers,
         quorum,
         reason,
@@ -105,6 +117,18 @@ fn terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         confirm,
         earlier_steps,
     })
+}
+
+/// Parses `@row_margin`: a percentage, a number of rows, or both. The larger one applies.
+fn row_margin(text: &str) -> Result<RowMargin, String> {
+    let mut margin = RowMargin { percent: 0, rows_min: 0 };
+    for part in text.split(',').map(str::trim) {
+        let field = if part.ends_with('%') { &mut margin.percent } else { &mut margin.rows_min };
+        *field = part.trim_end_matches(['%', ' ']).parse().map_err(|_| {
+            format!("@row_margin(\"{text}\") is not a margin; write a value such as \"25%\", \"25%, 100\" or \"0\"")
+        })?;
+    }
+    Ok(margin)
 }
 
 fn groups(policy: &Policy, key: &str) -> Result<Vec<GroupName>, String> {
@@ -160,7 +184,12 @@ pub(crate) fn combine(
     let by_default =
         [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
     let dry_run = !says(false) && (by_default || says(true) && facts.may_write());
-    Ok(all.map(|terms| HoldTerms { dry_run, ..terms }))
+    let smaller = |a: RowMargin, b: RowMargin| RowMargin {
+        percent: a.percent.min(b.percent),
+        rows_min: a.rows_min.min(b.rows_min),
+    };
+    let row_margin = holds.iter().filter_map(|hold| hold.terms.row_margin).reduce(smaller);
+    Ok(all.map(|terms| HoldTerms { dry_run, row_margin, ..terms }))
 }
 
 /// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.

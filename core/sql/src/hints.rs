@@ -15,12 +15,8 @@ const NAME_BYTES_MAX: usize = 63;
 /// Facts from the session that let a statement be analysed more exactly.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct StatementHints {
-    /// The OIDs of the relations that the session has just created.
-    pub new_relations: BTreeSet<u32>,
     /// The values of the parameters, for those that name a setting or write back a mask.
     pub parameters: ParameterValues,
-    /// True if the statement is part of a change that is approved as a whole, or is submitted as one.
-    pub in_change: bool,
     /// True inside a function that sets its own search path.
     pub has_own_path: bool,
 }

@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
+pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
 pub use lineage::{MaskComputation, unmasked_view_columns};
@@ -50,12 +51,14 @@ pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
 pub use sql_text::ascii::in_ascii;
 pub use sql_text::escape_strings::with_escape_strings;
 pub use sql_text::given_values::{GivenValue, given_values};
-pub use sql_text::normalize::{NormalizedStatement, written};
+pub use sql_text::literal_settings::{literal_settings, may_depend_on_date_order};
+pub use sql_text::normalize::{NormalizedStatement, may_return_rows, written};
 pub use sql_text::redact::{VALUE, without_values};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::template::{
     check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
 };
+pub use sql_text::transaction_history::{RecordedQuery, uncommitted};
 use statements::on_conflict::ProposedRows;
 pub use statements::settings::may_begin_with;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
@@ -234,7 +237,6 @@ fn facts_of(
     walk.facts.defined.code.extend(rebound);
     let qualified = std::mem::take(&mut walk.qualified).places(text, &tree);
     let qualified = qualified.map_err(|reason| walk.opaque(reason)).unwrap_or_default();
-    ddl::do_blocks::cover_in_change(&tree, names, &mut walk.facts);
     routines::skipped_calls::refuse(&mut walk, tree);
     let more = AnalysisExtras {
         defines_for_itself: walk.has_defined(),
@@ -248,7 +250,7 @@ fn facts_of(
 }
 
 /// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
-/// the session has not just created.
+/// is not temporary.
 fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
     let mut destroys_existing = false;
     for raw in &mut tree.stmts {
@@ -455,10 +457,6 @@ impl Analysis {
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<RewriteOutcome, OpaqueReason> {
-        // Its approver may see the data, and it returns no rows.
-        if self.facts.has_do_block() {
-            return Ok(RewriteOutcome::default());
-        }
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
         let tells = side_channels::may_tell(catalog, masks, &self.facts);
         if let Some(moved) = self.moves_among_others(catalog, masks) {

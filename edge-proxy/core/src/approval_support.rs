@@ -103,6 +103,16 @@ impl ApprovedTemplate {
 
 /// Analyses of held statements. The defaults describe a gate that has none.
 pub trait ApprovalSupport {
+    /// Returns the deployment that the session belongs to.
+    fn deployment(&self) -> Option<&writ_model::Delegation> {
+        None
+    }
+
+    /// Returns the tables and columns to check, if a deployment's statement is held only because they may hold data.
+    fn destroyed_data(&self, _ruling: &StatementDecision) -> Option<writ_sql::DestroyedData> {
+        None
+    }
+
     /// Returns the impact of these statements, without a dry run.
     fn impact(&self, _rulings: &[&StatementDecision]) -> Option<Impact> {
         None
@@ -126,6 +136,11 @@ pub trait ApprovalSupport {
     /// Returns true if the time zone or the date style could change the statement's meaning.
     fn may_use_time(&self, _ruling: &StatementDecision) -> bool {
         true
+    }
+
+    /// Returns false if the only user-defined functions that a statement runs are those of triggers.
+    fn calls_user_functions(&self, ruling: &StatementDecision) -> bool {
+        ruling.facts.runs_users_code()
     }
 
     /// Binds a proposed template to the session's search path, and to the definitions that `sql` uses.

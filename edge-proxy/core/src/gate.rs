@@ -415,9 +415,6 @@ pub trait Gate: DdlWatch + ApprovalSupport {
         self.rule(text, now)
     }
 
-    /// Reports an error from the server. An earlier CREATE may thus have failed, or been rolled back.
-    fn note_failure(&mut self) {}
-
     /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
     /// the current stamp, with `None` for a statement that this session does not know.
     fn rule_execute(

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use sha2::{Digest, Sha256};
 use writ_model::pre_approval::DigestList;
-use writ_model::{ApprovalId, DatabaseName, PrincipalId, StatementKind, Timestamp, Verdict};
+use writ_model::{ApprovalId, DatabaseName, PrincipalId, Timestamp};
 
 /// The first 16 bytes of a SHA-256 digest. This is enough to resist second-preimage attacks.
 pub type HalfDigest = [u8; 16];
@@ -146,14 +146,6 @@ pub(crate) fn held_by(statement: &[u8; 32], rule: &str) -> HalfDigest {
     hash.update(rule);
     let [half, _] = halves(hash.finalize().into());
     half
-}
-
-impl crate::gate::StatementDecision {
-    /// Returns true if the statement has a DO block and is refused. It may be permitted as part of a change.
-    pub(crate) fn is_refused_block(&self) -> bool {
-        self.facts.kinds.contains(&StatementKind::Do)
-            && matches!(self.decision.verdict, Verdict::Deny(_))
-    }
 }
 
 #[cfg(test)]

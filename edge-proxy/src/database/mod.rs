@@ -35,7 +35,7 @@ use crate::upstream::{
 /// The client-side timeout for the edge's own queries, in case the server's timeout does not fire.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The `application_name` of the edge's own sessions, as shown in `pg_stat_activity`.
-const APPLICATION_NAME: &str = "writ edge";
+pub(crate) const APPLICATION_NAME: &str = "writ edge";
 /// The `statement_timeout` of sessions that read a database.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The `lock_timeout` of the edge's own sessions.

@@ -1,7 +1,7 @@
 //! `writ agent`: starts, lists and stops delegations.
 
 pub(crate) mod mcp;
-mod program;
+pub(crate) mod program;
 
 use serde_json::{Value, json};
 use writ_proto::v1;

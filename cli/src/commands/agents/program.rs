@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
+use futures::{FutureExt, StreamExt};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -14,6 +15,7 @@ use writ_proto::v1;
 use super::{find_mcp_url, revoke, start_request};
 use crate::args::RunAgent;
 use crate::client::{self, AdminClient};
+use crate::commands::approvals::announce;
 use crate::commands::auth::{edge_address, name};
 use crate::commands::connect::nearest_edge;
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -24,6 +26,9 @@ use crate::settings::ClientSettings;
 const LIBPQ_SOURCES: [&str; 5] =
     ["PGSERVICE", "PGSERVICEFILE", "PGPASSFILE", "PGHOSTADDR", "PGSSLCERT"];
 
+/// The time that a program has to exit by itself before each signal.
+const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// Starts the delegation, runs the program, and exits with the program's status.
 pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<CommandOutcome> {
     args.edge.as_deref().map(edge_address).transpose()?;
@@ -33,11 +38,13 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let delegation = reply.delegation.unwrap_or_default();
     let v1::Delegation { id, agent, person, environment, .. } = &delegation;
     note(&format!("{agent} acts for {person} in {environment} for {} ({id})", span(args.valid_ms)));
+    let own = id.clone();
+    let _announcer = announce::held_statements(settings, move |request| request.delegation == own);
     let ran = async {
         let mut variables = variables(settings, &mut admin, &delegation, args.edge.clone()).await?;
         variables
             .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
-        supervise(&args.command, variables).await.map_err(|error| {
+        supervise(&args.command, variables, std::future::pending()).await.map_err(|error| {
             let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
             Failure::no(format!("could not run {program}: {error}"))
         })
@@ -51,7 +58,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         }
     }
     let status = status?;
-    std::process::exit(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1))
+    exit_like(settings, status).await
 }
 
 /// Returns the variables that tell the program where to connect.
@@ -91,16 +98,31 @@ async fn variables(
     Ok(variables)
 }
 
-/// Runs the program until it exits. This process outlives it, so that it can end the delegation.
-async fn supervise(command: &[OsString], variables: Vec<(&str, String)>) -> io::Result<ExitStatus> {
+/// Ends this process with the status that a shell would report for the program.
+pub(crate) async fn exit_like(
+    settings: &ClientSettings,
+    status: ExitStatus,
+) -> Result<CommandOutcome> {
+    settings.stop_renewing().await;
+    std::process::exit(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1))
+}
+
+/// Runs the program until it exits. This process outlives it, so that it can end the delegation. Once `stop`
+/// completes, the program is terminated, and killed if that does not help.
+pub(crate) async fn supervise(
+    command: &[OsString],
+    variables: Vec<(&str, String)>,
+    stop: impl Future<Output = ()>,
+) -> io::Result<ExitStatus> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut child = Command::new(program);
-    // C6: any of Writ's variables may hold or name one of the person's credentials.
+    // C6: any of Writ's variables may hold or name one of the person's credentials. Those of GitHub Actions yield new ones.
     for (name, _) in std::env::vars_os() {
-        if name
-            .to_str()
-            .is_some_and(|name| name.starts_with("WRIT_") || LIBPQ_SOURCES.contains(&name))
-        {
+        if name.to_str().is_some_and(|name| {
+            name.starts_with("WRIT_")
+                || name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
+                || LIBPQ_SOURCES.contains(&name)
+        }) {
             child.env_remove(name);
         }
     }
@@ -109,8 +131,14 @@ async fn supervise(command: &[OsString], variables: Vec<(&str, String)>) -> io::
     let (mut terminate, mut hangup) =
         (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let mut child = child.args(arguments).envs(variables).spawn()?;
+    let delayed = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
+    let escalation = stop
+        .into_stream()
+        .flat_map(|()| futures::stream::iter([Signal::TERM, Signal::KILL]).then(delayed));
+    let mut escalation = std::pin::pin!(escalation.fuse());
     loop {
         let received = tokio::select! {
+            Some(signal) = escalation.next() => signal,
             status = child.wait() => return status,
             _ = terminate.recv() => Signal::TERM,
             _ = hangup.recv() => Signal::HUP,

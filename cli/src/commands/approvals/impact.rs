@@ -13,7 +13,7 @@ use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// The longest wait for the lake. An approver must be able to decide while it is slow or down.
-const LAKE_WAIT_MAX: Duration = Duration::from_secs(3);
+pub(super) const LAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The principals that used the written tables in the last 30 days.
 pub(super) struct RecentUsers {

@@ -1,6 +1,8 @@
 //! `writ approvals`: lists, shows, approves, denies and revokes approval requests.
 
 pub(crate) mod access;
+pub(crate) mod announce;
+pub(crate) mod deployment;
 mod impact;
 mod script;
 pub(crate) mod templates;
@@ -9,6 +11,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
+use writ_model::approval::settings_last;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -76,9 +79,10 @@ async fn list(
         if value["awaits_confirmation"] == json!(true) {
             value["status"] = json!("unconfirmed");
         }
-        if value["access"].is_object() || value["change"].is_object() {
-            value["statement"] = value["summary"].clone();
-        }
+        value["statement"] = match value["statement"].as_str().unwrap_or_default() {
+            "" => value["summary"].clone(),
+            text => json!(settings_last(text)),
+        };
     }
     let columns = [
         ("REQUEST", "id"),
@@ -111,10 +115,14 @@ async fn show(
 ) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let request = approval.request.clone().unwrap_or_default();
+    let mut details = match settings.format {
+        OutputFormat::Table => deployment::lines(settings, lake.clone(), &approval).await,
+        OutputFormat::Json => Vec::new(),
+    };
     let users = impact::recent_users(settings, lake, &request).await;
     let mut value = row(approval, now_micros());
     value["impact"] = impact::document(&request, &users);
-    let mut details = impact::lines(&request, &users);
+    details.extend(impact::lines(&request, &users));
     details.extend(request.config.iter().flat_map(|change| change_lines(&value, change)));
     if settings.format == OutputFormat::Table {
         value["statement"] = json!(closed_up(value["statement"].as_str().unwrap_or_default()));
@@ -132,13 +140,13 @@ async fn show(
         let hidden: &[&str] = match request.access {
             _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
             Some(_) => &["database", "environment", "waiting"],
-            None if !request.statements.is_empty() => &["waiting"],
+            None if !request.statements.is_empty() || !request.has_statement() => &["waiting"],
             None if is_measured => &["rows_estimate"],
             None => &[],
         };
         hidden.iter().for_each(|key| value[*key] = Value::Null);
     }
-    let reason = if request.access.is_some() { "Reason" } else { "Why it is held" };
+    let reason = if request.has_statement() { "Why it is held" } else { "Reason" };
     let details = details.iter().map(|(title, _)| (*title, *title));
     let fields: Vec<_> = FIRST_FIELDS
         .into_iter()
@@ -332,7 +340,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
             };
         };
         // A stream ends with its token, which lasts only minutes with single sign-on.
-        if ended.code() != tonic::Code::Unauthenticated || !settings.is_federated() {
+        if ended.code() != tonic::Code::Unauthenticated {
             return Err(ended.into());
         }
         *admin = client::connect(settings).await?;
@@ -355,7 +363,9 @@ fn print_change(settings: &ClientSettings, approval: v1::Approval) {
             word("status"),
             word("who"),
             word("database"),
-            word("statement"),
+            crate::output::word(
+                value["statement"].as_str().map(|it| json!(settings_last(it))).as_ref()
+            ),
             word("waiting"),
             word("deadline")
         ),
@@ -388,7 +398,8 @@ fn confirmation(approval: &v1::Approval) -> String {
 fn row(approval: v1::Approval, now: i64) -> Value {
     let (status, is_unconfirmed) = (approval.status(), approval.awaits_confirmation());
     let confirmation = confirmation(&approval);
-    let awaits_review = approval.awaits_review();
+    let (awaits_review, deployment) = (approval.awaits_review(), deployment::document(&approval));
+    let word = approval.deployment_status().unwrap_or(status_word(approval.status()));
     let request = approval.request.unwrap_or_default();
     let who = match request.on_behalf_of.as_slice() {
         [] => request.principal.clone(),
@@ -402,6 +413,8 @@ fn row(approval: v1::Approval, now: i64) -> Value {
     let details = json!({
         "steps": request.steps(),
         "waits_for": approval.waits_for,
+        "link": approval.link,
+        "deployment": deployment,
         "template": request.template.as_ref().map(templates::terms),
         "access": request.access.as_ref().map(access::terms),
         "access_ends_at": moment(approval.access_ends_at_micros),
@@ -411,7 +424,7 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "id": approval.id,
         "summary": approval.summary,
         "step_up": request.step_up,
-        "status": status_word(status),
+        "status": word,
         "ended_reason": approval.ended_reason,
         "who": who,
         "principal": request.principal,

@@ -26,7 +26,7 @@ pub(super) struct ScriptRequest {
     /// The database that the script will run on.
     pub(super) database: String,
     /// The edge's address, as `HOST:PORT`.
-    pub(super) edge: String,
+    pub(super) edge: Option<String>,
 }
 
 /// Submits the request through the edge. If `wait` is set, waits for the decision.
@@ -38,9 +38,11 @@ pub(super) async fn request(
 ) -> Result<CommandOutcome> {
     let text = std::fs::read_to_string(&change.file).map_err(|error| file(&change.file, error))?;
     let path = change.file.display();
-    let Some(id) =
-        &submit(settings, (&change.edge, &change.database), REQUEST_START, &text).await?
-    else {
+    let edge = match &change.edge {
+        Some(edge) => edge.clone(),
+        None => crate::commands::connect::nearest_edge(settings, &change.database).await?,
+    };
+    let Some(id) = &submit(settings, (&edge, &change.database), REQUEST_START, &text).await? else {
         let what = format!("nothing in {path} needs approval; you can run it now");
         sentence(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
         return Ok(CommandOutcome::Done);

@@ -2,6 +2,7 @@
 //! at the edge with the current token, and then copies bytes in both directions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -34,6 +35,8 @@ pub(super) struct LocalAccess {
     /// True if other users of this machine may connect. They can capture a stored password, by
     /// opening the port while Writ is not running.
     pub(super) allows_any_user: bool,
+    /// Set once a client has given the password.
+    pub(super) was_used: Arc<AtomicBool>,
 }
 
 /// Serves clients for ever, and keeps the route's token fresh.
@@ -106,6 +109,7 @@ async fn log_in(
         let error = fatal("28P01", "wrong local password; use the one that `writ connect` printed");
         return send(client, b"E", &error).await.map(|()| None);
     }
+    access.was_used.store(true, Ordering::Relaxed);
     send(&mut edge, b"p", &[route.token().await?.as_bytes(), b"\0"].concat()).await?;
     Ok(Some(edge))
 }

@@ -1,6 +1,7 @@
 //! `writ connect`: finds an edge, and then runs psql or opens a local port.
 
 mod local_port;
+pub(crate) mod migrate;
 mod route;
 mod socket_owner;
 
@@ -83,7 +84,11 @@ async fn listen(
     });
     sentence(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
-    let access = LocalAccess { password, allows_any_user };
+    let own = (principal.clone(), database.clone());
+    let _announcer = super::approvals::announce::held_statements(settings, move |it| {
+        (&it.principal, &it.database) == (&own.0, &own.1)
+    });
+    let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
     planes::asked_to_end().await?;
     stop(server).await;
@@ -116,7 +121,7 @@ async fn run_through_local_port(
     psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
     psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
     // Nobody else can have this password, because it is new.
-    let access = LocalAccess { password, allows_any_user: true };
+    let access = LocalAccess { password, allows_any_user: true, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));
     // Ctrl-C is for psql, which then cancels its statement through this process.
     let _ignored = signal(SignalKind::interrupt());

@@ -30,6 +30,7 @@ pub(super) struct EdgeRoute {
     pub(super) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
     is_pinned: bool,
+    renews: bool,
     edge: Mutex<String>,
     token: Mutex<String>,
 }
@@ -61,9 +62,25 @@ impl EdgeRoute {
             database: credentials.database,
             principal: credentials.principal,
             is_pinned: edge.is_some(),
+            renews: true,
             edge: Mutex::new(address),
             token: Mutex::new(credentials.token),
         })
+    }
+
+    /// Makes the route use a deployment's token, which is never replaced by one of the user's own.
+    pub(super) async fn of_deployment(
+        settings: &ClientSettings,
+        database: &str,
+        edge: Option<&str>,
+        token: String,
+    ) -> Result<Self> {
+        let address = match edge {
+            Some(edge) => edge.to_owned(),
+            None => nearest_edge(settings, database).await?,
+        };
+        let route = Self::find(&settings.with_token(token), database, Some(&address)).await?;
+        Ok(Self { settings: settings.clone(), is_pinned: edge.is_some(), renews: false, ..route })
     }
 
     /// Returns the current edge's `host:port`.
@@ -89,7 +106,7 @@ impl EdgeRoute {
 
     async fn token_that(&self, is_enough: fn(&UnverifiedClaims) -> bool) -> Result<String> {
         let current = read(&self.token);
-        if claims(&current).as_ref().is_some_and(is_enough) {
+        if !self.renews || claims(&current).as_ref().is_some_and(is_enough) {
             return Ok(current);
         }
         let renewed = token_exchange::for_database(&self.settings, &self.reference).await?.token;

@@ -26,6 +26,8 @@ struct SuggestedRule {
     examples: BTreeSet<String>,
     /// The values that each context attribute had.
     values: BTreeMap<&'static str, BTreeSet<String>>,
+    /// True if the rule applies in every schema except `public`.
+    excludes_public: bool,
 }
 
 /// What a rule permits.
@@ -55,6 +57,16 @@ impl SuggestedRule {
         add("opaque", facts.opaque.iter().map(|it| it.as_str()).collect());
     }
 
+    /// Makes the rule apply to tables of the same names in schemas that do not exist yet.
+    fn cover_new_schemas(&mut self) {
+        let Some(schemas) = self.values.remove("schemas") else { return };
+        self.excludes_public = !schemas.contains("public");
+        // These names may be qualified with the schema.
+        if self.values.get("written").is_some_and(|it| !it.is_empty()) {
+            self.values.remove("defines");
+        }
+    }
+
     /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
     fn text(&self, service: &PrincipalId, (environment, database, permission): &RuleKey) -> String {
         let mut conditions = vec![format!("context.environment == {environment:?}")];
@@ -71,6 +83,14 @@ impl SuggestedRule {
                         }
                     }
                 }));
+                conditions.extend(
+                    self.excludes_public
+                        .then(|| "!context.schemas.contains(\"public\")".to_owned()),
+                );
+                conditions.extend(
+                    (!self.values.contains_key("defines"))
+                        .then(|| "!context.written.isEmpty()".to_owned()),
+                );
                 (
                     kinds.join("-"),
                     format!("@exempt_from({holds:?})\n"),
@@ -143,7 +163,7 @@ fn rules(traffic: &RecordedTraffic, holds: &BTreeSet<String>) -> BTreeMap<RuleKe
             let here = all.iter_mut().filter(|(key, _)| {
                 key.0 == group.text("environment") && key.1 == group.text("database")
             });
-            here.for_each(|(_, rule)| _ = rule.values.remove("schemas"));
+            here.for_each(|(_, rule)| rule.cover_new_schemas());
         }
     }
     all

@@ -89,7 +89,7 @@ impl RecordedTraffic {
             .map(|id| format!(" AND actor_user = '{}'", id.to_string().replace('\'', "''")))
             .unwrap_or_default();
         let query = format!(
-            "SELECT {}, {AGGREGATES} FROM statements WHERE {} AND effect <> 'dry_run'{of_actor} GROUP BY {}",
+            "SELECT {}, {AGGREGATES} FROM statements WHERE {} AND effect <> 'dry_run' AND rules NOT LIKE 'deployment.%'{of_actor} GROUP BY {}",
             keys.join(", "),
             since("time", period),
             positions.join(", "),

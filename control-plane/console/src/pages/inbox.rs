@@ -51,7 +51,7 @@ pub(super) fn is_own(approval: &v1::Approval, user: &SignedInUser) -> bool {
 /// Renders a request's status.
 pub(super) fn status_badge(approval: &v1::Approval) -> Markup {
     let name = approval.status().as_str_name().trim_start_matches("APPROVAL_STATUS_");
-    view::status_badge(&name.to_lowercase())
+    view::status_badge(approval.deployment_status().unwrap_or(&name.to_lowercase()))
 }
 
 impl InboxView {
@@ -187,7 +187,8 @@ fn row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -
     let content = html! {
         a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
             span.summary { (Untrusted(&approval.summary)) }
-            @let preview = if request.has_statement() { without_leading_comment(&request.statement_text) } else { &request.reason };
+            @let statement = writ_model::approval::settings_last(&request.statement_text);
+            @let preview = if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
             code { (Excerpt(preview, 120)) }
             span.meta {
                 span.state {

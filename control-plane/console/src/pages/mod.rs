@@ -7,6 +7,7 @@ mod audit_filter;
 pub(crate) mod compliance;
 pub(crate) mod dashboard;
 pub(crate) mod data;
+pub(crate) mod deployment;
 pub(crate) mod impact;
 pub(crate) mod inbox;
 pub(crate) mod request;

@@ -11,8 +11,8 @@ use serde::Deserialize;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use super::impact;
 use super::inbox::{self, InboxQuery, InboxView, is_own, waits_for_user};
+use super::{deployment, impact};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, literal, timestamp};
 use crate::login;
@@ -111,13 +111,21 @@ async fn page(
     let approval = load(user, id).await?;
     let request = approval.request.clone().unwrap_or_default();
     let view = view.unwrap_or_else(|| InboxView::of(&approval, user));
-    let runs = if approval.used > 0 { runs(user, &approval).await } else { Some(Ok(Vec::new())) };
+    let run = approval.run();
+    let runs = if approval.used > 0 || run.is_some() {
+        runs(user, &approval).await
+    } else {
+        Some(Ok(Vec::new()))
+    };
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.used.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
     let decided_at =
         approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
     let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
     let users = impact::recent_users(user, &approval).await;
-    let refresh = (runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
+    let is_active =
+        run.is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
+    let refresh =
+        (is_active || runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
     let form = link(&format!("/approvals/{}", approval.id), &[("view", view.names().0)]);
     let details = html! {
         article.card.request aria-labelledby="summary" {
@@ -135,12 +143,15 @@ async fn page(
                 h3 { "Statement" }
                 (sql_block(&request.statement_text))
             }
+            @if let Some(deployment) = request.deployment() { (deployment::request(&deployment)) }
             @if let Some(change) = &request.config { (config_change(&approval.id, change)) }
             @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
             (live("impact", &impact::report(&request, users.as_ref())))
             // A live update must not change what the button approves, so the form has one version.
             @if waits_for_user(&approval) {
                 div.live #decision data-version="form" { (vote_form(user, &approval, &request, &form)) }
+            } @else if !approval.run_json.is_empty() {
+                (live("decision", &html! { (outcome(user, &approval, Some(Ok(Vec::new())))) (deployment::run(user, &approval, runs)) }))
             } @else {
                 (live("decision", &outcome(user, &approval, runs)))
             }
@@ -168,14 +179,16 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
     html! {
         dl.facts {
             @if request.config.is_none() {
-                (text_fact(if request.access.is_some() { "Requester's reason" } else { "Why it is held" }, &request.reason))
+                (text_fact(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
             }
             @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::moment(approval.access_ends_at_micros))) }
             @if request.access.as_ref().is_some_and(|it| it.emergency) {
                 (fact("Activity", &html! { a href=(crate::view::link("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
             }
-            (text_fact("Agent's purpose", &request.purpose))
-            @if let Some(comment) = leading_comment(&request.statement_text) {
+            @if request.on_behalf_of.is_empty() && !request.delegation.is_empty() {
+                (fact("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
+            } @else { (text_fact("Agent's purpose", &request.purpose)) }
+            @if let Some(comment) = leading_comment(&writ_model::approval::settings_last(&request.statement_text)) {
                 (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
             @if request.has_statement() { (fact("Sensitive columns", &sensitive_columns(request))) }
@@ -288,12 +301,13 @@ fn vote_form(
             @else if approval.awaits_review() { "The access started without an approval. Denying it also ends the access." }
             @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
             @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
+            @else if request.deployment().is_some() { "The command starts once the request is approved. You can end it at any time." }
             @else if request.config.is_some() { "The change needs " (counted(request.quorum.into(), "approval")) ". Its author then has a day to make it." }
             @else if request.template.is_some() { "Matching statements then run without a hold." }
             @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
             @else if request.joint_digest.is_empty() { "The requester can run the change after your approval." }
             @else { "The statement runs as soon as you approve it." }
-            @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the dry run did." }
+            @if request.impact().is_some_and(|it| it.measured().is_some()) { " It is rolled back if it changes more rows than the limit." }
             @else if request.rows_estimate.is_some() { " Row counts are estimates, not limits." }
             @if request.step_up { " You will be asked to log in at your identity provider again." }
         }
@@ -308,6 +322,11 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
         literal(&approval.id),
         timestamp(approval.requested_at_micros - time::HOUR),
     );
+    let query = if approval.run_json.is_empty() {
+        query
+    } else {
+        approval.deployment_statements_query(deployment::STATEMENTS_MAX)
+    };
     // The task outlives the wait, so that the next update finds an open connection.
     let user = user.clone();
     let task = tokio::spawn(async move { user.lake().await?.rows(query).await });
@@ -317,7 +336,11 @@ async fn runs(user: &SignedInUser, approval: &v1::Approval) -> Option<PageResult
 /// Returns the color, the title and the explanation of a request's state.
 fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
-    if let Some(verdict) = approval.config().and_then(|_| config_verdict(user, approval)) {
+    if let Some(verdict) = approval
+        .config()
+        .and_then(|_| config_verdict(user, approval))
+        .or(deployment::verdict(user, approval))
+    {
         return verdict;
     }
     match approval.status() {

@@ -102,6 +102,10 @@ pub(crate) fn status_badge(status: &str) -> Markup {
     match status {
         "pending" => badge(Tone::Warning, "Waiting"),
         "granted" | "used" => badge(Tone::Good, "Approved"),
+        "running" => badge(Tone::Warning, "Running"),
+        "succeeded" => badge(Tone::Good, "Succeeded"),
+        "failed" => badge(Tone::Bad, "Failed"),
+        "interrupted" => badge(Tone::Bad, "Interrupted"),
         "denied" => badge(Tone::Bad, "Denied"),
         "revoked" => badge(Tone::Bad, "Revoked"),
         "expired" => badge(Tone::Neutral, "Expired"),

@@ -141,6 +141,7 @@ pub(super) fn statementless_request(
         template: None,
         access: None,
         config: None,
+        deployment: None,
     })
 }
 

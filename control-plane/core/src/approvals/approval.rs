@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use writ_model::approval::access::RequestedAccess;
+use writ_model::approval::deployment::{DeploymentRun, RequestedDeployment};
 use writ_model::approval::impact::Impact;
 use writ_model::approval::template::Template;
 use writ_model::pre_approval::PreApproval;
@@ -31,7 +32,8 @@ pub struct TouchedColumn {
 /// An edge's request for approval of a held statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalRequest {
-    /// The statement id. Repeating a request with the same key creates no duplicate.
+    /// The statement id. Repeating a request with the same key creates no duplicate. For a deployment, it is the
+    /// digest of the secret that identifies the run.
     pub idempotency_key: String,
     /// The principal that wants to run the statement.
     pub principal: PrincipalId,
@@ -112,13 +114,16 @@ pub struct ApprovalRequest {
     /// The change, if the request is for one to the configuration. It then has no statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<Box<ConfigChange>>,
+    /// The deployment, if the request is for one. It then has no statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<Box<RequestedDeployment>>,
 }
 
 impl ApprovalRequest {
     /// Returns true if the request is for SQL on one database, and so comes from an edge.
     #[must_use]
     pub fn has_statement(&self) -> bool {
-        self.access.is_none() && self.config.is_none()
+        self.access.is_none() && self.config.is_none() && self.deployment.is_none()
     }
 
     /// Returns all steps in order. There are none if a confirmation is enough.
@@ -247,6 +252,9 @@ pub struct Approval {
     /// The time at which the person behind the requester confirmed the statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_at: Option<Timestamp>,
+    /// The run of a deployment that has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<DeploymentRun>>,
 }
 
 impl Approval {

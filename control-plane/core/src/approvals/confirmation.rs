@@ -47,12 +47,12 @@ impl ControlState {
         let known = self.delegation(&named.id, at).filter(|(given, it)| {
             given.token.principal == request.principal
                 && given.token.audience == format!("edge/{}", request.environment)
-                && request.on_behalf_of == [it.terms.person.clone()]
+                && request.on_behalf_of.iter().eq(it.terms.acts_for())
                 && it.terms.purpose == named.purpose
         });
         let ended = || Refusal::Conflict(format!("delegation {} has ended", named.id));
-        let person = &known.ok_or_else(ended)?.1.terms.person;
-        Ok(resolve_delegated(self, &request.principal, Some(person))?)
+        let person = known.ok_or_else(ended)?.1.terms.acts_for();
+        Ok(resolve_delegated(self, &request.principal, person)?)
     }
 }
 

@@ -13,11 +13,11 @@ use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
 use super::{
-    ApprovalCommand, access, config_changes, confirmation, join, observe, pre_approval, step_up,
-    templates,
+    ApprovalCommand, access, config_changes, confirmation, deployments, join, observe,
+    pre_approval, step_up, templates,
 };
 use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
-use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL};
+use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL, MIGRATION_LEVEL};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -101,6 +101,9 @@ pub(crate) fn decide(
         ApprovalCommand::RequestAccess { id, request } => {
             access::request(state, (actor, at), id, request)
         }
+        ApprovalCommand::Deployment { id, command } => {
+            deployments::decide(state, (actor, at), id, command)
+        }
         ApprovalCommand::RequestChange { id, change } => {
             config_changes::request(state, (actor, at), id, change)
         }
@@ -108,10 +111,7 @@ pub(crate) fn decide(
             observe::request(state, (actor, at), (id, service), *duration, reason)
         }
         ApprovalCommand::SuspendTemplate { id } => templates::suspend(state, actor, id),
-        ApprovalCommand::ExpireDue => {
-            needs_system(actor)?;
-            Ok(expire_due(state, at))
-        }
+        ApprovalCommand::ExpireDue => needs_system(actor).map(|()| expire_due(state, at)),
     }
 }
 
@@ -180,7 +180,9 @@ fn request_approval(
     if state.log.level < CONSOLE_LEVEL && !state.log.nodes.is_untouched() {
         (request.table_rows, request.objects) = (None, Vec::new());
     }
-    if state.log.level < IMPACT_LEVEL && !state.log.nodes.is_untouched() {
+    let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
+    let level = if has_limit { MIGRATION_LEVEL } else { IMPACT_LEVEL };
+    if state.log.level < level && !state.log.nodes.is_untouched() {
         request.impact = None;
     }
     Ok(vec![Event::ApprovalRequested {
@@ -291,6 +293,8 @@ pub(super) fn grant(
         (_, Some(access), _) => access.duration,
         (.., Some(_)) => AHEAD_USABLE,
         _ if request.config.is_some() => APPROVAL_EXPIRES_MAX,
+        // It may have to wait for another deployment.
+        _ if request.deployment.is_some() => writ_model::approval::deployment::DURATION_MAX,
         _ => GRANT_USABLE,
     };
     let mut events = templates::replaced(state, approval);
@@ -468,14 +472,15 @@ fn revoke(
     if !own {
         needs(state, actor, &groups)?;
     }
-    if approval.status.is_final() {
+    if approval.status.is_final() || (approval.run.is_some() && !approval.is_deploying()) {
         return Err(in_state(approval, approval.status));
     }
-    let revoked =
-        Event::ApprovalRevoked { id: id.clone(), reason: format!("revoked by {actor}: {reason}") };
+    let reason = format!("revoked by {actor}: {reason}");
+    let stopped = deployments::ended(approval, &reason);
+    let revoked = Event::ApprovalRevoked { id: id.clone(), reason };
     // Ending emergency access does not replace its review.
     let revoked = Some(revoked).filter(|_| !approval.awaits_review());
-    Ok(revoked.into_iter().chain(access::ended(state, approval, at)).collect())
+    Ok(revoked.into_iter().chain(access::ended(state, approval, at)).chain(stopped).collect())
 }
 
 fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
@@ -508,6 +513,7 @@ fn own<'s>(
 
 fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
+        _ if approval.request.deployment.is_some() => "`writ approvals show` has the details",
         _ if approval.request.config.is_some() => "its author must run the command again",
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {

@@ -149,6 +149,7 @@ fn is_independent(
         return no(match (&request.access, &request.config) {
             (Some(_), _) => "they cannot approve their own access",
             (_, Some(_)) => "they cannot approve their own change",
+            _ if request.deployment.is_some() => "they cannot approve their own deployment",
             _ => "they cannot approve their own statement",
         });
     }

@@ -34,6 +34,7 @@ pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
         expires_at: *expires_at,
         ended_reason: String::new(),
         confirmed_at: None,
+        run: None,
     };
     if request.has_statement() {
         approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
@@ -114,7 +115,7 @@ pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
         let key = seat.who.idempotency_key.clone();
         approval.seats.begin(edge, &key, *end_is_told);
     }
-    if approval.request.config.is_some() {
+    if approval.request.config.is_some() || approval.request.deployment.is_some() {
         approval.status = ApprovalStatus::Used;
     }
     settle(approval);
@@ -189,7 +190,10 @@ fn forget_oldest(
         .approvals
         .values()
         .filter(|a| {
-            is_among(a.status) && !may_run(state, a, at) && state.membership(a, at).is_none()
+            is_among(a.status)
+                && !may_run(state, a, at)
+                && !a.is_deploying()
+                && state.membership(a, at).is_none()
         })
         .map(|a| (a.requested_at, a.id.clone(), a.seats.joined()))
         .collect();

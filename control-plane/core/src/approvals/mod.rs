@@ -7,6 +7,7 @@ pub mod approval;
 pub mod config_changes;
 pub mod confirmation;
 pub mod decide;
+pub mod deployments;
 mod eligibility;
 pub mod evolve;
 pub mod join;
@@ -85,6 +86,11 @@ pub enum ApprovalCommand {
     RequestAccess {
         id: ApprovalId,
         request: Box<access::PermittedAccess>,
+    },
+    /// Acts on the deployment `id`.
+    Deployment {
+        id: ApprovalId,
+        command: deployments::DeploymentCommand,
     },
     /// Requests approval for the change in a [`Refusal::NeedsApproval`](crate::Refusal::NeedsApproval).
     RequestChange {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::approval::impact::display_name;
+use writ_model::approval::impact::{RowCounts, display_name};
 use writ_model::text::{counted, grouped, identifier};
 use writ_model::{PrincipalId, PrincipalKind};
 
@@ -20,6 +20,13 @@ pub fn sentence(request: &ApprovalRequest) -> String {
     let (who, behalf) = (name(&request.principal), behalf.unwrap_or_default());
     if let Some(change) = &request.config {
         return format!("{who} wants to {}", list_first(change.actions.clone(), NAMED_MAX));
+    }
+    if let Some(deployment) = &request.deployment {
+        let (database, duration) = (&request.database, deployment.duration.describe());
+        return format!(
+            "{who} wants the owner's access to {database} for a migration of up to {duration}, in {}",
+            request.environment
+        );
     }
     match &request.access {
         Some(access) if request.is_for_observe_mode() => {
@@ -37,13 +44,36 @@ pub fn sentence(request: &ApprovalRequest) -> String {
         Some(access) => {
             format!("{who} wants to join {} for {}", access.group, access.duration.describe())
         }
-        None => format!("{who}{behalf} wants to {}, in {}", action(request), request.environment),
+        None => {
+            let unlimited = if is_unlimited(request) { ", with no row limit" } else { "" };
+            format!(
+                "{who}{behalf} wants to {}, in {}{unlimited}",
+                action(request),
+                request.environment
+            )
+        }
     }
+}
+
+fn measured(request: &ApprovalRequest) -> Option<&RowCounts> {
+    request.impact.as_ref()?.measured()
+}
+
+/// Returns true if an approval lets a statement change any number of rows.
+fn is_unlimited(request: &ApprovalRequest) -> bool {
+    let changes_rows =
+        |kind: &String| matches!(kind.as_str(), "insert" | "update" | "delete" | "merge");
+    request.kinds.iter().any(changes_rows)
+        && measured(request).is_none()
+        && request.template.is_none()
 }
 
 /// Returns the effect of granting the request, such as "delete about 12 rows".
 #[must_use]
 pub fn consequence(request: &ApprovalRequest) -> String {
+    if let Some(deployment) = &request.deployment {
+        return format!("give the owner's access for up to {}", deployment.duration.describe());
+    }
     if request.config.is_some() {
         return "allow this change".to_owned();
     }
@@ -61,7 +91,8 @@ pub fn consequence(request: &ApprovalRequest) -> String {
             template.lifetime.describe()
         );
     }
-    if let Some((kind, rows, others)) = measured_change(request) {
+    let limit = request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured(request));
+    if let Some((kind, rows, others)) = measured_change(request, limit) {
         return format!("{kind} up to {}{others}", counted(rows, "row"));
     }
     match (&request.ahead, row_change(request)) {
@@ -85,7 +116,7 @@ pub fn name(id: &PrincipalId) -> String {
 
 fn action(request: &ApprovalRequest) -> String {
     let (written, keywords) = (tables(request, true), keywords(request));
-    if let Some((_, rows, others)) = measured_change(request) {
+    if let Some((_, rows, others)) = measured_change(request, measured(request)) {
         return format!("{keywords} {} in {}{others}", counted(rows, "row"), list(&written));
     }
     if let Some((_, rows)) = row_change(request) {
@@ -117,8 +148,11 @@ fn action(request: &ApprovalRequest) -> String {
 }
 
 /// Like [`row_change`] with the counts of a dry run, and a clause for all other changed rows.
-fn measured_change(request: &ApprovalRequest) -> Option<(&str, u64, String)> {
-    let ([kind], counts) = (request.kinds.as_slice(), request.impact.as_ref()?.measured()?) else {
+fn measured_change<'r>(
+    request: &'r ApprovalRequest,
+    counts: Option<&RowCounts>,
+) -> Option<(&'r str, u64, String)> {
+    let ([kind], counts) = (request.kinds.as_slice(), counts?) else {
         return None;
     };
     let written = tables(request, true);

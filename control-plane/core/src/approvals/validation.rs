@@ -47,7 +47,9 @@ pub(super) fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         template: _,
         access: _,
         config,
+        deployment,
     } = request;
+    deployment.as_deref().map_or(Ok(()), |it| super::deployments::check(it, reason))?;
     check_details(request)?;
     at_most(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
     delegation.as_ref().map_or(Ok(()), |it| short("the purpose", &it.purpose))?;

@@ -5,7 +5,7 @@
 
 mod properties;
 
-pub(crate) use properties::{approval_events, notification_events};
+pub(crate) use properties::{approval_events, deployment_events, notification_events};
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,7 +36,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 13;
+pub const LEVEL: u32 = 14;
+/// The level that added deployments, and the limit in impact reports.
+pub(crate) const MIGRATION_LEVEL: u32 = 14;
 /// The level that added the writer role of databases.
 const WRITER_LEVEL: u32 = 13;
 /// The level that added the setting `protected` of environments.
@@ -327,6 +329,21 @@ pub enum Event {
         id: ApprovalId,
         approvers: Vec<GroupName>,
         expires_at: Timestamp,
+    },
+    /// The approved deployment `id` got its token. `summary` says who runs what, and who approved it.
+    DeploymentStarted {
+        id: ApprovalId,
+        until: Timestamp,
+        summary: String,
+    },
+    DeploymentEnded {
+        id: ApprovalId,
+        reason: String,
+    },
+    /// An edge compared the database with its state before the deployment.
+    DeploymentReported {
+        id: ApprovalId,
+        report: Box<writ_model::approval::deployment::DeploymentReport>,
     },
     /// The user `id` joined a group for a limited time, under the approval request `request`.
     AccessGranted {

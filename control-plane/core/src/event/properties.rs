@@ -4,7 +4,7 @@ use writ_model::ApprovalId;
 
 use super::{
     AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, DEPLOYMENT_LEVEL, Event, IMPACT_LEVEL,
-    PROTECTION_LEVEL, WRITER_LEVEL,
+    MIGRATION_LEVEL, PROTECTION_LEVEL, WRITER_LEVEL,
 };
 use crate::notifications::message::NotificationKind;
 
@@ -57,6 +57,16 @@ macro_rules! approval_events {
 }
 pub(crate) use approval_events;
 
+/// A pattern that matches the events of a deployment's run.
+macro_rules! deployment_events {
+    () => {
+        Event::DeploymentStarted { .. }
+            | Event::DeploymentEnded { .. }
+            | Event::DeploymentReported { .. }
+    };
+}
+pub(crate) use deployment_events;
+
 impl Event {
     /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
     #[must_use]
@@ -92,6 +102,7 @@ impl Event {
             | Self::NodeRemoved { .. }
             | Self::RecordsDiverged { .. }
             | approval_events!()
+            | deployment_events!()
             | Self::EdgeDrained { .. }
             | Self::EdgeResumed { .. }
             | Self::SessionKilled { .. }
@@ -128,17 +139,6 @@ impl Event {
             Self::EnvironmentSet { environment } if environment.protected.is_some() => {
                 PROTECTION_LEVEL
             }
-            Self::ApprovalRequested { request, .. } if request.config.is_some() => {
-                CONFIG_CHANGE_LEVEL
-            }
-            Self::ApprovalRequested { request, .. }
-                if request.impact.is_some()
-                    || request.template.is_some()
-                    || request.access.is_some()
-                    || !request.earlier_steps.is_empty() =>
-            {
-                IMPACT_LEVEL
-            }
             Self::ChannelSet { channel, .. }
                 if channel.filter.events.contains(&NotificationKind::EmergencyAccess) =>
             {
@@ -146,11 +146,6 @@ impl Event {
             }
             Self::DatabaseSet { key: Some(_), .. } => DEPLOYMENT_LEVEL,
             Self::TokenIssued { token } if token.delegation.is_some() => AGENT_LEVEL,
-            Self::ApprovalRequested { request, .. }
-                if request.confirm || request.delegation.is_some() =>
-            {
-                AGENT_LEVEL
-            }
             Self::ChannelSet { channel, .. }
                 if channel.filter.events.contains(&NotificationKind::ConfirmationRequested) =>
             {
@@ -167,18 +162,11 @@ impl Event {
             {
                 CONSOLE_LEVEL
             }
-            Self::ApprovalRequested { request, .. }
-                if request.step_up
-                    || request.table_rows.is_some()
-                    || !request.objects.is_empty() =>
-            {
-                CONSOLE_LEVEL
-            }
             // The restricted role, and several statements of a change in one query string.
             Self::DatabaseSet { database, .. } => 5 * u32::from(database.restricted.is_some()),
             Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
+            Self::ApprovalRequested { request, .. } => request_level(request),
             // Pre-approved changes.
-            Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
             Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
             // Tracking of statements that still run under an approval.
             Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
@@ -251,6 +239,7 @@ impl Event {
             notification_events!() => CONSOLE_LEVEL,
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
             Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
+            deployment_events!() => MIGRATION_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
         }
@@ -273,6 +262,9 @@ impl Event {
             | Self::ApprovalCancelled { id, .. }
             | Self::ApprovalUsed { id, .. }
             | Self::ApprovalFinished { id, .. }
+            | Self::DeploymentStarted { id, .. }
+            | Self::DeploymentEnded { id, .. }
+            | Self::DeploymentReported { id, .. }
             | Self::ApprovalRevoked { id, .. } => Some(id),
             _ => None,
         }
@@ -286,4 +278,23 @@ impl Event {
             .and_then(|v| v.get("type").and_then(|t| t.as_str().map(str::to_owned)))
             .unwrap_or_default()
     }
+}
+
+/// Returns the level of the newest optional field that a request uses.
+fn request_level(request: &crate::ApprovalRequest) -> u32 {
+    let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
+    let has_terms =
+        request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
+    let levels = [
+        (request.deployment.is_some() || has_limit, MIGRATION_LEVEL),
+        (request.config.is_some(), CONFIG_CHANGE_LEVEL),
+        (request.impact.is_some() || has_terms, IMPACT_LEVEL),
+        (request.confirm || request.delegation.is_some(), AGENT_LEVEL),
+        (
+            request.step_up || request.table_rows.is_some() || !request.objects.is_empty(),
+            CONSOLE_LEVEL,
+        ),
+        (request.ahead.is_some(), 1),
+    ];
+    levels.into_iter().find_map(|(is_used, level)| is_used.then_some(level)).unwrap_or(0)
 }

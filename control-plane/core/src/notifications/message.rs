@@ -88,6 +88,8 @@ pub struct NotificationFacts {
     pub requester: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmer: Option<String>,
+    #[serde(skip)]
+    pub on_behalf_of: Vec<writ_model::PrincipalId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<GroupName>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -173,11 +175,12 @@ impl Notification {
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         let asked = request.filter(|_| !is_unconfirmed);
-        let place = request.filter(|it| it.has_statement());
+        let place = request.filter(|it| it.has_statement() || it.deployment.is_some());
         let facts = NotificationFacts {
             confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
             environment: place.map(|it| it.environment.clone()),
             database: place.map(|it| it.database.to_string()),
+            on_behalf_of: request.map(|it| it.on_behalf_of.clone()).unwrap_or_default(),
             approval_id: Some(id.clone()),
             requester: request.map(|it| it.principal.to_string()),
             approvers: asked.map(|it| addressees(kind, &envelope.event, it)).unwrap_or_default(),

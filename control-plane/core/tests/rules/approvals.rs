@@ -2,6 +2,7 @@
 
 mod access;
 mod config_changes;
+mod deployments;
 mod steps;
 mod templates;
 

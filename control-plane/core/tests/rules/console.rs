@@ -34,9 +34,10 @@ fn a_summary_gives_a_row_count_only_if_it_covers_the_whole_effect() {
         (&["drop"], &["a, in test\n\u{202e}"], r#"run DROP on "a, in test\n\u{202e}""#),
     ];
     for (kinds, tables, action) in cases {
+        let limit = if kinds.contains(&"delete") { ", with no row limit" } else { "" };
         assert_eq!(
             summary::sentence(&writing(kinds, tables)),
-            format!("dana wants to {action}, in prod")
+            format!("dana wants to {action}, in prod{limit}")
         );
     }
     let cascading =

@@ -19,6 +19,7 @@ fn delegate(world: &World, (from, to): (&str, &str), purpose: &str, valid_ms: u6
         purpose: purpose.to_owned(),
         budget: DelegationAmounts::DEFAULT_BUDGET,
         expires_at,
+        deployment: None,
     };
     let delegation = Some(Box::new(IssuedDelegation { terms, login: None }));
     let (principal, audience) = (id(to), "edge/prod".to_owned());

@@ -291,6 +291,7 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         template: None,
         access: None,
         config: None,
+        deployment: None,
     }
 }
 

@@ -143,7 +143,6 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
     let finds_by_masked =
         facts.rows.upserts && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Oracle(_)));
     facts.kinds.iter().any(by_kind)
-        || facts.has_do_block()
         || finds_by_masked
         || facts.functions.contains("pg_catalog.setval")
 }

@@ -43,7 +43,7 @@ CREATE TABLE left_out (kind, part, fields, always);
 INSERT INTO left_out VALUES
     ('password_set', NULL, 'salt keys', TRUE),
     ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles restricted writer', TRUE),
-    ('approval_requested', 'request', 'statement_text bind_summary ahead', FALSE);
+    ('approval_requested', 'request', 'statement_text bind_summary ahead deployment', FALSE);
 
 -- One row per record: index, time, source, sequence number, whether it is in the period, and the fields that the tests need.
 CREATE TABLE starts          (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, version, environment, is_clean);

@@ -1,4 +1,4 @@
--- Changes to policies, environments, databases and classifications in the period.
+-- Changes to policies, environments, databases and classifications in the period, and deployments.
 CREATE TABLE rule_changes AS
 SELECT time, event_seq, kind, actor,
     CASE kind
@@ -14,6 +14,11 @@ SELECT time, event_seq, kind, actor,
         WHEN 'classification_reset' THEN
             said(payload, 'database') || ' ' || said(payload, 'column', 'schema')
             || '.' || said(payload, 'column', 'relation') || '.' || said(payload, 'column', 'column')
+        WHEN 'deployment_started' THEN said(payload, 'id') || ': ' || said(payload, 'summary')
+        WHEN 'deployment_ended' THEN said(payload, 'id') || ': ' || said(payload, 'reason')
+        WHEN 'deployment_reported' THEN
+            said(payload, 'id') || ': schema [' || said(payload, 'report', 'schema') || '], stored code [' || said(payload, 'report', 'code')
+            || '], classified [' || said(payload, 'report', 'classified') || '], role problems [' || said(payload, 'report', 'role_problems') || ']'
     END AS summary
 FROM events, settings
 WHERE time >= period_start AND summary IS NOT NULL ORDER BY n;

@@ -134,6 +134,19 @@ fn rule_change(kind: &str, payload: &Value) -> Option<String> {
             let tag = if tag.is_empty() { "harmless" } else { tag };
             format!("{} is {tag}", column("/classification/column"))
         }
+        "deployment_started" => {
+            format!("{}: {}", field(payload, "/id"), field(payload, "/summary"))
+        }
+        "deployment_ended" => format!("{}: {}", field(payload, "/id"), field(payload, "/reason")),
+        "deployment_reported" => {
+            let [schema, code, classified, roles] =
+                ["schema", "code", "classified", "role_problems"]
+                    .map(|part| joined(list(payload, &format!("/report/{part}"))));
+            format!(
+                "{}: schema [{schema}], stored code [{code}], classified [{classified}], role problems [{roles}]",
+                field(payload, "/id")
+            )
+        }
         "classification_reset" => column("/column"),
         _ => return None,
     })

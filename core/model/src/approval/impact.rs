@@ -84,7 +84,7 @@ impl RowChanges {
         self.inserted.saturating_add(self.updated).saturating_add(self.deleted)
     }
 
-    fn combine(self, other: Self, with: fn(u64, u64) -> u64) -> Self {
+    fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             inserted: with(self.inserted, other.inserted),
             updated: with(self.updated, other.updated),
@@ -139,11 +139,43 @@ impl RowCounts {
     }
 }
 
+/// The rows that an approval allows beyond those of the dry run, because tables change while a request waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowMargin {
+    /// The margin as a share of each count.
+    pub percent: u32,
+    /// The smallest margin.
+    pub rows_min: u32,
+}
+
+impl Default for RowMargin {
+    fn default() -> Self {
+        Self { percent: 10, rows_min: 10 }
+    }
+}
+
+impl RowMargin {
+    /// Returns the limit for `measured`. A count of 0 gets a margin only where `own` is not 0.
+    #[must_use]
+    pub fn limit(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
+        let widened = |rows: u64, own: u64| match (rows, own) {
+            (0, 0) => 0,
+            _ => rows.saturating_add(
+                (rows.saturating_mul(self.percent.into()) / 100).max(self.rows_min.into()),
+            ),
+        };
+        let tables = measured.0.keys().chain(own.0.keys());
+        let limits =
+            tables.map(|table| (table.clone(), measured.of(table).combine(own.of(table), widened)));
+        RowCounts(limits.filter(|(_, rows)| rows.total() > 0).collect())
+    }
+}
+
 /// The result of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "status")]
 pub enum DryRunResult {
-    /// The statement ran and was rolled back. An approval is limited to these counts.
+    /// The statement ran and was rolled back.
     Measured {
         /// The rows that it changed.
         tables: RowCounts,
@@ -185,6 +217,9 @@ pub struct Impact {
     pub locks: BTreeSet<TableLock>,
     /// The dry run, or `None` if the rules ask for none.
     pub dry_run: Option<DryRunResult>,
+    /// The most rows that an approval allows. Earlier versions allowed exactly the dry run's counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<RowCounts>,
     /// True if a list was cut off at [`ENTRIES_MAX`].
     pub truncated: bool,
 }
@@ -245,6 +280,7 @@ impl Impact {
         let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
         let all = [
             ("Dry run", self.dry_run_lines()),
+            ("Limit", self.limit.as_ref().map(|it| self.count_lines(it)).unwrap_or_default()),
             ("Writes", self.writes.iter().map(write).collect()),
             ("Dependent views", self.views.iter().map(view).collect()),
             ("Sensitive data", self.flows.iter().map(flow).collect()),
@@ -260,19 +296,21 @@ impl Impact {
             Some(DryRunResult::NotMeasured { reason }) => {
                 vec![format!("not measured, so an approval has no row limit: {reason}")]
             }
-            Some(DryRunResult::Measured { tables }) if tables.0.is_empty() => {
-                vec![RowChanges::default().describe()]
-            }
-            Some(DryRunResult::Measured { tables }) => {
-                let mut tables: Vec<_> = tables.0.iter().collect();
-                let place = |name: &String| self.writes.iter().position(|it| it.table == *name);
-                tables.sort_by_key(|(name, _)| place(name).unwrap_or(usize::MAX));
-                let line = |(name, rows): (&String, &RowChanges)| {
-                    format!("{}: {}", display_name(name), rows.describe())
-                };
-                tables.into_iter().map(line).collect()
-            }
+            Some(DryRunResult::Measured { tables }) => self.count_lines(tables),
         }
+    }
+
+    fn count_lines(&self, counts: &RowCounts) -> Vec<String> {
+        if counts.0.is_empty() {
+            return vec![RowChanges::default().describe()];
+        }
+        let mut tables: Vec<_> = counts.0.iter().collect();
+        let place = |name: &String| self.writes.iter().position(|it| it.table == *name);
+        tables.sort_by_key(|(name, _)| place(name).unwrap_or(usize::MAX));
+        tables
+            .into_iter()
+            .map(|(name, rows)| format!("{}: {}", display_name(name), rows.describe()))
+            .collect()
     }
 }
 
@@ -291,6 +329,14 @@ mod tests {
         assert!(!counts("public.a", 0, 11).is_within(&limit));
         assert!(!counts("public.a", 6, 0).is_within(&limit));
         assert!(!counts("public.b", 0, 1).is_within(&limit));
+    }
+
+    #[test]
+    fn the_margin_is_a_tenth_and_at_least_ten_rows() {
+        for (measured, limit) in [(0, 10), (40, 50), (2_000, 2_200)] {
+            let found = RowMargin::default().limit(&counts("a", 0, measured), &counts("a", 0, 1));
+            assert_eq!(found, counts("a", 0, limit));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The values to which a grant is bound (C4). If any of them changes, the grant no longer applies.
 
 pub mod access;
+pub mod deployment;
 pub mod impact;
 pub mod template;
 
@@ -17,8 +18,7 @@ use crate::ids::{DatabaseName, PrincipalId, SessionId};
 pub const SHOWN_TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// The hint for a statement that exceeded a limit and was rolled back, if policy holds its next run.
-pub const RUN_AGAIN_HINT: &str =
-    "nothing was changed; narrow the WHERE clause, or run it again to request approval";
+pub const RUN_AGAIN_HINT: &str = "nothing was changed; narrow the WHERE clause, or run it again in this session to request approval";
 /// The reason for cancelling a request that the edge may replace with a new one.
 pub const BASIS_CHANGED: &str = "the basis of the decision changed";
 
@@ -122,6 +122,20 @@ impl GrantBinding {
         field(&self.bind);
         field(&self.basis.0);
         hash.finalize().into()
+    }
+}
+
+/// The line above the session's settings in the SQL of a request. An empty line follows the settings.
+pub const SETTINGS_HEADING: &str =
+    "-- earlier settings in this session that affect what statements do:\n";
+
+/// Returns a request's SQL for a list, with the session's settings moved behind the statement. Nothing is left
+/// out, because a client can imitate the heading.
+#[must_use]
+pub fn settings_last(text: &str) -> String {
+    match text.strip_prefix(SETTINGS_HEADING).and_then(|rest| rest.split_once(";\n\n")) {
+        Some((settings, statement)) => format!("{statement} -- after {settings}"),
+        None => text.to_owned(),
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::approval::deployment::DeploymentTerms;
 use crate::ids::{DelegationId, PrincipalId, Tag};
 use crate::limits::{Budget, BudgetWindow, Usage, UsageCounter};
 use crate::time::{DurationMs, Timestamp};
@@ -30,6 +31,9 @@ pub struct Delegation {
     pub budget: DelegationAmounts,
     /// The time at which the token and its sessions end.
     pub expires_at: Timestamp,
+    /// Set for a deployment. Its requester is the person, and acts without an agent or a budget.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<Box<DeploymentTerms>>,
 }
 
 /// The four quantities that a delegation's budget limits.
@@ -101,6 +105,12 @@ impl DelegationId {
 }
 
 impl Delegation {
+    /// Returns the person that the token's subject acts for. A deployment's subject acts for itself.
+    #[must_use]
+    pub fn acts_for(&self) -> Option<&PrincipalId> {
+        self.deployment.is_none().then_some(&self.person)
+    }
+
     /// Returns the budget for the rows and bytes that `agent` receives under this delegation.
     #[must_use]
     pub fn output_budget(&self, agent: &PrincipalId) -> Budget {

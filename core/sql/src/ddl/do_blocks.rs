@@ -1,16 +1,13 @@
 //! Analyses DO blocks that contain only simple DDL.
 //!
 //! PostgreSQL has no CREATE TYPE IF NOT EXISTS and no ADD CONSTRAINT IF NOT EXISTS, so migration
-//! tools use a block that ignores the error. Any other block is opaque, and can run only as part of an
-//! approved change.
+//! tools use a block that ignores the error. Any other block is opaque, and can run only in a
+//! deployment.
 
 use pg_query::{NodeEnum, protobuf as pb};
-use writ_model::{OpaqueReason, StatementFacts, StatementKind as K};
 
 use crate::analyzer::Analyzer;
-use crate::resolve::search_path::NameContext;
 use crate::sql_text::escape_strings::with_escape_strings;
-use crate::statements::settings::SETTINGS_PREFIX;
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
@@ -43,48 +40,6 @@ impl Analyzer<'_> {
             self.qualified.in_blocks.insert((location, offset + at), schema);
         }
         true
-    }
-}
-
-/// In an approved change, replaces everything that is opaque about a query string with a DO block by one
-/// reason. The other statements can do nothing that the block cannot, provided that they return no rows.
-pub(crate) fn cover_in_change(
-    tree: &pb::ParseResult,
-    names: &NameContext,
-    facts: &mut StatementFacts,
-) {
-    let returns_nothing =
-        |raw: &pb::RawStmt| match raw.stmt.as_ref().and_then(|it| it.node.as_ref()) {
-            Some(NodeEnum::InsertStmt(it)) => it.returning_clause.is_none(),
-            Some(NodeEnum::UpdateStmt(it)) => it.returning_clause.is_none(),
-            Some(NodeEnum::DeleteStmt(it)) => it.returning_clause.is_none(),
-            Some(NodeEnum::VariableShowStmt(_) | NodeEnum::SelectStmt(_)) => false,
-            _ => true,
-        };
-    let is_of_migrations = |kind: &K| {
-        matches!(
-            kind,
-            K::Do
-                | K::Create
-                | K::Alter
-                | K::AlterNew
-                | K::Drop
-                | K::Truncate
-                | K::Insert
-                | K::Update
-                | K::Delete
-                | K::Set
-                | K::Lock
-                | K::Transaction
-        )
-    };
-    if names.hints.in_change
-        && facts.kinds.contains(&K::Do)
-        && facts.kinds.iter().all(is_of_migrations)
-        && !facts.settings.iter().any(|it| it.starts_with(SETTINGS_PREFIX))
-        && tree.stmts.iter().all(returns_nothing)
-    {
-        facts.opaque = [OpaqueReason::DoBlock("DO".to_owned())].into();
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod alter_table;
 pub(crate) mod catalog_changes;
 pub(crate) mod ddl_over_masked;
 mod definitions;
+pub(crate) mod deployment_guard;
 pub(crate) mod do_blocks;
 pub(crate) mod foreign_tables;
 pub(crate) mod implicit_alter;

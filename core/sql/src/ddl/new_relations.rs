@@ -1,36 +1,27 @@
-//! Recognizes DDL on relations that the session has just created, as in a migration.
+//! Recognizes DDL on a session's temporary relations, and lists the permanent relations that a statement creates.
 //!
-//! Such DDL can do only what the CREATE could have done, so its kind is `alter_new`, not `alter` or `drop`.
-//! Masks, and the checks on code, apply to it as to any other DDL.
+//! No other session can use a temporary relation, so the kind of such DDL is `alter_new`, not `alter` or `drop`.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::{Relation, RelationKind, StatementKind as Kind};
+use writ_model::StatementKind as Kind;
 
 use crate::analyzer::Analyzer;
 use crate::ddl::catalog_changes::is_relation;
 use crate::resolve::overlay::RowOrigin;
-use crate::resolve::scope::family;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
-
-/// Returns true if the session has just created `relation`, and all its parents and children.
-pub(crate) fn is_hinted(walk: &Analyzer<'_>, relation: &Relation) -> bool {
-    let new = &walk.names.hints.new_relations;
-    new.contains(&relation.oid)
-        && relation.kind != RelationKind::ForeignTable
-        && family(walk.catalog, relation, false).iter().all(|it| new.contains(&it.oid))
-}
 
 fn is_new(walk: &Analyzer<'_>, schema: &str, name: &str) -> bool {
     if walk.names_changed || walk.definitions_changed {
         return false;
     }
     match (walk.made(schema, name), walk.names.resolve(walk.catalog, schema, name)) {
-        (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
-            made.content == RowOrigin::Own && !walk.made.has_children
+        (Some(made), _) => {
+            made.content == RowOrigin::Own
+                && !walk.made.has_children
+                && super::temporary_relations::is_temporary(walk, schema, name)
         }
         (None, ResolvedRelation::Temporary) => !walk.temporary_gone,
-        (None, ResolvedRelation::Relation(found)) => is_hinted(walk, found),
         _ => false,
     }
 }
@@ -49,7 +40,7 @@ fn stays_within(command: &Node) -> bool {
     command.behavior() != pb::DropBehavior::DropCascade && !links.contains(&command.subtype())
 }
 
-/// Returns true if `statement` is DDL whose only targets are new relations. Call it before the statement
+/// Returns true if `statement` is DDL whose only targets are temporary relations. Call it before the statement
 /// is analysed.
 pub(crate) fn are_targets(walk: &Analyzer<'_>, statement: &Node) -> bool {
     all_targets(statement, |schema, name| is_new(walk, schema, name))

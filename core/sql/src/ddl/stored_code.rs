@@ -304,9 +304,6 @@ fn is_own_sequence(
     };
     let resolve = |schema, name| walk.names.resolve(walk.catalog, schema, name);
     match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {
-        (ResolvedRelation::Relation(it), _) if walk.names.hints.new_relations.contains(&it.oid) => {
-            true
-        }
         (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
         }

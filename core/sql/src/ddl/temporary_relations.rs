@@ -1,11 +1,10 @@
-//! Recognises DROP and TRUNCATE of the session's own relations: its temporary relations, and those
-//! that the query string created.
+//! Recognises DROP and TRUNCATE of the session's temporary relations.
 //!
 //! These statements remove nobody else's rows, so they do not count as destructive.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::StatementKind as Kind;
 use writ_model::facts::WriteExtent;
-use writ_model::{RelationKind, StatementKind as Kind};
 
 use crate::analyzer::Analyzer;
 use crate::ddl::catalog_changes::is_relation;
@@ -14,29 +13,32 @@ use crate::resolve::overlay::RowOrigin;
 use crate::resolve::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
+pub(super) fn is_temporary(walk: &Analyzer<'_>, schema: &str, name: &str) -> bool {
+    let is_made = || match schema {
+        "" => walk.made_schema(name).as_deref() == Some("pg_temp"),
+        schema => schema.starts_with("pg_temp"),
+    };
+    match walk.names.resolve(walk.catalog, schema, name) {
+        _ if walk.names_changed || walk.definitions_changed => false,
+        ResolvedRelation::Temporary => true,
+        ResolvedRelation::Unknown => is_made(),
+        ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
+    }
+}
+
 /// Returns true unless a DDL statement is known to leave permanent objects alone. A new relation is
 /// judged when its schema is known, in `Analyzer::define`.
 pub(super) fn changes_permanent(walk: &Analyzer<'_>, statement: &Node) -> bool {
     use NodeEnum as N;
-    let is_temporary = |schema: &str, name: &str| {
-        let is_made = || match schema {
-            "" => walk.made_schema(name).as_deref() == Some("pg_temp"),
-            schema => schema.starts_with("pg_temp"),
-        };
-        match walk.names.resolve(walk.catalog, schema, name) {
-            _ if walk.names_changed || walk.definitions_changed => false,
-            ResolvedRelation::Temporary => true,
-            ResolvedRelation::Unknown => is_made(),
-            ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
-        }
-    };
     match &statement.node {
         _ if walk.planning => false,
         Some(N::CreateStmt(_) | N::CreateTableAsStmt(_) | N::ViewStmt(_) | N::CreateSeqStmt(_)) => {
             false
         }
         Some(N::DropStmt(drop)) if walk.drops_own(drop) => false,
-        _ => !new_relations::all_targets(statement, is_temporary),
+        _ => {
+            !new_relations::all_targets(statement, |schema, name| is_temporary(walk, schema, name))
+        }
     }
 }
 
@@ -87,8 +89,7 @@ impl Analyzer<'_> {
             && drop.objects.iter().all(own)
     }
 
-    /// Returns true if a write affects only the session's own rows: the table is temporary, or the
-    /// session has just created it.
+    /// Returns true if a write affects only the session's own rows, because the table is temporary.
     pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         if self.names_changed || self.definitions_changed {
@@ -96,14 +97,9 @@ impl Analyzer<'_> {
         }
         match (self.made(schema, name), self.names.resolve(self.catalog, schema, name)) {
             (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
-                made.content == RowOrigin::Own && !made.hooked
+                made.content == RowOrigin::Own && !made.hooked && is_temporary(self, schema, name)
             }
             (None, ResolvedRelation::Temporary) => !self.names.temp_active.contains(name),
-            (None, ResolvedRelation::Relation(found)) => {
-                found.kind == RelationKind::Table
-                    && !found.has_triggers
-                    && new_relations::is_hinted(self, found)
-            }
             _ => false,
         }
     }

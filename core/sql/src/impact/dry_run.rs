@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use writ_model::approval::impact::display_name;
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
+use writ_model::implicit_code::{HookEvent, RelationConstraintKind, RelationHook};
 use writ_model::{
     Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
     StatementKind as Kind,
@@ -17,6 +17,7 @@ use writ_model::{
 use super::{ImpactContext, qualified, with_partitions};
 use crate::masking::{constraint_oracles, mask};
 
+use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::analyze_body;
 use crate::sql_text::template::words;
 use crate::syntax_tree::{limits, parse};
@@ -40,6 +41,8 @@ pub struct DryRunScope {
     masked: BTreeSet<u32>,
     /// The tables whose defaults the statement itself may use.
     defaulted: BTreeSet<u32>,
+    /// The functions of the triggers that can fire.
+    fired: BTreeSet<u32>,
 }
 
 /// A condition that the catalog snapshot cannot decide. The dry run is skipped if the query returns a row.
@@ -63,10 +66,11 @@ impl DryRunScope {
         };
         let (written, masked, defaulted) =
             (any(&self.written), any(&self.masked), any(&self.defaulted));
+        let fired = any(&self.fired);
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
         let reads_rows = format!(
-            "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
+            "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND tgfoid = {fired} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
         );
         let uses_sequence = format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {written} AND tgqual{advances} \
@@ -110,6 +114,7 @@ pub fn dry_run_scope(
             context,
             scope: DryRunScope::default(),
             seen: BTreeSet::new(),
+            writes: BTreeSet::new(),
             is_too_deep: false,
         };
         check.scope.reads.extend(facts.writes.iter().cloned());
@@ -127,6 +132,8 @@ struct DryRunCheck<'c> {
     scope: DryRunScope,
     /// The pairs of function and table that were checked. 0 stands for none.
     seen: BTreeSet<(u32, u32)>,
+    /// The writes that were checked.
+    writes: BTreeSet<(u32, WriteEvents)>,
     is_too_deep: bool,
 }
 
@@ -145,12 +152,12 @@ impl<'c> DryRunCheck<'c> {
         let catalog = self.context.catalog;
         self.scope.reads.extend(facts.reads.iter().cloned());
         for oid in facts.reads.iter().flat_map(|read| with_partitions(catalog, read.oid)) {
-            let on_read = |event| matches!(event, HookEvent::Policy | HookEvent::Virtual);
+            let on_read =
+                |hook: &RelationHook| matches!(hook.event, HookEvent::Policy | HookEvent::Virtual);
             self.hooks(oid, on_read)?;
         }
-        let cascades = facts.rows.upserts
-            || [Kind::Update, Kind::Delete, Kind::Merge].iter().any(|it| facts.kinds.contains(it));
-        facts.writes.iter().try_for_each(|write| self.written(write.oid, cascades))?;
+        let events = WriteEvents::of(facts, catalog);
+        facts.writes.iter().try_for_each(|write| self.written(write.oid, &events))?;
         for name in &facts.functions {
             let (schema, short) = name.split_once('.').unwrap_or_default();
             let mut overloads =
@@ -158,27 +165,35 @@ impl<'c> DryRunCheck<'c> {
             if overloads.peek().is_none() && schema != "pg_catalog" {
                 return Err(format!("Writ cannot analyze the function {}", display_name(name)));
             }
-            overloads.try_for_each(|function| self.function(function, row))?;
+            // `written` has checked the triggers that can fire.
+            let is_trigger =
+                |oid| catalog.behind().triggers.values().flatten().any(|it| it.function == oid);
+            overloads
+                .filter(|it| !is_trigger(it.oid))
+                .try_for_each(|function| self.function(function, row))?;
         }
         Ok(())
     }
 
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
-    fn written(&mut self, oid: u32, cascades: bool) -> Result<(), String> {
+    fn written(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let ImpactContext { catalog, masks, .. } = self.context;
         for table in
             with_partitions(catalog, oid).into_iter().filter_map(|it| catalog.relation_by_oid(it))
         {
-            if !self.seen.insert((u32::from(cascades), table.oid)) {
+            if !self.writes.insert((table.oid, events.clone())) {
                 continue;
             }
-            self.hooks(table.oid, |_| true)?;
+            self.hooks(table.oid, |hook| events.can_run(hook, catalog))?;
+            let fired = catalog.hooks(table.oid).filter(|hook| events.can_run(hook, catalog));
+            self.scope.fired.extend(fired.map(|hook| hook.function));
             self.scope.written.insert(table.oid);
             if !masks_of(catalog, masks, table).is_empty() {
                 self.scope.masked.insert(table.oid);
             }
-            let keys =
-                catalog.keys(table.oid).filter(|key| cascades && key.referenced == table.oid);
+            let keys = catalog
+                .keys(table.oid)
+                .filter(|key| events.cascades() && key.referenced == table.oid);
             for key in keys {
                 let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
                 // An action can also violate another constraint on the key's columns.
@@ -206,7 +221,7 @@ impl<'c> DryRunCheck<'c> {
                         columns,
                         through_view: false,
                     });
-                    self.written(child.oid, true)?;
+                    self.written(child.oid, &events.with_moves(table).cascaded())?;
                 }
             }
         }
@@ -218,14 +233,14 @@ impl<'c> DryRunCheck<'c> {
         table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
     }
 
-    fn hooks(&mut self, oid: u32, runs: fn(HookEvent) -> bool) -> Result<(), String> {
+    fn hooks(&mut self, oid: u32, runs: impl Fn(&RelationHook) -> bool) -> Result<(), String> {
         let catalog = self.context.catalog;
         let Some(table) = catalog.relation_by_oid(oid) else { return Ok(()) };
         let name = || display_name(&qualified(table));
         if table.kind == RelationKind::ForeignTable {
             return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
         }
-        for hook in catalog.hooks(oid).filter(|hook| runs(hook.event)) {
+        for hook in catalog.hooks(oid).filter(|hook| runs(hook)) {
             match catalog.function_by_oid(hook.function) {
                 _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
                 Some(function) => {

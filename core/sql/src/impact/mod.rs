@@ -15,6 +15,7 @@ use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Relation, RelationUse, StatementFacts, StatementKind as Kind,
 };
 
+use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::written_by_triggers_of;
 use crate::{NameContext, analyze};
 
@@ -96,8 +97,16 @@ fn written<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<Reache
             let keys = keys
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
             let children = keys.map(|key| (key.relation, WriteCause::ForeignKey));
-            let targets =
-                if fires { written_by_triggers_of(oid, catalog, names) } else { Vec::new() };
+            let events = if found.iter().any(|it| it.1 == WriteCause::Trigger) {
+                WriteEvents::ANY
+            } else {
+                WriteEvents::of(facts, catalog).at(oid, catalog, &seen)
+            };
+            let targets = if fires {
+                written_by_triggers_of(oid, events, catalog, names)
+            } else {
+                Vec::new()
+            };
             let reached = children.chain(targets.into_iter().map(|it| (it, WriteCause::Trigger)));
             next.extend(reached.filter_map(|(oid, cause)| {
                 Some(((catalog.relation_by_oid(oid)?, cause, Some(table)), None))

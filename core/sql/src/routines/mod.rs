@@ -13,4 +13,5 @@ pub(crate) mod plpgsql_facts;
 pub(crate) mod refcursors;
 pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;
+pub(crate) mod trigger_events;
 pub(crate) mod trigger_writes;

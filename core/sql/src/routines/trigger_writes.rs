@@ -1,6 +1,6 @@
 //! Finds the relations that triggers write when a statement fires them, for the audit record.
 //!
-//! Policy is not asked about these writes: a trigger is judged when it is defined. The catalog does not say which event or
+//! Policy is not asked about these writes: a trigger is judged when it is defined. The catalog does not say which
 //! condition fires a trigger, so the result lists what the triggers may write.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +11,7 @@ use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, State
 
 use crate::analyzer::Analyzer;
 use crate::resolve::search_path::NameContext;
+use crate::routines::trigger_events::WriteEvents;
 use crate::routines::{audit_triggers, derived_columns, plpgsql};
 use crate::syntax_tree::{limits, parse};
 
@@ -36,7 +37,10 @@ pub fn trigger_writes(
         true => with_cascades(catalog, written),
         false => written,
     };
-    let triggers: Vec<_> = written.into_iter().flat_map(|oid| triggers_of(catalog, oid)).collect();
+    let events = |oid| WriteEvents::of(facts, catalog).at(oid, catalog, &written);
+    let hooked = written.iter().filter(|oid| catalog.hooks(**oid).next().is_some());
+    let triggers: Vec<_> =
+        hooked.flat_map(|oid| triggers_of(catalog, *oid, events(*oid))).collect();
     if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
@@ -51,8 +55,13 @@ pub fn trigger_writes(
 }
 
 /// Returns the OIDs of the relations that the triggers of one relation may write.
-pub(crate) fn written_by_triggers_of(oid: u32, catalog: &Catalog, names: &NameContext) -> Vec<u32> {
-    let triggers: Vec<_> = triggers_of(catalog, oid).collect();
+pub(crate) fn written_by_triggers_of(
+    oid: u32,
+    events: WriteEvents,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Vec<u32> {
+    let triggers: Vec<_> = triggers_of(catalog, oid, events).collect();
     if triggers.is_empty() {
         return Vec::new();
     }
@@ -73,8 +82,14 @@ fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u3
 /// A function to analyse, with the relation whose trigger runs it and the trigger's arguments.
 type TriggerCall<'c> = (&'c Function, &'c Relation, &'c [String]);
 
-fn triggers_of(catalog: &Catalog, oid: u32) -> impl Iterator<Item = TriggerCall<'_>> {
-    let triggers = catalog.hooks(oid).filter(|hook| hook.event == HookEvent::Trigger);
+fn triggers_of(
+    catalog: &Catalog,
+    oid: u32,
+    events: WriteEvents,
+) -> impl Iterator<Item = TriggerCall<'_>> {
+    let triggers = catalog
+        .hooks(oid)
+        .filter(move |hook| hook.event == HookEvent::Trigger && events.can_run(hook, catalog));
     triggers.filter_map(move |hook| {
         let function = catalog.function_by_oid(hook.function)?;
         Some((function, catalog.relation_by_oid(oid)?, hook.arguments.as_slice()))
@@ -110,7 +125,9 @@ fn follow<'c>(
         };
         for (oid, columns) in found {
             let reached = with_cascades(catalog, BTreeSet::from([oid]));
-            calls.extend(reached.into_iter().flat_map(|oid| triggers_of(catalog, oid)));
+            calls.extend(
+                reached.into_iter().flat_map(|oid| triggers_of(catalog, oid, WriteEvents::ANY)),
+            );
             writes.entry(oid).or_default().extend(columns);
         }
     }

@@ -58,6 +58,61 @@ pub fn written(text: &str) -> Result<Vec<NormalizedStatement>, String> {
     Ok(found)
 }
 
+/// Returns false if every statement of `text` answers with nothing but a command tag or an error.
+#[must_use]
+pub fn may_return_rows(text: &str) -> bool {
+    fn returns(statement: Option<&pg_query::Node>) -> bool {
+        use pg_query::NodeEnum as N;
+        match statement.and_then(|it| it.node.as_ref()) {
+            Some(N::InsertStmt(it)) => it.returning_clause.is_some(),
+            Some(N::UpdateStmt(it)) => it.returning_clause.is_some(),
+            Some(N::DeleteStmt(it)) => it.returning_clause.is_some(),
+            Some(N::MergeStmt(it)) => it.returning_clause.is_some(),
+            Some(N::PrepareStmt(it)) => returns(it.query.as_deref()),
+            Some(N::CopyStmt(it)) => !it.is_from,
+            Some(
+                N::TransactionStmt(_)
+                | N::VariableSetStmt(_)
+                | N::ConstraintsSetStmt(_)
+                | N::LockStmt(_)
+                | N::TruncateStmt(_)
+                | N::CreateStmt(_)
+                | N::CreateTableAsStmt(_)
+                | N::CreateSchemaStmt(_)
+                | N::CreateSeqStmt(_)
+                | N::CreateEnumStmt(_)
+                | N::CreateFunctionStmt(_)
+                | N::CreateTrigStmt(_)
+                | N::CreateDomainStmt(_)
+                | N::CompositeTypeStmt(_)
+                | N::CreateExtensionStmt(_)
+                | N::CreatePolicyStmt(_)
+                | N::AlterPolicyStmt(_)
+                | N::AlterDomainStmt(_)
+                | N::AlterFunctionStmt(_)
+                | N::AlterObjectSchemaStmt(_)
+                | N::AlterOwnerStmt(_)
+                | N::CreateStatsStmt(_)
+                | N::IndexStmt(_)
+                | N::ViewStmt(_)
+                | N::AlterTableStmt(_)
+                | N::AlterSeqStmt(_)
+                | N::AlterEnumStmt(_)
+                | N::RenameStmt(_)
+                | N::CommentStmt(_)
+                | N::DropStmt(_)
+                | N::GrantStmt(_)
+                | N::VacuumStmt(_)
+                | N::RefreshMatViewStmt(_)
+                | N::ReindexStmt(_),
+            ) => false,
+            _ => true,
+        }
+    }
+    let any = || Ok(Some(parse::parse(text)?.stmts.iter().any(|it| returns(it.stmt.as_deref()))));
+    parse::with_stack(text, 0, any).unwrap_or(true)
+}
+
 fn place(at: i32) -> usize {
     usize::try_from(at).unwrap_or_default()
 }

@@ -6,52 +6,34 @@ use writ_sql::{NameContext, ParameterValues, StatementHints, analyze, setting_na
 
 use crate::shop;
 
-/// The OID of `plain`.
-const PLAIN: u32 = 20_004;
-
 fn facts(text: &str, hints: &StatementHints) -> StatementFacts {
     analyze(text, &shop::catalog(), &NameContext { hints: hints.clone(), ..NameContext::default() })
         .facts()
         .clone()
 }
 
-fn is_destructive(text: &str, hints: &StatementHints) -> bool {
-    facts(text, hints)
-        .kinds
-        .iter()
-        .any(|kind| matches!(kind, Kind::Alter | Kind::Drop | Kind::Truncate))
-}
-
 #[test]
-fn ddl_is_not_destructive_if_all_its_targets_are_new() {
-    let new = StatementHints { new_relations: [PLAIN].into(), ..StatementHints::default() };
-    for text in [
-        "ALTER TABLE plain ADD COLUMN c int",
-        "ALTER TABLE public.plain RENAME TO renamed",
-        "COMMENT ON COLUMN plain.id IS 'x'",
-        "CREATE UNIQUE INDEX ON plain (id)",
-        "TRUNCATE plain",
-        "DROP TABLE plain",
-        "CREATE TABLE t (a int); ALTER TABLE t ADD PRIMARY KEY (a); DROP TABLE t, plain",
+fn ddl_on_a_new_table_is_destructive_unless_the_table_is_temporary() {
+    let is_destructive = |text: String| {
+        let kinds = facts(&text, &StatementHints::default()).kinds;
+        kinds.iter().any(|kind| matches!(kind, Kind::Alter | Kind::Drop | Kind::Truncate))
+    };
+    for ddl in [
+        "ALTER TABLE t ADD COLUMN c int",
+        "COMMENT ON COLUMN t.a IS 'x'",
+        "TRUNCATE t",
+        "DROP TABLE t",
     ] {
-        assert!(!is_destructive(text, &new), "{text}");
-        assert!(is_destructive(text, &StatementHints::default()), "the control: {text}");
+        assert!(!is_destructive(format!("CREATE TEMP TABLE t (a int); {ddl}")), "{ddl}");
+        assert!(is_destructive(format!("CREATE TABLE t (a int); {ddl}")), "{ddl}");
     }
-    for text in [
-        "DROP TABLE plain, orders",
-        "DROP TABLE plain CASCADE",
-        "DROP TYPE plain",
-        "TRUNCATE plain CASCADE",
-        "ALTER TABLE plain DROP COLUMN id CASCADE",
-        "ALTER TABLE plain INHERIT orders",
-        "ALTER TABLE plain ATTACH PARTITION orders DEFAULT",
-        "ALTER TABLE plain ADD COLUMN c int; ALTER TABLE orders ADD COLUMN c int",
-        "SET search_path = other; DROP TABLE plain",
-        "CREATE TABLE IF NOT EXISTS orders (a int); DROP TABLE orders",
-        "CREATE TABLE t PARTITION OF orders DEFAULT; ALTER TABLE t ADD CHECK (false)",
-        "CREATE TABLE t (a int); COMMIT; DROP TABLE t",
+    for ddl in [
+        "DROP TABLE t, orders",
+        "DROP TABLE t CASCADE",
+        "ALTER TABLE t INHERIT orders",
+        "SET search_path = other; DROP TABLE t",
     ] {
-        assert!(is_destructive(text, &new), "{text}");
+        assert!(is_destructive(format!("CREATE TEMP TABLE t (a int); {ddl}")), "{ddl}");
     }
 }
 
@@ -123,27 +105,5 @@ fn a_bound_name_is_analysed_like_a_constant() {
                 .is_empty(),
             "{text} {name}"
         );
-    }
-}
-
-#[test]
-fn a_block_in_a_change_covers_only_statements_that_return_no_rows() {
-    let in_change = StatementHints { in_change: true, ..StatementHints::default() };
-    let with = |rest: &str, hints: &StatementHints| {
-        facts(&format!("DO $$ BEGIN PERFORM 1; END $$; {rest}"), hints).has_do_block()
-    };
-    assert!(with("ALTER TABLE orders ADD COLUMN c int; UPDATE orders SET c = 1", &in_change));
-    assert!(!with("", &StatementHints::default()));
-    for rest in [
-        "TABLE customers",
-        "UPDATE customers SET id = id RETURNING ssn",
-        "COPY customers TO STDOUT",
-        "SHOW app.x",
-        "SET writ.principal = 'x'",
-        "FETCH c",
-        "EXECUTE p",
-        "GRANT ALL ON orders TO x",
-    ] {
-        assert!(!with(rest, &in_change), "{rest}");
     }
 }

@@ -342,7 +342,7 @@ fn dropping_what_is_temporary_is_no_destruction() {
         ("CREATE TEMP TABLE x (a int); DROP TABLE x, orders", StatementKind::Drop),
         ("CREATE TEMP TABLE x (a int); DROP TABLE public.x", StatementKind::Drop),
         ("CREATE TEMP TABLE orders (a int); DROP TABLE orders", StatementKind::Drop),
-        ("CREATE TABLE x (a int); DROP TABLE x", StatementKind::AlterNew),
+        ("CREATE TABLE x (a int); DROP TABLE x", StatementKind::Drop),
         ("DROP TABLE x; CREATE TEMP TABLE x (a int)", StatementKind::Drop),
     ] {
         let analysis = analyze(text, &catalog(), &names);
@@ -359,7 +359,7 @@ fn emptying_what_is_ones_own_destroys_nothing() {
     for (text, destroys) in [
         ("TRUNCATE t", false),
         ("CREATE TEMP TABLE x (a int); INSERT INTO x VALUES (1); TRUNCATE x, t", false),
-        ("CREATE TABLE x (a int); TRUNCATE x", false),
+        ("CREATE TABLE x (a int); TRUNCATE x", true),
         ("TRUNCATE orders", true),
         ("TRUNCATE t, orders", true),
         ("TRUNCATE t CASCADE", true),

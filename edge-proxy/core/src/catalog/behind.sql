@@ -157,6 +157,12 @@
         WHERE e.evtenabled OPERATOR(pg_catalog.<>) 'D'::pg_catalog."char"
           AND e.evtevent OPERATOR(pg_catalog.<>) 'login'::pg_catalog.name
       ) AS h),
+    'triggers', (
+      SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
+          t.tgrelid::pg_catalog.int8, t.tgfoid::pg_catalog.int8,
+          CASE WHEN t.tgenabled OPERATOR(pg_catalog.=) 'D'::pg_catalog."char" THEN 0::pg_catalog.int2 ELSE t.tgtype END,
+          t.tgattr::pg_catalog.int2[]) ORDER BY t.oid), '[]'::pg_catalog.json)
+      FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal),
     'dependences', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.filled, s.source::pg_catalog.int8, s.looked_at)), '[]'::pg_catalog.json)

@@ -20,6 +20,8 @@ pub(super) struct ImplicitCodeJson {
     casts: Vec<(String, String, u32)>,
     domains: Vec<(String, String, Vec<u32>, Vec<u32>)>,
     hooks: Vec<HookRow>,
+    #[serde(default)]
+    triggers: Vec<(u32, u32, u8, Vec<i16>)>,
     dependences: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
     #[serde(default)]
@@ -102,7 +104,16 @@ impl ForeignKeyStats {
 
 impl ImplicitCodeJson {
     pub(super) fn read(self) -> Result<ImplicitCode, CatalogError> {
+        let mut triggers = std::collections::BTreeMap::<u32, Vec<_>>::new();
+        for (relation, function, kinds, columns) in self.triggers {
+            triggers.entry(relation).or_default().push(writ_model::implicit_code::TriggerEvents {
+                function,
+                kinds,
+                columns,
+            });
+        }
         Ok(ImplicitCode {
+            triggers,
             functions: self.functions.into_iter().map(body).collect(),
             operators: self
                 .operators

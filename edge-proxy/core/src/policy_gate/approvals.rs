@@ -50,6 +50,20 @@ impl PolicyGate {
 }
 
 impl ApprovalSupport for PolicyGate {
+    fn deployment(&self) -> Option<&writ_model::Delegation> {
+        Some(&*self.key.delegated.as_ref()?.delegation).filter(|it| it.deployment.is_some())
+    }
+
+    fn destroyed_data(&self, ruling: &StatementDecision) -> Option<writ_sql::DestroyedData> {
+        let allowance = &self.deployment()?.deployment.as_ref()?.allowance;
+        let text = std::str::from_utf8(&ruling.text)
+            .ok()
+            .filter(|_| ruling.rules() == writ_decision::deployment::DROP_RULE)?;
+        let effects =
+            writ_sql::guarded_effects(text, self.catalog(), &self.sql_names, allowance).ok()?;
+        Some(effects.destroyed).filter(|it| !it.0.is_empty())
+    }
+
     fn impact(&self, rulings: &[&StatementDecision]) -> Option<Impact> {
         let texts =
             rulings.iter().filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
@@ -111,6 +125,25 @@ impl ApprovalSupport for PolicyGate {
             &ruling.facts,
             self.catalog(),
         )
+    }
+
+    fn calls_user_functions(&self, ruling: &StatementDecision) -> bool {
+        let catalog = self.catalog();
+        let is_trigger =
+            |oid| catalog.behind().triggers.values().flatten().any(|it| it.function == oid);
+        let is_called = |name: &String| {
+            let (schema, name) = name.split_once('.').unwrap_or_default();
+            let mut overloads =
+                catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
+            schema != "pg_catalog"
+                && (overloads.peek().is_none() || !overloads.all(|it| is_trigger(it.oid)))
+        };
+        let is_known = ruling
+            .facts
+            .opaque
+            .iter()
+            .all(|it| matches!(it, writ_model::OpaqueReason::StoredCode(_)));
+        !is_known || ruling.facts.functions.iter().any(is_called)
     }
 
     fn bind_template(&self, sql: &str, template: &mut Template) {

@@ -11,6 +11,7 @@ use writ_model::{
 };
 
 use super::PolicyGate;
+use crate::approval_support::ApprovalSupport;
 use crate::usage_ledger::UsageAccount;
 
 /// A column as one principal sees it.
@@ -31,15 +32,24 @@ fn statement_cost(facts: &StatementFacts) -> u64 {
 }
 
 impl PolicyGate {
+    /// Collects the columns that this session uses, for its deployment's report.
+    pub fn collect_columns(&mut self, used: Arc<crate::deployment_report::UsedColumns>) {
+        self.earlier.get_or_insert_default().used = Some(used);
+    }
+
     /// Returns the session's delegation and the agent's account, which holds its counters.
     fn delegation(&self) -> Option<(&Delegation, &UsageAccount)> {
-        Some((&self.key.delegated.as_ref()?.delegation, &self.accounts.first()?.1))
+        let delegated = self.key.delegated.as_ref().filter(|_| self.deployment().is_none());
+        Some((&delegated?.delegation, &self.accounts.first()?.1))
     }
 
     /// Fails if the delegation has ended. Otherwise takes over the tags that it has read since the
     /// last statement, in any session.
     #[cold]
     pub(super) fn follow_delegation(&mut self, now: Timestamp) -> Result<(), String> {
+        if self.deployment().is_some_and(|it| now >= it.expires_at) {
+            return Err("the deployment has reached its time limit".into());
+        }
         let (Some(known), Some((delegation, account))) = (&self.key.delegated, self.delegation())
         else {
             return Ok(());

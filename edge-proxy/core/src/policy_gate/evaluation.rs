@@ -199,7 +199,13 @@ impl PolicyGate {
         expected: Option<Option<u64>>,
     ) -> StatementDecision {
         let (answer, answered) = self.answer(question, &facts);
-        let (decision, sqlstate) = question.judge(&facts, answer);
+        // A deployment's guard has read the SQL, which the facts do not replace.
+        let guarded = outer.filter(|_| {
+            question.asker.context.deployment().is_some()
+                && !matches!(answer.verdict, Verdict::Deny(_))
+        });
+        let (decision, sqlstate) =
+            question.judge(&facts, guarded.map_or(answer, |it| Decision::clone(&it.decision)));
         let mut decided = DecisionOutcome::new(facts, decision, sqlstate);
         if let Some(StatementDecision { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());

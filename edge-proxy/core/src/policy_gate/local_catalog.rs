@@ -1,6 +1,5 @@
 //! A session-local catalog, used while the session's transaction has uncommitted DDL.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
@@ -15,8 +14,6 @@ use crate::gate::LocalCatalogResult;
 pub(super) struct SessionLocalCatalog {
     pub(super) catalog: Arc<Catalog>,
     pub(super) sensitive: SensitiveColumns,
-    /// The OIDs of the tables that the transaction has created.
-    pub(super) created: BTreeSet<u32>,
     /// True if other sessions have created tables that the shared catalog does not have yet.
     pub(super) has_more: bool,
     /// The shared catalog and classifications at the time this catalog was read.
@@ -60,7 +57,6 @@ impl SessionLocalCatalog {
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,
-            created: own,
             has_more,
             shared,
             fixed_at: is_fixed.then_some(read.begun),

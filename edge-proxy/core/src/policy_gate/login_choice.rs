@@ -11,6 +11,7 @@ use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
 
 use super::PolicyGate;
 use super::state::ScopeKey;
+use crate::approval_support::ApprovalSupport;
 use crate::gate::SessionNames;
 
 /// The rule in the refusal of a statement that the session's role cannot run correctly.
@@ -29,7 +30,10 @@ impl PolicyGate {
     pub(super) fn needed_login(&self) -> LoginKind {
         let database = &self.state.database;
         let is_restricted = database.restricted.is_some() && self.key.read_only;
-        if !(is_restricted || database.writer.is_some()) || self.sees_sensitive_values() {
+        if !(is_restricted || database.writer.is_some())
+            || self.deployment().is_some()
+            || self.sees_sensitive_values()
+        {
             LoginKind::Main
         } else if is_restricted {
             LoginKind::Restricted

@@ -7,6 +7,7 @@ mod budgets;
 mod cache_budget;
 mod catalog_export;
 mod connection;
+mod created_relations;
 mod ddl_watch;
 mod delegation;
 mod evaluation;
@@ -20,7 +21,6 @@ mod retained_access;
 mod role_calls;
 mod rolled_back;
 mod screening;
-mod session_hints;
 mod staleness;
 pub mod state;
 mod state_source;
@@ -30,10 +30,10 @@ use std::sync::Arc;
 
 pub use basis::definitions_digest;
 use connection::{database_gone, may_connect};
+use created_relations::CreatedName;
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
 use rolled_back::RolledBackStatements;
-use session_hints::RecentlyCreated;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
@@ -50,6 +50,7 @@ use writ_model::{
 };
 use writ_sql::{DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape};
 
+use crate::approval_support::ApprovalSupport;
 use crate::gate::{
     CatalogView, DecisionVersion, Gate, LeakBudgetBalance, LocalCatalogResult, RemainingBudgets,
     RetainedColumn, SessionNames, StatementDecision,
@@ -84,7 +85,8 @@ struct ConnectionDetails {
 #[derive(Default)]
 struct EarlierStatements {
     undone: RolledBackStatements,
-    created: RecentlyCreated,
+    created: Vec<CreatedName>,
+    used: Option<Arc<crate::deployment_report::UsedColumns>>,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }
@@ -295,11 +297,7 @@ impl Gate for PolicyGate {
     }
 
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
-        let ruling = self.rule_shared(text, now);
-        match ruling.decision.verdict {
-            Verdict::Allow => ruling,
-            _ => self.reconsider(ruling, now),
-        }
+        self.rule_shared(text, now)
     }
 
     fn rule_with(
@@ -312,12 +310,6 @@ impl Gate for PolicyGate {
         let mut ruling = self.decide(text, None, now);
         ruling.parameters = std::mem::take(&mut self.sql_names.hints).parameters;
         Arc::new(ruling)
-    }
-
-    fn note_failure(&mut self) {
-        if let Some(earlier) = &mut self.earlier {
-            earlier.created.forget_unseen();
-        }
     }
 
     fn basis(&self, ruling: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
@@ -512,7 +504,7 @@ impl Gate for PolicyGate {
     }
 
     fn counts_usage(&self) -> bool {
-        self.state.policies.counts_usage() || self.key.delegated.is_some()
+        self.state.policies.counts_usage() || self.key.person().is_some()
     }
 
     fn exhausted_budget(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
@@ -521,11 +513,13 @@ impl Gate for PolicyGate {
 
     #[inline]
     fn note_forwarded(&mut self, facts: &StatementFacts, now: Timestamp) {
-        if !facts.session.is_empty() {
-            self.note_created(facts, now);
+        if !facts.defined.creates.is_empty() {
+            self.note_created(facts);
         }
         if let Some(delegated) = &self.key.delegated {
-            self.earlier.get_or_insert_default().tags_when_forwarded = delegated.has_read.len();
+            let earlier = self.earlier.get_or_insert_default();
+            earlier.tags_when_forwarded = delegated.has_read.len();
+            earlier.used.iter().for_each(|it| it.note(facts));
             self.charge_delegation(facts, now);
         }
     }
@@ -563,7 +557,11 @@ impl Gate for PolicyGate {
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
         let domains = &self.catalog().behind().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
-        types.filter_map(of).next().map(|domain| domain.name.clone())
+        types
+            .filter_map(of)
+            .next()
+            .filter(|_| self.deployment().is_none())
+            .map(|domain| domain.name.clone())
     }
 
     fn own_catalog_has_more(&self) -> bool {

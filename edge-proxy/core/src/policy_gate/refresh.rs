@@ -39,10 +39,6 @@ impl PolicyGate {
             return Ok(());
         }
         self.now = now;
-        if self.earlier.as_mut().is_some_and(|it| it.created.expire(now)) {
-            // A prepared statement may have been allowed because its table was new.
-            self.changes.stamp += 1;
-        }
         let stale = self.staleness(now);
         let as_before = period(&self.state, now) == self.key.period
             && stale == self.stale

@@ -48,8 +48,9 @@ pub(super) fn ruling(
     describe(&decision, &mut profile);
     let touched = touched(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
-    let redact_binds =
-        touched.iter().any(|c| !c.tag.is_empty()) || facts.opaque.iter().any(hides_columns);
+    let redact_binds = touched.iter().any(|c| !c.tag.is_empty())
+        || facts.opaque.iter().any(hides_columns)
+        || moves_real_values(&decision, &facts);
     profile.text = recorded_text(text, &facts, redact_binds);
     if redact_binds {
         unquote(&mut profile, &facts);
@@ -78,6 +79,16 @@ pub(super) fn ruling(
         stops: None,
         ascii: LazyAsciiSql::default(),
     }
+}
+
+/// Returns true if a deployment may send sensitive values that it has read to a column that has no tag yet.
+fn moves_real_values(decision: &Decision, facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    writ_decision::deployment::made(decision)
+        && facts
+            .kinds
+            .iter()
+            .any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete | K::Merge))
 }
 
 fn unquote(profile: &mut StatementProfile, facts: &StatementFacts) {
@@ -113,7 +124,7 @@ fn hides_columns(why: &OpaqueReason) -> bool {
         | R::UnknownRelation(_)
         | R::UnknownColumn(_)
         | R::DynamicSql(_)
-        | R::DoBlock(_)
+        | R::UnverifiedCall(_)
         | R::Session(_) => true,
         R::UntrustedFunction(_)
         | R::Rewrite(_)

@@ -20,8 +20,8 @@ use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::outbox::Effect;
-use crate::session::approval::dry_run;
 use crate::session::approval::request;
+use crate::session::approval::{deployment, dry_run};
 use crate::wire::frame::BindParameters;
 use crate::wire::write::DiagnosticMessage;
 
@@ -240,6 +240,12 @@ impl<G: Gate> Session<G> {
                 DiagnosticMessage::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
             return self.withhold(number, ruling, protocol, bind, None, message, cx);
         }
+        let Some(allowed) = deployment::allowed_if_empty(self, ruling, cx) else {
+            return AdmissionOutcome::Wait;
+        };
+        if let Some(allowed) = allowed {
+            return self.record(number, (ruling, &allowed), protocol, bind, None, cx);
+        }
         if self.follows_changes() && !self.replies.drained(cx) {
             // The statement's position in a change depends on whether the earlier statements have
             // run.
@@ -267,7 +273,14 @@ impl<G: Gate> Session<G> {
         approval: Option<&ApprovalId>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let parts = IntentParts { protocol, effect: RecordEffect::Forwarded, approval, bind };
+        let deployment: Option<ApprovalId> =
+            self.gate.deployment().and_then(|it| it.id.as_str().parse().ok());
+        let parts = IntentParts {
+            protocol,
+            effect: RecordEffect::Forwarded,
+            approval: approval.or(deployment.as_ref()),
+            bind,
+        };
         let run = self.run(number, ruling, None, cx);
         self.gate.note_forwarded(&ruling.facts, cx.now);
         match self.recorder.write_intent(number, recorded, &parts, cx) {

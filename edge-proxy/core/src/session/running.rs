@@ -75,8 +75,6 @@ impl<G: Gate> Session<G> {
         if !cancelled && sqlstate.is_none() {
             self.note_deallocated(&run.ruling.facts);
             cx.out.effects.extend(run.ruling.stops.map(Effect::Stop));
-        } else if !run.ruling.facts.defined.creates.is_empty() {
-            self.gate.note_failure();
         }
         if self.usage.counting {
             self.charge(cx);

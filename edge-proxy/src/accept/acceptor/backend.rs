@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_edge_core::SessionNames;
+use writ_edge_core::approval_support::ApprovalSupport;
 use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_core::policy_gate::PolicyGate;
 use writ_edge_core::policy_gate::hardening::{RoleFault, faults_query};
@@ -27,6 +28,10 @@ const LOGIN: &str = "user";
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
 pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
+    if gate.deployment().is_some() {
+        // It could read the key, which also masks other databases.
+        return Vec::new();
+    }
     if gate.login() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
         let without_key = MaskKey::planner_parameters(gate.hides_data());
@@ -128,10 +133,10 @@ fn not_acting(database: &str, reason: &str) -> ClientRefusal {
 /// greeting.
 pub(super) async fn link(
     served: &Arc<DatabaseHandle>,
-    principal: &PrincipalId,
+    (principal, is_pooled): (&PrincipalId, bool),
     parameters: Vec<(String, String)>,
 ) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
-    let Some(pool) = served.pool() else {
+    let Some(pool) = served.pool().filter(|_| is_pooled) else {
         let (upstream, names) = connect(served, &parameters).await?;
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
         let greeting = ServerGreeting { parameters: Arc::new(parameters), names: Arc::new(names) };

@@ -16,6 +16,8 @@ use writ_model::{
 
 use super::{ClientAcceptor, ClientRefusal};
 use crate::accept::authentication::VerifiedIdentity;
+use crate::control_plane::approvals::deployments::FollowedDeployment;
+use crate::database::registry::DatabaseHandle;
 use crate::session::mailbox::EventSender;
 use crate::session::registry::{SessionEvent, TerminationNotice};
 
@@ -78,6 +80,23 @@ impl ClientAcceptor {
         Ok(Some(RecordedDelegation { id, purpose, channel }))
     }
 
+    /// Returns the session's deployment, if any, once the database's earlier state is known.
+    pub(super) async fn begin_deployment(
+        &self,
+        proven: &VerifiedIdentity,
+        served: &Arc<DatabaseHandle>,
+    ) -> Result<Option<Arc<FollowedDeployment>>, ClientRefusal> {
+        let Some(deployment) = proven.delegation().filter(|it| it.deployment.is_some()) else {
+            return Ok(None);
+        };
+        let begun =
+            self.shared.approvals.follow_deployment(deployment, served, &self.databases).await;
+        begun.map(Some).map_err(|reason| {
+            let reason = format!("the schema could not be read before the deployment: {reason}");
+            ClientRefusal::new(sqlstate::UNAVAILABLE, reason, "connect again")
+        })
+    }
+
     /// Ends a session when its delegation does, even if it is idle or its statement is running.
     pub(super) fn end_with(
         &self,
@@ -85,11 +104,15 @@ impl ClientAcceptor {
         events: EventSender,
     ) -> AbortOnDropHandle<()> {
         let left = Duration::from_millis(delegation.expires_at.since((self.shared.clock)()).0);
+        let (kind, next_step) = match delegation.deployment {
+            Some(_) => ("deployment", "run `writ migrate` again, with a longer --for"),
+            None => ("delegation", "ask the person you act for to start a new delegation"),
+        };
         let notice = TerminationNotice {
             by: "the edge".to_owned(),
-            reason: format!("delegation {} has ended", delegation.id),
+            reason: format!("{kind} {} has ended", delegation.id),
             event: None,
-            next_step: "ask the person you act for to start a new delegation",
+            next_step,
         };
         AbortOnDropHandle::new(self.shared.background.spawn(async move {
             tokio::time::sleep(left).await;

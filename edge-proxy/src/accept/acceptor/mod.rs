@@ -410,8 +410,10 @@ impl ClientAcceptor {
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
         let session = origin.session.clone();
+        let deployment = self.begin_deployment(&proven, &served).await?;
+        let is_pooled = deployment.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
-        let own = served.pool().is_none().then_some(&session);
+        let own = (!is_pooled).then_some(&session);
         let label = served.database().label.of(&principal, own);
         let own_path = asked.names_path();
         let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
@@ -422,9 +424,13 @@ impl ClientAcceptor {
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
             biased;
-            linked = backend::link(&served, &principal, parameters) => linked?,
+            linked = backend::link(&served, (&principal, is_pooled), parameters) => linked?,
             () = stream.closed() => return Err(went_away()),
         };
+        if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
+            deployment.add_backend(cancel_key.process_id);
+            gate.collect_columns(Arc::clone(&deployment.used));
+        }
         login.step(LoginTraceStep::Connection);
         let database_role = greeting.names.role.clone();
         backend::acts_as(&gate, &database_role, &served)?;

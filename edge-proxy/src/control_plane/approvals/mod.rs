@@ -20,6 +20,7 @@ use crate::control_plane::row_estimates::InFlightEstimates;
 use crate::session::mailbox::EventSender;
 use crate::session::registry::SessionEvent;
 
+pub(crate) mod deployments;
 mod request;
 pub(crate) mod templates;
 
@@ -56,6 +57,7 @@ pub struct ApprovalClient {
     /// Set once the control plane knows that the previous process's approved statements have
     /// finished.
     begun: Arc<OnceCell<()>>,
+    deployments: Arc<deployments::FollowedDeployments>,
 }
 
 /// Sends updates about an approval request to the session that made it.
@@ -148,7 +150,15 @@ impl ApprovalClient {
     ) -> Self {
         let begun = Arc::new(OnceCell::new_with(goes_on.then_some(())));
         let estimates = InFlightEstimates::default();
-        Self { control_plane, identity, clock, background, estimates, begun }
+        Self {
+            control_plane,
+            identity,
+            clock,
+            background,
+            estimates,
+            begun,
+            deployments: Arc::default(),
+        }
     }
 
     fn client(&self) -> Result<EdgeServiceClient<RetryingChannel>, String> {
@@ -172,6 +182,9 @@ impl ApprovalClient {
         let rows_estimate = self.estimates.share(ask.binding.joint_digest(), rows_estimate);
         self.background.spawn(async move {
             let estimate = rows_estimate.await;
+            if *wishes.borrow() != WatchInstruction::Follow {
+                return;
+            }
             let request = request::request(&ask, &requester, estimate);
             let ended = approvals.run(request, wishes, &news).await;
             if let Err(reason) = ended {
@@ -181,18 +194,8 @@ impl ApprovalClient {
         asking
     }
 
-    async fn run(
-        &self,
-        request: v1::ApprovalRequest,
-        mut wishes: watch::Receiver<WatchInstruction>,
-        news: &ApprovalNotifier,
-    ) -> Result<(), String> {
-        if *wishes.borrow() != WatchInstruction::Follow {
-            return Ok(());
-        }
-        let mut client = self.client()?;
-        let key = request.idempotency_key.clone();
-        let for_later = !request.statements.is_empty();
+    async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
+        let (mut client, key) = (self.client()?, request.idempotency_key.clone());
         self.begin(&mut client).await?;
         let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
         let ticket = call(client.request_approval(request)).await?;
@@ -200,6 +203,19 @@ impl ApprovalClient {
             self.withdraw(&ticket.id, &key, "the control plane is too old").await;
             return Err("the control plane does not support this request; upgrade it".into());
         }
+        Ok(ticket)
+    }
+
+    async fn run(
+        &self,
+        request: v1::ApprovalRequest,
+        mut wishes: watch::Receiver<WatchInstruction>,
+        news: &ApprovalNotifier,
+    ) -> Result<(), String> {
+        let key = request.idempotency_key.clone();
+        let for_later = !request.statements.is_empty();
+        let mut blocks = Box::pin(self.deployment_blocks(request.delegation.clone()));
+        let ticket = self.submit(request).await?;
         let id = approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
         news.tell(ApprovalUpdate::Pending { id: id.clone(), expires });
@@ -246,6 +262,10 @@ impl ApprovalClient {
                 () = &mut at_once, if !patient && !followed.granted => {
                     patient = true;
                     news.tell(ApprovalUpdate::NotAtOnce);
+                }
+                reason = &mut blocks, if !followed.granted => {
+                    self.cancel(&followed, reason).await;
+                    return Err(reason.into());
                 }
                 // C4: the deadline does not apply once granted. A revocation must end the statement
                 // however long it runs.

@@ -66,6 +66,7 @@ pub(super) fn request(
         impact_json: String::new(),
         access: None,
         config: None,
+        deployment_json: String::new(),
     }
     .with_impact(ask.impact.as_ref())
 }

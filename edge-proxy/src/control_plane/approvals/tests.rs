@@ -109,6 +109,13 @@ impl EdgeService for Fake {
         Ok(Response::new(v1::CancelApprovalReply {}))
     }
 
+    async fn report_deployment(
+        &self,
+        _: Request<v1::ReportDeploymentRequest>,
+    ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
+        unused()
+    }
+
     async fn suspend_template(
         &self,
         _: Request<v1::SuspendTemplateRequest>,

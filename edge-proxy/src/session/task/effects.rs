@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use writ_edge_core::approval_support::ApprovalSupport;
 use writ_edge_core::wire::write::DiagnosticMessage;
 use writ_edge_core::{Effect, EndReason, StepContext};
 use writ_model::{Timestamp, sqlstate};
 
 use super::{PooledLink, SessionTask, UpstreamLink};
+use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
 use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::session::registry::{ActivityReport, SessionEvent};
@@ -32,10 +34,42 @@ impl SessionTask {
         }
     }
 
+    /// Returns true if `event` would end a deployment's session while a statement runs. The statement is cancelled
+    /// and its answer awaited, because it may have committed already (E10). The deployment's end terminates a backend
+    /// that does not answer.
+    fn waits_for_outcome(&mut self, event: &SessionEvent) -> bool {
+        let now = (self.shared.clock)();
+        let Some(expires_at) = self.session.gate_mut().deployment().map(|it| it.expires_at) else {
+            return false;
+        };
+        match event {
+            _ if !self.session.is_running() => return false,
+            SessionEvent::Recheck if self.is_closing || now >= expires_at => return true,
+            SessionEvent::Revoked => {}
+            SessionEvent::Killed(notice) if notice.event.is_none() => {
+                self.killed = Some(Arc::clone(notice))
+            }
+            _ => return false,
+        }
+        if !std::mem::replace(&mut self.is_closing, true) {
+            self.cancel_running();
+            let events = self.events.clone();
+            self.shared.background.spawn(async move {
+                tokio::time::sleep(2 * OUTCOME_WAIT_MAX).await;
+                // Sending fails only if the session has ended.
+                let _ = events.send(SessionEvent::Kill);
+            });
+        }
+        true
+    }
+
     /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
         if let SessionEvent::Describe(answers) = event {
             return self.describe(&answers);
+        }
+        if self.waits_for_outcome(&event) {
+            return;
         }
         if matches!(event, SessionEvent::Recheck) {
             return self.recheck();

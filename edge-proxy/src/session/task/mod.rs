@@ -158,6 +158,8 @@ pub(crate) struct SessionTask {
     /// Keeps the held statement's dry run available to other sessions.
     pub(crate) dry_run: Option<SharedDryRun>,
     draining: bool,
+    /// True while a deployment's session that must end waits for the outcome of its last statement.
+    is_closing: bool,
     pub(crate) held: Option<Instant>,
     pub(crate) buffers: BufferShare,
     end: Option<EndReason>,
@@ -204,6 +206,7 @@ impl SessionTask {
             asking: None,
             dry_run: None,
             draining: false,
+            is_closing: false,
             held: None,
             buffers,
             end: None,
@@ -247,6 +250,11 @@ impl SessionTask {
         }
         self.note_buffers();
         self.work();
+        if self.is_closing && !self.session.is_running() {
+            let event = self.killed.take().map_or(SessionEvent::Revoked, SessionEvent::Killed);
+            self.on_event(event);
+            self.work();
+        }
     }
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
@@ -300,7 +308,11 @@ impl SessionTask {
                 self.give_way();
             }
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-            let from_client = self.session.on_client(&self.client.inbox, &mut cx);
+            let from_client = if self.is_closing {
+                0
+            } else {
+                self.session.on_client(&self.client.inbox, &mut cx)
+            };
             self.client.inbox.advance(from_client);
             if self.main_login.as_ref().is_some_and(|it| it.is_in_use())
                 && self.client.inbox.is_empty()

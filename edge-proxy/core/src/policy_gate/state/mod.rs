@@ -267,8 +267,8 @@ pub(super) struct ScopeKey {
 
 impl ScopeKey {
     /// Returns the person of the session's delegation, if it has one.
-    fn person(&self) -> Option<&PrincipalId> {
-        self.delegated.as_ref().map(|it| &it.delegation.person)
+    pub(super) fn person(&self) -> Option<&PrincipalId> {
+        self.delegated.as_ref()?.delegation.acts_for()
     }
 
     /// Resolves the session's principal and its chain, with the groups that they have at `now`.

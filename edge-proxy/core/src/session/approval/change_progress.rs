@@ -4,12 +4,14 @@
 //! objects that other sessions created in its place are not its result.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
-use writ_model::{Decision, RuleId, StatementFacts, StatementKind, Verdict};
+use writ_model::{Decision, RuleId, StatementKind, Verdict};
 
+use crate::gate::StatementDecision;
 use crate::pre_approval::{
-    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, held_by,
+    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, held_by, statement,
 };
 
 #[derive(Debug)]
@@ -30,8 +32,8 @@ pub(in crate::session) struct ChangePosition {
     pub(in crate::session) next: usize,
     /// The definitions produced by the statements that have run.
     left: DependencyDigests,
-    /// True if a DO block has run. Its effect on definitions is unknown.
-    after_block: bool,
+    /// True if a statement may have changed the columns or keys of a table that it does not name, as DROP INDEX does.
+    has_reshaped: bool,
 }
 
 impl ChangeProgress {
@@ -61,30 +63,28 @@ impl ChangeProgress {
     }
 
     pub(in crate::session) fn stands_on(&self, now: &DependencyDigests) -> bool {
-        // An approved block may have altered tables and added objects. A name must still mean the same.
-        let may_differ = |thing: &HalfDigest| match now.sorts.get(thing) {
-            Some((DependencyAspect::Shape, _)) => true,
-            Some((DependencyAspect::Identity | DependencyAspect::Code, _)) => {
-                self.expects(thing).is_none()
-            }
-            Some((DependencyAspect::Lookup, _)) | None => false,
+        let may_differ = |thing| {
+            self.now.has_reshaped
+                && matches!(now.sorts.get(thing), Some((DependencyAspect::Shape, _)))
         };
-        now.things.iter().all(|(thing, definition)| {
-            self.expects(thing) == Some(definition) || self.now.after_block && may_differ(thing)
-        })
+        now.things
+            .iter()
+            .all(|(thing, definition)| self.expects(thing) == Some(definition) || may_differ(thing))
     }
 
     /// Records the definitions that can be attributed to the statement that `ran`: the objects that
     /// it defines, and the columns and keys of the relations that it names.
     ///
     /// After a commit, other sessions may have run DDL before the catalog was read. An existing
-    /// relation must then keep its identity, and no code is attributed to the statement.
+    /// relation must then keep its identity, and no code is attributed to the statement. This does not apply
+    /// if the statement needed an approval, because such DDL of others needs one too.
     pub(in crate::session) fn leave(
         &mut self,
-        ran: &StatementFacts,
+        ran: &StatementDecision,
         now: &DependencyDigests,
         committed: bool,
     ) {
+        let (was_held, ran) = (matches!(ran.decision.verdict, Verdict::Hold(_)), &ran.facts);
         let last =
             |name: &str| name.rsplit('.').next().unwrap_or(name).trim_matches('"').to_owned();
         let defined: BTreeSet<String> = ran.defines.iter().map(|name| last(name)).collect();
@@ -95,9 +95,14 @@ impl ChangeProgress {
                 // approval was requested.
                 let creates = ran.kinds.contains(&StatementKind::Create);
                 let is_defined = defined.contains(name) && !now.replaced.contains(name);
-                is_defined && (!committed || creates || self.expects(thing).is_none())
+                let is_renamed = was_held && ran.defined.moves.iter().any(|it| it.name == *name);
+                is_renamed || is_defined && (!committed || creates || self.expects(thing).is_none())
             }
-            Some((DependencyAspect::Code, name)) => defined.contains(name) && !committed,
+            Some((DependencyAspect::Code, name)) => {
+                let is_target =
+                    ran.writes.iter().any(|it| it.name == *name) || !ran.defined.code.is_empty();
+                (was_held && is_target) || (defined.contains(name) && (was_held || !committed))
+            }
             Some((DependencyAspect::Lookup, _)) | None => false,
         };
         let left: Vec<(HalfDigest, HalfDigest)> = now
@@ -107,17 +112,29 @@ impl ChangeProgress {
             .map(|(thing, definition)| (*thing, *definition))
             .collect();
         self.now.left.things.extend(left);
-        self.now.after_block |= ran.has_do_block();
+        let alters_other = ran.kinds.contains(&StatementKind::Alter)
+            && ran.defined.kinds.iter().any(|kind| kind != "table");
+        self.now.has_reshaped |= ran.kinds.contains(&StatementKind::Drop) || alters_other;
     }
 
-    /// Returns the position of these statements if they are next in the change. Each position can
+    /// Returns the positions of these statements if they are next in the change. Each position can
     /// be used once, so a rolled-back statement needs a new approval.
-    pub(in crate::session) fn place_of(&self, statements: &[[u8; 32]]) -> Option<usize> {
-        let next = self.now.next;
-        let places = next..next + statements.len();
+    pub(in crate::session) fn place_of(&self, statements: &[[u8; 32]]) -> Option<Range<usize>> {
+        let mut places = self.now.next..self.now.next;
+        for statement in statements {
+            if self.change.statements.get(places.end) == Some(statement) {
+                places.end += 1;
+            } else if !self.lists(statement) && !frames_transaction(statement) {
+                return None;
+            }
+        }
         let ran = |at: usize| u32::try_from(at).is_ok_and(|at| self.change.used.contains(&at));
-        let rest = self.change.statements.get(next..)?;
-        (rest.starts_with(statements) && !places.into_iter().any(ran)).then_some(next)
+        (!places.is_empty() && !places.clone().any(ran)).then_some(places)
+    }
+
+    /// Returns true if the change has this statement without a position, such as `SET LOCAL lock_timeout`.
+    pub(in crate::session) fn lists(&self, statement: &[u8; 32]) -> bool {
+        self.change.footing.things.contains_key(&listed(statement).0)
     }
 
     /// Returns true if these rules also held these statements when approval was requested. A
@@ -134,44 +151,20 @@ impl ChangeProgress {
     }
 }
 
-/// Records which rules hold each statement of a change, before any of them has run.
-#[derive(Default)]
-pub(in crate::session) struct HeldStatements {
-    /// The entries for `DependencyDigests`.
-    pub(in crate::session) entries: Vec<(HalfDigest, HalfDigest)>,
-    /// The rules that hold the creation of a relation.
-    of_creation: BTreeSet<RuleId>,
+/// Returns true for the statements that a tool puts around a file.
+fn frames_transaction(digest: &[u8; 32]) -> bool {
+    let spellings = ["BEGIN\0", "START\0TRANSACTION\0", "COMMIT\0"]
+        .into_iter()
+        .flat_map(|it| [it.to_owned(), it.to_lowercase()]);
+    spellings.into_iter().any(|words| statement(&words, &[], &[]) == *digest)
 }
 
-impl HeldStatements {
-    /// Adds the next statement. When it runs, an ALTER or DROP of a relation that the change created
-    /// has the kind `alter_new`, and is held like the CREATE. That cannot be decided yet.
-    pub(in crate::session) fn add(
-        &mut self,
-        statement: [u8; 32],
-        facts: &StatementFacts,
-        decision: &Decision,
-    ) {
-        self.entries.extend(held_with(&[statement], decision));
-        if facts.kinds.contains(&StatementKind::Alter) || facts.kinds.contains(&StatementKind::Drop)
-        {
-            let keys = self.of_creation.iter().map(|rule| held_by(&statement, rule.as_str()));
-            self.entries.extend(keys.map(|key| (key, HalfDigest::default())));
-        }
-        if !facts.defined.creates.is_empty() && matches!(decision.verdict, Verdict::Hold(_)) {
-            self.of_creation.extend(decision.rules.iter().cloned());
-        }
-    }
-}
-
-/// Returns the `DependencyDigests` entries that record which rules held these statements.
+/// Returns the `DependencyDigests` entries that record which rules decided these statements. A query string is
+/// decided by the rules of all its statements, also of those that are not held.
 pub(in crate::session) fn held_with(
     statements: &[[u8; 32]],
     decision: &Decision,
 ) -> Vec<(HalfDigest, HalfDigest)> {
-    if !matches!(decision.verdict, Verdict::Hold(_)) {
-        return Vec::new();
-    }
     let rules = || decision.rules.iter();
     let of_one =
         |one| rules().map(move |rule| (held_by(one, rule.as_str()), HalfDigest::default()));

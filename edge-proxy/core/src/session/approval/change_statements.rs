@@ -3,7 +3,7 @@
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
-use super::change_progress::{ChangeProgress, listed, on_main_login};
+use super::change_progress::{ChangeProgress, on_main_login};
 use crate::gate::{CatalogView, Gate, StatementDecision};
 use crate::pre_approval::statement;
 use crate::session::Session;
@@ -16,7 +16,9 @@ pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
     // When a change is requested, the temporary table that it drops does not exist yet, so the DROP gets a position.
     let drops_temporary = facts.kinds.contains(&StatementKind::Discard)
         && facts.session.contains(&SessionEffect::Definitions);
-    drops_temporary || facts.kinds.iter().any(|kind| kind.changes())
+    let is_unverified =
+        facts.opaque.iter().any(|it| matches!(it, writ_model::OpaqueReason::UnverifiedCall(_)));
+    drops_temporary || is_unverified || facts.kinds.iter().any(|kind| kind.changes())
 }
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.
@@ -76,6 +78,17 @@ pub(in crate::session) fn digests(
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())
 }
 
+/// Returns true if the session's settings leave a statement's meaning unchanged, or if the approvers saw them.
+pub(super) fn fits_settings<G: Gate>(
+    session: &Session<G>,
+    progress: &ChangeProgress,
+    ruling: &StatementDecision,
+) -> bool {
+    let settings = &session.apart.changes.otherwise;
+    settings.keep_meaning(ruling, None, || session.gate.may_use_time(ruling))
+        || settings.digest().is_some_and(|it| progress.lists(&it))
+}
+
 pub(super) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
     progress.change.footing.things.contains_key(&on_main_login().0)
 }
@@ -86,7 +99,7 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
     session: &mut Session<G>,
     ruling: &StatementDecision,
 ) -> bool {
-    if !session.apart.changes.otherwise.is_empty() || !session.follow_changes() {
+    if !session.follow_changes() {
         return false;
     }
     let Some(statements) = digests(ruling, None) else { return false };
@@ -94,11 +107,16 @@ pub(in crate::session) fn belongs_to_change<G: Gate>(
     let is_own = |one: &&ChangeProgress| {
         one.change.used.last().is_none_or(|last| (*last as usize) < one.now.next)
     };
-    let mut changes = session.apart.changes.begun.iter().filter(runs_on_main_login).filter(is_own);
+    let mut changes = session
+        .apart
+        .changes
+        .begun
+        .iter()
+        .filter(runs_on_main_login)
+        .filter(is_own)
+        .filter(|one| fits_settings(session, one, ruling));
     if !has_place(&ruling.facts) {
-        let lists =
-            |one: &ChangeProgress, it| one.change.footing.things.contains_key(&listed(it).0);
-        return changes.any(|one| statements.iter().all(|it| lists(one, it)));
+        return changes.any(|one| statements.iter().all(|it| one.lists(it)));
     }
     changes.any(|one| {
         one.place_of(&statements).is_some()

@@ -227,7 +227,12 @@ pub(in crate::session) fn approval_ended(
     let mut message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was not approved: {reason}"),
-        "nothing was changed; ask the approvers, then run it again",
+        super::deployment::next_step(ruling).unwrap_or_else(|| {
+            format!(
+                "nothing was changed; ask the approvers, then run it again{}",
+                super::deployment::suggestion(ruling)
+            )
+        }),
     );
     message.detail = detail(ruling, id);
     message

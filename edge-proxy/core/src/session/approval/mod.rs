@@ -3,6 +3,7 @@
 pub(super) mod approval_recheck;
 pub(super) mod change_progress;
 pub(super) mod change_statements;
+pub(super) mod deployment;
 pub(super) mod dry_run;
 pub(super) mod hold;
 pub(super) mod pre_approval;

@@ -7,16 +7,18 @@
 //! any other DDL on those objects, even by this session, the statement is held as usual.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use writ_model::approval::impact::Impact;
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
 use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
-use writ_sql::StatementHints;
 
-use super::change_progress::{ChangeProgress, HeldStatements, held_with, listed, on_main_login};
-use super::change_statements::{digests, has_place, runs_on_main_login, stops_others};
+use super::change_progress::{ChangeProgress, held_with, listed, on_main_login};
+use super::change_statements::{
+    digests, fits_settings, has_place, runs_on_main_login, stops_others,
+};
 use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
 use crate::approver_view::ApproverView;
 use crate::gate::{CatalogView, Gate, StatementDecision, TouchedColumn};
@@ -43,7 +45,7 @@ pub(crate) struct ChangeTracker {
     /// The DDL and held statements of the open transaction, in order.
     defined: Vec<Arc<StatementDecision>>,
     /// True if the open transaction may hold locks that block other sessions.
-    locks: bool,
+    pub(super) locks: bool,
     /// True if the open transaction, or one still in flight, has done more than read.
     pub(super) has_run: bool,
     /// The progress through each available change, newest first.
@@ -59,8 +61,9 @@ pub(crate) struct ChangeTracker {
     undone: bool,
     /// The session settings that change the meaning of statements.
     pub(in crate::session) otherwise: MeaningfulSettings,
+    pub(in crate::session) data_check: Box<super::deployment::DataCheck>,
     /// The change and position assigned to the held statement.
-    granted: Option<(ApprovalId, usize)>,
+    granted: Option<(ApprovalId, Range<usize>)>,
 }
 
 impl ChangeTracker {
@@ -82,6 +85,7 @@ impl ChangeTracker {
             self.note_undone();
             self.undone = false;
         } else if settled {
+            self.otherwise.end_transaction(false);
             self.committed = self.ran.is_some();
             self.begun.iter_mut().for_each(ChangeProgress::keep);
         }
@@ -95,6 +99,7 @@ impl ChangeTracker {
         (self.follows, self.undone) = (true, true);
         self.ran = None;
         self.early.clear();
+        self.otherwise.end_transaction(true);
         self.begun.iter_mut().for_each(ChangeProgress::go_back);
     }
 
@@ -138,7 +143,7 @@ impl<G: Gate> Session<G> {
             let now = self.gate.footing(&[&ran], CatalogView::Here);
             let committed = std::mem::take(&mut self.apart.changes.committed);
             let with_it = self.apart.changes.begun.iter_mut().filter(|one| one.has_ran);
-            with_it.for_each(|one| one.leave(&ran.facts, &now, committed));
+            with_it.for_each(|one| one.leave(&ran, &now, committed));
             if committed {
                 self.apart.changes.begun.iter_mut().for_each(ChangeProgress::keep);
             }
@@ -170,8 +175,8 @@ impl<G: Gate> Session<G> {
         for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
             let Some(statements) = digests(ran, None) else { continue };
             let Some(place) = begun.place_of(&statements) else { continue };
-            begun.leave(&ran.facts, &self.gate.footing(&[ran], CatalogView::Here), true);
-            begun.now.next = place + statements.len();
+            begun.leave(ran, &self.gate.footing(&[ran], CatalogView::Here), true);
+            begun.now.next = place.end;
         }
         begun
     }
@@ -181,14 +186,16 @@ impl<G: Gate> Session<G> {
         &mut self,
         ruling: &StatementDecision,
         bind: Option<BindParameters<'_>>,
-    ) -> Option<(ApprovalId, usize)> {
-        if !self.apart.changes.otherwise.is_empty() || !self.follow_changes() {
+    ) -> Option<(ApprovalId, Range<usize>)> {
+        if !self.follow_changes() {
             return None;
         }
         let statements = digests(ruling, bind)?;
         let now = self.gate.footing(&[ruling], CatalogView::Here);
         self.apart.changes.begun.iter().find_map(|one| {
-            let place = one.place_of(&statements).filter(|_| one.stands_on(&now))?;
+            let place = one
+                .place_of(&statements)
+                .filter(|_| one.stands_on(&now) && fits_settings(self, one, ruling))?;
             let is_covered = one.was_held_so(&statements, &ruling.decision.rules);
             is_covered.then(|| (one.change.id.clone(), place))
         })
@@ -203,11 +210,10 @@ impl<G: Gate> Session<G> {
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
         self.apart.changes.granted = self.place_in_change(ruling, bind);
-        if let Some((change, place)) = &self.apart.changes.granted
-            && let Ok(place) = u32::try_from(*place)
+        if let Some((change, places)) = &self.apart.changes.granted
+            && let Ok(place) = u32::try_from(places.start)
         {
-            let after = digests(ruling, bind).map_or(0, |all| all.len().saturating_sub(1));
-            let places_after = u32::try_from(after).unwrap_or(u32::MAX);
+            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
             return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
         match template::covering(self, ruling, bind) {
@@ -227,7 +233,10 @@ impl<G: Gate> Session<G> {
         let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
         // If the transaction has to run again on the main login, all of its statements need the approval.
         let (whole, cannot_wait) = routing::transaction_to_approve(self, ruling);
-        if !cannot_wait && (!begun || !self.apart.changes.locks) {
+        // A deployment ends when its tool fails, so it could not run the transaction again.
+        if self.gate.deployment().is_some()
+            || (!cannot_wait && (!begun || !self.apart.changes.locks))
+        {
             return ApprovalPurpose::Waits;
         }
         let on_main = whole.is_some();
@@ -240,7 +249,7 @@ impl<G: Gate> Session<G> {
             if has_place(&ruling.facts) {
                 held.extend(held_with(&found, &ruling.decision));
                 statements.extend(found);
-            } else {
+            } else if ruling.decision.verdict == Verdict::Allow {
                 held.extend(found.iter().map(listed));
             }
             let text = String::from_utf8_lossy(&ruling.text);
@@ -251,6 +260,7 @@ impl<G: Gate> Session<G> {
         held.extend(held_with(&found, &ruling.decision));
         statements.extend(found);
         held.extend(on_main.then(on_main_login));
+        held.extend(self.apart.changes.otherwise.digest().as_ref().map(listed));
         rulings.push(ruling);
         let mut footing = self.gate.footing(&rulings, CatalogView::Everywhere);
         footing.things.extend(held);
@@ -258,7 +268,7 @@ impl<G: Gate> Session<G> {
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
             return ApprovalPurpose::Waits;
         }
-        shown.statement.insert_str(0, &before);
+        shown.statement.insert_str(self.apart.changes.otherwise.shown().len(), &before);
         ApprovalPurpose::Ahead(Box::new(PreApproval {
             statements: DigestList(statements),
             footing,
@@ -299,11 +309,11 @@ impl<G: Gate> Session<G> {
         let now = self.gate.footing(&[ruling], CatalogView::Here);
         for one in &mut self.apart.changes.begun {
             let place = match &granted {
-                Some((change, place)) if *change == one.change.id => Some(*place),
+                Some((change, place)) if *change == one.change.id => Some(place.clone()),
                 _ => one.place_of(&statements).filter(|_| one.stands_on(&now)),
             };
             one.has_ran = place.is_some();
-            one.now.next = place.map_or(one.now.next, |place| place + statements.len());
+            one.now.next = place.map_or(one.now.next, |place| place.end);
         }
         self.apart.changes.ran = defines.then(|| Arc::clone(ruling));
     }
@@ -342,18 +352,11 @@ impl<G: Gate> Session<G> {
         let mut rulings: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
         let mut terms: Option<HoldTerms> = None;
         let mut rules: Vec<String> = Vec::new();
-        let (mut statements, mut held) = (Vec::new(), HeldStatements::default());
+        let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut defines = false;
         for (number, one) in written.iter().enumerate() {
             let text = file.get(one.range.clone()).unwrap_or_default();
-            let mut ruling = self.gate.rule(text.as_bytes(), now);
-            if ruling.is_refused_block() {
-                ruling = self.gate.rule_with(
-                    &ruling.text,
-                    StatementHints { in_change: true, ..StatementHints::default() },
-                    now,
-                );
-            }
+            let ruling = self.gate.rule(text.as_bytes(), now);
             let decision = match (&ruling.decision.verdict, defines) {
                 (Verdict::Deny(_), true) => self.gate.once_defined(&ruling),
                 _ => Decision::clone(&ruling.decision),
@@ -378,11 +381,17 @@ impl<G: Gate> Session<G> {
             }
             defines |= ruling.facts.session.contains(&SessionEffect::Definitions);
             let digest = statement(&one.words, &[], &[]);
-            if has_place(&ruling.facts) {
-                held.add(digest, &ruling.facts, &decision);
-                statements.push(digest);
-            } else {
-                held.entries.extend(self.apart.login.is_some().then(|| listed(&digest)));
+            held.extend(held_with(&[digest], &decision));
+            if changes_rows(&ruling.facts) {
+                // A tool may send the whole transaction as one query string, whose rows cannot be counted.
+                let framed = self.gate.rule(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
+                held.extend(held_with(&[digest], &self.gate.once_defined(&framed)));
+            }
+            match has_place(&ruling.facts) {
+                true => statements.push(digest),
+                // A listed statement may run any number of times.
+                false if decision.verdict != Verdict::Allow => {}
+                false => held.push(listed(&digest)),
             }
             rulings.push(ruling);
         }
@@ -390,7 +399,7 @@ impl<G: Gate> Session<G> {
             let what = "nothing in the change needs an approval".to_owned();
             return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
         };
-        self.whole_change(file, (statements, held.entries), &rulings, terms, rules)
+        self.whole_change(file, (statements, held), &rulings, terms, rules)
     }
 
     /// Returns the reason and a hint if a statement cannot be pre-approved.
@@ -408,7 +417,7 @@ impl<G: Gate> Session<G> {
         if changes && !defines && self.gate.reads_masked(facts) {
             return Some((
                 "reads columns that are masked for you, and would change data based on the masked values",
-                "have someone who can see these columns request and run the change",
+                "run it with `writ migrate`, whose sessions see the real values",
             ));
         }
         if !facts.executes.is_empty() || !facts.cursors.is_empty() {
@@ -527,7 +536,8 @@ pub(crate) fn run_later(ruling: &StatementDecision, id: &ApprovalId) -> Diagnost
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
         format!(
-            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}"
+            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}{}",
+            super::deployment::suggestion(ruling)
         ),
     );
     message.detail = detail(ruling, Some(id));

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_model::approval::impact::{DryRunResult, Impact};
+use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::approval::template::{PROPOSAL_START, RULE_PREFIX};
 use writ_model::approval::{EFFECT_GREW, GrantBinding};
 use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
-use writ_model::{BasisDigest, Decision, Timestamp, Verdict};
+use writ_model::{BasisDigest, Decision, StatementFacts, StatementKind, Timestamp, Verdict};
 
 use super::dry_run::DryRunStep;
 use super::hold::{HeldStatement, HoldKind, HoldStage, notice};
@@ -33,6 +33,10 @@ impl<G: Gate> Session<G> {
         let executes = self.executed_texts(ruling);
         let bind = bind.unwrap_or_default();
         let mut shown = ApproverView::new(&ruling.text, &executes, bind, ruling.redact_binds);
+        // Lists move what follows this heading, so only the edge's own may come first.
+        if shown.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
+            shown.statement.insert(0, ' ');
+        }
         shown.statement.insert_str(0, &self.apart.changes.otherwise.shown());
         shown
     }
@@ -48,6 +52,10 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         let Verdict::Hold(terms) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
+        let mut terms = terms.clone();
+        if self.gate.deployment().is_some() && self.apart.changes.locks {
+            terms.expires = super::deployment::EXPIRES_WITH_LOCKS;
+        }
         let asked_on = self.asked_on(ruling);
         let binding = self.binding(ruling, bind, asked_on.basis);
         let mut held =
@@ -62,7 +70,7 @@ impl<G: Gate> Session<G> {
             digest: binding.digest(),
             binding,
             sent: ruling.sent().to_vec(),
-            terms: terms.clone(),
+            terms,
             rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
             kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
             touched: ruling.touched.to_vec(),
@@ -124,7 +132,7 @@ pub(in crate::session) fn send_when_measured<G: Gate>(
 ) {
     let Some(mut ask) = held.unsent.take() else { return };
     if held.asked != HoldKind::Approved {
-        let mut dry_run = None;
+        let (mut dry_run, mut limit) = (None, None);
         if ask.terms.dry_run {
             let digest = ask.binding.joint_digest();
             let Some(mut result) = dry_run::advance(session, ruling, bind, (digest, false), cx)
@@ -137,14 +145,33 @@ pub(in crate::session) fn send_when_measured<G: Gate>(
                 if let Some(counts) = session.apart.approved.measured_excess(digest) {
                     tables.raise_to(counts);
                 }
-                held.limit = Some(RowLimit::Measured(tables.clone(), digest));
+                limit = Some(
+                    ask.terms
+                        .row_margin
+                        .unwrap_or_default()
+                        .limit(tables, &own_changes(&ruling.facts, tables)),
+                );
+                held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
             dry_run = Some(result);
         }
         session.apart.approved.forget_excess();
-        ask.impact = session.gate.impact(&[ruling]).map(|impact| Impact { dry_run, ..impact });
+        ask.impact =
+            session.gate.impact(&[ruling]).map(|impact| Impact { dry_run, limit, ..impact });
     }
     cx.out.effects.push(Effect::RequestApproval(ask));
+}
+
+/// Marks the changes that a statement makes to its own tables, if its dry run changed nothing.
+fn own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
+    let has = |kind| u64::from(facts.kinds.contains(&kind));
+    let changes = RowChanges {
+        inserted: has(StatementKind::Insert),
+        updated: has(StatementKind::Update),
+        deleted: has(StatementKind::Delete),
+    };
+    let own = facts.writes.iter().filter(|it| measured.0.is_empty() && !it.columns.is_empty());
+    RowCounts(own.map(|it| (format!("{}.{}", it.schema, it.name), changes)).collect())
 }
 
 /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval

@@ -2,8 +2,11 @@
 
 use std::collections::VecDeque;
 
-use writ_model::facts::RelationUse;
+use writ_model::facts::{RelationUse, SessionEffect};
 use writ_model::{StatementFacts, StatementKind};
+
+use crate::gate::StatementDecision;
+use crate::wire::frame::{self, BindParameters};
 
 /// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
 /// and those that the approval is bound to. Any other setting can.
@@ -45,6 +48,21 @@ pub fn is_meaningful(setting: &str) -> bool {
     is_own
         || !HARMLESS.contains(&setting)
             && !HARMLESS_PREFIXES.iter().any(|prefix| setting.starts_with(prefix))
+}
+
+/// Returns true if a setting is known to be readable by any role.
+pub(in crate::session) fn is_public(setting: &str) -> bool {
+    const PREFIXES: [&str; 7] = [
+        "datestyle",
+        "enable_",
+        "server_version",
+        "standard_conforming",
+        "time",
+        "transaction",
+        "vacuum_",
+    ];
+    HARMLESS.contains(&setting)
+        || (!setting.contains('.') && PREFIXES.iter().any(|it| setting.starts_with(it)))
 }
 
 /// Functions that return session state. A pre-approved change must not depend on them.
@@ -116,23 +134,32 @@ pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
     facts.functions.iter().any(calls) || facts.reads.iter().any(shows)
 }
 
-/// The settings that only affect how values are written. Drivers set them, and templates ignore them.
-const FORMATS: [&str; 2] = ["bytea_output", "extra_float_digits"];
+/// The largest offset of a real time zone, in hours. PostgreSQL accepts up to a week.
+const OFFSET_HOURS_MAX: u32 = 14;
 
-/// The settings that affect how dates and times are read and computed. Drivers set these too.
-const OF_TIME: [&str; 3] = ["datestyle", "intervalstyle", "timezone"];
+/// Returns true for the name of a time zone, or an offset that a real one could have.
+fn is_real_zone(value: &str) -> bool {
+    let is_real = |offset: &str| {
+        offset
+            .split(':')
+            .next()
+            .and_then(|it| it.parse::<u32>().ok())
+            .is_some_and(|it| it <= OFFSET_HOURS_MAX)
+    };
+    let mut offsets =
+        value.split(|c: char| !c.is_ascii_digit() && c != ':').filter(|it| !it.is_empty());
+    value.chars().all(|c| c.is_ascii_alphanumeric() || " /_+-:".contains(c))
+        && offsets.next().is_none_or(is_real)
+        && offsets.next().is_none()
+}
 
-/// The words of a SET statement that gives one of [`OF_TIME`] its default or a standard value.
-const STANDARD_TIME: [&str; 13] = [
-    "set", "session", "local", "time", "zone", "to", "default", "etc", "utc", "iso", "mdy",
-    "iso_8601", "postgres",
-];
-
-fn is_standard_time(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    let mut words =
-        text.split([' ', '=', '\'', '"', ',', '/', ';']).filter(|word| !word.is_empty());
-    words.all(|word| STANDARD_TIME.contains(&word) || OF_TIME.contains(&word))
+fn may_depend_on_date_order(ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> bool {
+    let mut values = Vec::new();
+    frame::walk_values(bind.unwrap_or_default().tail, |_, value| {
+        values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
+    });
+    ruling.facts.runs_users_code()
+        || writ_sql::may_depend_on_date_order(&String::from_utf8_lossy(&ruling.text), &values)
 }
 
 /// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
@@ -143,12 +170,14 @@ const SHOWN_MAX: usize = 16;
 /// shown.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// The extent to which a session's settings can change a template's meaning.
+/// The extent to which a session's settings can change an approved statement's meaning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SettingChange {
     /// Not at all.
     #[default]
     None,
+    /// Only for a statement that reads a date such as `01/02/03`.
+    DateOrder,
     /// Only for a statement that uses dates or times.
     Time,
     /// For any statement.
@@ -156,15 +185,52 @@ pub(crate) enum SettingChange {
 }
 
 impl SettingChange {
-    /// Classifies `text`, a plain SET statement for the setting `name`.
+    /// Classifies `text`, which changes the setting `name`.
     fn of(name: &str, text: &str) -> Self {
-        match name {
-            _ if FORMATS.contains(&name) => Self::None,
-            _ if !OF_TIME.contains(&name) => Self::Any,
-            _ if is_standard_time(text) => Self::None,
-            _ => Self::Time,
+        let values =
+            writ_sql::literal_settings(text).into_iter().flatten().filter(|it| it.0 == name);
+        values
+            .map(|it| Self::of_value(name, &it.1.join(" ")))
+            .max()
+            .unwrap_or_else(|| Self::of_value(name, "?"))
+    }
+
+    /// Only the values that drivers send by themselves change nothing.
+    fn of_value(name: &str, value: &str) -> Self {
+        let has_only =
+            |known: &[&str]| value.split([' ', ',']).all(|it| it.is_empty() || known.contains(&it));
+        match (name, value) {
+            ("bytea_output", "hex")
+            | ("extra_float_digits", "1" | "2" | "3")
+            | ("standard_conforming_strings", "on")
+            | ("intervalstyle", "iso_8601" | "postgres") => Self::None,
+            ("timezone", _) if is_real_zone(value) => Self::None,
+            ("datestyle", _) if has_only(&["iso", "mdy", "us", "default"]) => Self::None,
+            ("datestyle", _) if has_only(&["iso", "dmy", "ymd"]) => Self::DateOrder,
+            ("datestyle" | "intervalstyle" | "timezone", _) => Self::Time,
+            _ => Self::Any,
         }
     }
+}
+
+/// How long the effect of a setting statement lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SettingLifetime {
+    /// Until the end of the transaction.
+    Local,
+    /// For the session, unless the transaction is rolled back.
+    Uncommitted,
+    Session,
+    /// It has ended, or may have.
+    Ended,
+}
+
+#[derive(Debug)]
+struct SettingStatement {
+    text: Box<str>,
+    /// True for a plain SET, which is safe to repeat on another connection.
+    is_plain: bool,
+    lifetime: SettingLifetime,
 }
 
 /// The statements in a session that changed a meaningful setting.
@@ -175,8 +241,7 @@ impl SettingChange {
 #[derive(Debug, Default)]
 pub(crate) struct MeaningfulSettings {
     /// The distinct statements, ordered by their last occurrence.
-    /// The flag is true for a plain SET, which is safe to repeat on another connection.
-    texts: VecDeque<(Box<str>, bool)>,
+    texts: VecDeque<SettingStatement>,
     /// The largest change among them.
     change: SettingChange,
     /// True if older statements were dropped.
@@ -191,9 +256,33 @@ impl MeaningfulSettings {
     /// Records a forwarded statement if it changes a meaningful setting.
     #[inline]
     pub(crate) fn note_text(&mut self, facts: &StatementFacts, text: &[u8]) {
+        if !self.is_empty() {
+            self.note_ends(facts);
+        }
         if !facts.settings.is_empty() || !facts.functions.is_empty() {
             self.note_what(facts, text);
         }
+    }
+
+    #[cold]
+    fn note_ends(&mut self, facts: &StatementFacts) {
+        if facts.session.contains(&SessionEffect::TransactionEnd) {
+            self.change_lifetime(SettingLifetime::Local, SettingLifetime::Ended);
+        }
+        if facts.kinds.contains(&StatementKind::Discard) && facts.defines.is_empty() {
+            self.change_lifetime(SettingLifetime::Session, SettingLifetime::Ended);
+        }
+    }
+
+    /// Records the end of a transaction, or with `is_undone`, that any part of it was rolled back.
+    pub(crate) fn end_transaction(&mut self, is_undone: bool) {
+        let after = if is_undone { SettingLifetime::Ended } else { SettingLifetime::Session };
+        self.change_lifetime(SettingLifetime::Uncommitted, after);
+        self.change_lifetime(SettingLifetime::Local, SettingLifetime::Ended);
+    }
+
+    fn change_lifetime(&mut self, from: SettingLifetime, to: SettingLifetime) {
+        self.texts.iter_mut().filter(|it| it.lifetime == from).for_each(|it| it.lifetime = to);
     }
 
     #[cold]
@@ -205,8 +294,10 @@ impl MeaningfulSettings {
             let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
             let text = String::from_utf8_lossy(text);
             let changed = facts.settings.iter().filter(|name| is_meaningful(name));
-            let change =
-                changed.map(|name| SettingChange::of(name, &text)).max().filter(|_| is_plain);
+            let change = changed
+                .map(|name| SettingChange::of(name, &text))
+                .max()
+                .filter(|_| !facts.runs_users_code());
             self.change = self.change.max(change.unwrap_or(SettingChange::Any));
             self.note(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
         }
@@ -216,7 +307,7 @@ impl MeaningfulSettings {
     pub(crate) fn note_values(&mut self, text: &[u8], values: &str) {
         let text = String::from_utf8_lossy(text);
         let text = text.trim_end_matches([';', ' ', '\n']);
-        if !values.is_empty() && self.texts.pop_back_if(|(last, _)| **last == *text).is_some() {
+        if !values.is_empty() && self.texts.pop_back_if(|last| *last.text == *text).is_some() {
             self.note(&format!("{text} -- with {values}"), false);
         }
     }
@@ -226,9 +317,35 @@ impl MeaningfulSettings {
     pub(crate) fn note_startup(&mut self, name: &str, text: &str, is_of_drivers: bool) {
         let change = SettingChange::of(&name.to_ascii_lowercase(), text);
         self.change = self.change.max(change);
-        if !is_of_drivers {
+        if !is_of_drivers || change != SettingChange::None {
             self.note(text, change != SettingChange::Any && !text.contains('\\'));
+            self.end_transaction(false);
         }
+    }
+
+    /// Returns true if a statement means the same under these settings as under the default ones.
+    pub(crate) fn keep_meaning(
+        &self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+        may_use_time: impl FnOnce() -> bool,
+    ) -> bool {
+        match self.change {
+            SettingChange::None => true,
+            SettingChange::DateOrder if !may_depend_on_date_order(ruling, bind) => true,
+            SettingChange::DateOrder | SettingChange::Time => !may_use_time(),
+            SettingChange::Any => false,
+        }
+    }
+
+    /// Returns a digest of the settings, unless approvers would not see all of them.
+    pub(crate) fn digest(&self) -> Option<[u8; 32]> {
+        // The value of any other statement may come from a table.
+        let is_literal = |it: &SettingStatement| {
+            writ_sql::literal_settings(&it.text).is_some_and(|it| !it.is_empty())
+        };
+        let is_complete = !self.more && self.texts.iter().all(is_literal);
+        is_complete.then(|| crate::pre_approval::statement(&self.shown(), &[], &[]))
     }
 
     pub(crate) fn change(&self) -> SettingChange {
@@ -237,11 +354,7 @@ impl MeaningfulSettings {
 
     /// Returns the plain SET statements, oldest first.
     pub(crate) fn plain_statements(&self) -> Vec<String> {
-        self.texts
-            .iter()
-            .filter(|(_, is_plain)| *is_plain)
-            .map(|(text, _)| text.to_string())
-            .collect()
+        self.texts.iter().filter(|it| it.is_plain).map(|it| it.text.to_string()).collect()
     }
 
     fn note(&mut self, text: &str, is_plain: bool) {
@@ -249,8 +362,14 @@ impl MeaningfulSettings {
             0..=TEXT_BYTES_MAX => text.trim_end_matches([';', ' ', '\n']).into(),
             long => format!("-- settings changed by a statement of {long} bytes").into(),
         };
-        self.texts.retain(|(known, _)| *known != text);
-        self.texts.push_back((text, is_plain));
+        self.texts.retain(|known| known.text != text);
+        let is_local = |it: &writ_sql::NormalizedStatement| {
+            let words = it.words.to_ascii_lowercase();
+            words.starts_with("set\0local\0") || words.contains("\0true\0)")
+        };
+        let is_local = writ_sql::written(&text).is_ok_and(|all| all.iter().any(is_local));
+        let lifetime = if is_local { SettingLifetime::Local } else { SettingLifetime::Uncommitted };
+        self.texts.push_back(SettingStatement { text, is_plain, lifetime });
         if self.texts.len() > SHOWN_MAX {
             self.texts.pop_front();
             self.more = true;
@@ -263,11 +382,16 @@ impl MeaningfulSettings {
             return String::new();
         }
         let more = if self.more { "-- and earlier ones, which are not shown\n" } else { "" };
-        let texts: Vec<&str> = self.texts.iter().map(|(text, _)| &**text).collect();
-        format!(
-            "-- earlier settings in this session that affect what statements do:\n{more}{};\n\n",
-            texts.join(";\n")
-        )
+        let line = |it: &SettingStatement| {
+            let remark = if it.lifetime == SettingLifetime::Ended {
+                "/* may no longer apply */ "
+            } else {
+                ""
+            };
+            format!("{remark}{}", it.text)
+        };
+        let texts: Vec<String> = self.texts.iter().map(line).collect();
+        format!("{}{more}{};\n\n", writ_model::approval::SETTINGS_HEADING, texts.join(";\n"))
     }
 }
 
@@ -293,8 +417,27 @@ mod tests {
             ("timezone", "SET TIME ZONE 'UTC';", SettingChange::None),
             ("datestyle", "SET datestyle TO 'ISO, MDY'", SettingChange::None),
             ("timezone", "SET timezone = 'UTC-167'", SettingChange::Time),
-            ("timezone", "SET TIME ZONE 9", SettingChange::Time),
-            ("datestyle", "SET datestyle = dmy", SettingChange::Time),
+            ("timezone", "SET TIME ZONE 1e2", SettingChange::Time),
+            ("timezone", "SELECT set_config('TimeZone', z, false) FROM t", SettingChange::Time),
+            (
+                "timezone",
+                "SELECT set_config('TimeZone', 'Europe/Berlin', false)",
+                SettingChange::None,
+            ),
+            (
+                "timezone",
+                "SET lock_timeout = 500; SET TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE",
+                SettingChange::None,
+            ),
+            ("datestyle", "SET datestyle = dmy", SettingChange::DateOrder),
+            ("datestyle", "SET datestyle = 'ISO, Europe'", SettingChange::Time),
+            (
+                "timezone",
+                r#"SELECT "set_config"('timezone', 'UTC-' || ascii('x'), false)"#,
+                SettingChange::Time,
+            ),
+            ("extra_float_digits", "SET extra_float_digits = 3", SettingChange::None),
+            ("extra_float_digits", "SET extra_float_digits = -3", SettingChange::Any),
             ("app.tenant", "SET app.tenant = utc", SettingChange::Any),
         ] {
             assert_eq!(SettingChange::of(name, text), change, "{text}");

@@ -10,7 +10,7 @@ use writ_model::{
 };
 
 use super::pre_approval::ChangeSubmission;
-use super::settings::{SettingChange, reads_session};
+use super::settings::reads_session;
 use crate::approval_support::ApprovedTemplate;
 use crate::approver_view::ApproverView;
 use crate::gate::{Gate, StatementDecision};
@@ -45,11 +45,11 @@ pub(super) fn covering<G: Gate>(
 ) -> Option<Arc<ApprovedTemplate>> {
     let may_match = matches!(&ruling.decision.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
         && can_be_template(&ruling.facts)
-        && match session.apart.changes.otherwise.change() {
-            SettingChange::None => true,
-            SettingChange::Time => !session.gate.may_use_time(ruling),
-            SettingChange::Any => false,
-        }
+        && session
+            .apart
+            .changes
+            .otherwise
+            .keep_meaning(ruling, bind, || session.gate.may_use_time(ruling))
         && !session.apart.approved.has_exceeded(ruling, bind);
     may_match.then(|| session.gate.matching_template(ruling))?
 }

@@ -25,7 +25,11 @@ fn may_be_outdated(ruling: &StatementDecision) -> bool {
         | R::Comparison(_)
         | R::Replacement(_)
         | R::StoredCode(_) => true,
-        R::Syntax(_) | R::Limit(_) | R::UnknownNode(_) | R::DynamicSql(_) | R::DoBlock(_) => false,
+        R::Syntax(_)
+        | R::Limit(_)
+        | R::UnknownNode(_)
+        | R::DynamicSql(_)
+        | R::UnverifiedCall(_) => false,
     };
     let opaque = &ruling.facts.opaque;
     let refused = matches!(ruling.decision.verdict, Verdict::Deny(_));

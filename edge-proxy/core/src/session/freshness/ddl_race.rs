@@ -82,6 +82,8 @@ pub(crate) struct DdlRaceDetector {
     /// True if a newer configuration was loaded while statements decided under the old one were in
     /// flight.
     refreshed: bool,
+    /// True if a change reports its outcome although its objects were redefined.
+    pub(crate) has_lost_race: bool,
 }
 
 impl DdlRaceDetector {
@@ -110,6 +112,7 @@ impl<G: Gate> Session<G> {
             let now = CompactTimestamp::at(now);
             self.ddl_race.good_at = now;
             (self.ddl_race.is_late, self.ddl_race.refreshed) = (false, false);
+            self.ddl_race.has_lost_race = false;
             if self.replies.transaction == TransactionStatus::Idle {
                 self.freshness.begun = now;
             }
@@ -255,8 +258,10 @@ impl<G: Gate> Session<G> {
         let unread = std::mem::take(&mut self.ddl_race.unread);
         let stands = match stood {
             _ if unread => false,
-            // An approved block returns no rows, whatever the definitions are.
-            _ if matches!(&running[..], [one] if one.facts.has_do_block()) => true,
+            // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
+            _ if matches!(&running[..], [one] if is_approved_ddl_under_locks(one) && !self.gate.calls_user_functions(one)) => {
+                true
+            }
             // The statement's own DDL changed its dependencies, and its only output is
             // CommandComplete.
             _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
@@ -266,7 +271,10 @@ impl<G: Gate> Session<G> {
             None => running.iter().all(|ruling| self.would_go_on(ruling, cx)),
         };
         self.ddl_race.refreshed = false;
-        if !stands {
+        if !stands && commits_without_rows(self, &running) {
+            // E10: an error could not undo the change, whose effect the client can read anyway.
+            self.ddl_race.has_lost_race = true;
+        } else if !stands {
             self.hide_answer(running.len() == 1, cx);
         }
         self.ended.is_some()
@@ -466,6 +474,38 @@ pub(in crate::session) fn statements_run_by<G: Gate>(
         all.extend(session.prepared.statements.get(name).map(|it| Arc::clone(&it.ruling)));
     }
     if all.is_empty() { vec![Arc::clone(ruling)] } else { all }
+}
+
+/// Returns true if these statements change something that the edge cannot roll back, and return no rows.
+fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementDecision>]) -> bool {
+    let ends = |it: &Arc<StatementDecision>| {
+        it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
+    };
+    let is_limited = |it: &Arc<StatementDecision>| {
+        it.decision.limits.rows_affected_max.is_some() || session.apart.approved.of(it).is_some()
+    };
+    let can_undo = session.replies.transaction == TransactionStatus::Open
+        || (session.usage.meter.is_some() && running.iter().any(is_limited));
+    let is_silent = |it: &Arc<StatementDecision>| {
+        !outlives_undo(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+    };
+    (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
+        && running.iter().flat_map(|it| statements_run_by(session, it)).all(|it| is_silent(&it))
+}
+
+/// Returns true for approved DDL whose objects stay locked until its last result.
+fn is_approved_ddl_under_locks(ruling: &StatementDecision) -> bool {
+    let unlocks = |it: &writ_sql::NormalizedStatement| {
+        let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
+        matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")
+    };
+    let StatementDecision { facts, decision, text, .. } = ruling;
+    facts.has_permanent_ddl()
+        && matches!(decision.verdict, Verdict::Hold(_))
+        && facts.executes.is_empty()
+        && facts.cursors.is_empty()
+        && writ_sql::written(&String::from_utf8_lossy(text))
+            .is_ok_and(|all| !all.iter().rev().skip(1).any(unlocks))
 }
 
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.

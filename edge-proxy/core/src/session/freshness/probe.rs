@@ -98,6 +98,8 @@ enum ProbeKind {
     RowCounts,
     /// Carries the session's state to a connection of another login.
     LoginChange,
+    /// Checks whether the tables and columns that a deployment drops hold data.
+    Data,
 }
 
 impl ProbeKind {
@@ -111,7 +113,10 @@ impl ProbeKind {
             (ProbeKind::Catalog, false) => &*IN_SERIES,
             (ProbeKind::Catalog, true) => &*IN_BLOCK,
             (ProbeKind::Undo, _) => &[BACK_TO_MARK, DROP_MARK],
-            (ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange, _) => &[],
+            (
+                ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange | ProbeKind::Data,
+                _,
+            ) => &[],
         }
     }
 
@@ -122,7 +127,8 @@ impl ProbeKind {
             | ProbeKind::Undo
             | ProbeKind::Lock
             | ProbeKind::RowCounts
-            | ProbeKind::LoginChange => 0,
+            | ProbeKind::LoginChange
+            | ProbeKind::Data => 0,
             ProbeKind::Catalog => 1,
         }
     }
@@ -135,6 +141,44 @@ pub(crate) fn write_probe(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
     write::execute(name, out);
     write::close(b'P', name, out);
     write::close(b'S', name, out);
+}
+
+/// Sends the statements of a probe, and expects their replies.
+fn send<G: Gate>(
+    session: &mut Session<G>,
+    texts: &[&str],
+    in_series: bool,
+    cx: &mut StepContext<'_>,
+) {
+    let out = cx.out.control();
+    // A failed probe leaves its statement and portal open, because the server skipped its
+    // Closes.
+    let left = session.freshness.probes_cancelled > 0;
+    if left {
+        write::close(b'P', PROBE, out);
+        write::close(b'S', PROBE, out);
+    }
+    texts.iter().for_each(|text| write_probe(PROBE, text, out));
+    // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
+    write::bare(if in_series { b'H' } else { b'S' }, out);
+    for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
+        session.replies.pending.push_back(PendingReply::Own { last: false });
+    }
+    session.replies.pending.push_back(PendingReply::Own { last: in_series });
+    if !in_series {
+        session.replies.pending.push_back(PendingReply::OwnSync);
+    }
+}
+
+/// Starts the probe of a deployment's guard. No reply may be pending.
+pub(in crate::session) fn ask_for_data<G: Gate>(
+    session: &mut Session<G>,
+    query: &str,
+    cx: &mut StepContext<'_>,
+) {
+    let in_series = session.replies.series_open || session.has_locks_to_keep();
+    send(session, &[query], in_series, cx);
+    session.freshness.probe = Some(Probe { what: ProbeKind::Data, ..Probe::lock() });
 }
 
 /// Returns true if a probe statement returns a row.
@@ -264,24 +308,7 @@ impl<G: Gate> Session<G> {
         // In the middle of a series, the transaction block may already have ended. An implicit
         // transaction lasts only until Sync.
         let texts = what.texts(self.replies.transaction == TransactionStatus::Open && !in_series);
-        let out = cx.out.control();
-        // A failed probe leaves its statement and portal open, because the server skipped its
-        // Closes.
-        let left = self.freshness.probes_cancelled > 0;
-        if left {
-            write::close(b'P', PROBE, out);
-            write::close(b'S', PROBE, out);
-        }
-        texts.iter().for_each(|text| write_probe(PROBE, text, out));
-        // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
-        write::bare(if in_series { b'H' } else { b'S' }, out);
-        for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
-            self.replies.pending.push_back(PendingReply::Own { last: false });
-        }
-        self.replies.pending.push_back(PendingReply::Own { last: in_series });
-        if !in_series {
-            self.replies.pending.push_back(PendingReply::OwnSync);
-        }
+        send(self, texts, in_series, cx);
         self.freshness.probe =
             Some(Probe { what, texts, rows: vec![], answered: 0, cancelled: false });
     }
@@ -352,6 +379,9 @@ impl<G: Gate> Session<G> {
         if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
             return approved_rows::on_row(self, probe.rows.last().map(Vec::as_slice), cx);
         }
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::Data) {
+            return self.apart.changes.data_check.on_row(probe.rows.last().map(Vec::as_slice));
+        }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::LoginChange) {
             return match probe.cancelled {
                 true => self.probe_failed("the query was cancelled", cx),
@@ -416,15 +446,21 @@ impl<G: Gate> Session<G> {
                 self.gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
                 self.freshness.stale.catalog = false;
             }
-            ProbeKind::Undo | ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange => {}
+            ProbeKind::Undo
+            | ProbeKind::Lock
+            | ProbeKind::RowCounts
+            | ProbeKind::LoginChange
+            | ProbeKind::Data => {}
         }
         Ok(())
     }
 
     fn probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
-        let text = format!(
-            "cannot decide statements because the session's name resolution state could not be read: {reason}"
-        );
+        let what = match self.freshness.probe.as_ref().map(|probe| probe.what) {
+            Some(ProbeKind::Data) => "the tables that the deployment drops",
+            _ => "the session's name resolution state",
+        };
+        let text = format!("cannot decide statements because {what} could not be read: {reason}");
         self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
 }

@@ -18,7 +18,7 @@ use crate::session::approval::change_statements::{
     belongs_to_change, digests, has_place, is_within_change,
 };
 use crate::session::approval::hold::{HeldStatement, HoldKind};
-use crate::session::approval::settings::SettingChange;
+use crate::session::approval::settings::{SettingChange, is_public};
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StepContext};
@@ -59,10 +59,11 @@ fn is_lone_maintenance<G>(session: &Session<G>, ruling: &StatementDecision) -> b
     is_maintenance(&ruling.facts) && session.replies.transaction == TransactionStatus::Idle
 }
 
-/// Returns true for SHOW, except of the transaction's modes. The main login may read more settings than the writer role.
+/// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
 fn shows_setting(ruling: &StatementDecision) -> bool {
-    let shows =
-        |words: String| words.starts_with("show\0") && !words.starts_with("show\0transaction");
+    let shows = |words: String| {
+        words.strip_prefix("show\0").is_some_and(|name| !is_public(name.trim_end_matches('\0')))
+    };
     let statements = writ_sql::written(&String::from_utf8_lossy(&ruling.text));
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }

@@ -37,27 +37,20 @@ fn is_of_code(body: &[u8]) -> bool {
     field(b'C').starts_with(b"P0") || !(context.is_empty() || is_clients)
 }
 
-/// The message that replaces the error of an approved DO block.
-const BLOCK_FAILED: &[u8] = b"a statement with a DO block failed; the details are hidden because some data is masked for you";
-
-/// Returns true if a masked principal's DO block is running. It reads unmasked data, and chooses its own messages.
-fn is_in_masked_block<G: Gate>(session: &Session<G>) -> bool {
-    let front = session.replies.pending.front().and_then(PendingReply::run);
-    front.is_some_and(|run| run.ruling.facts.has_do_block())
-        && session.gate.hidden_in_messages().is_some()
-}
-
-/// The message that replaces an error of maintenance.
-const MAINTENANCE_FAILED: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
+/// The message that replaces an error which may quote masked values.
+const DETAILS_HIDDEN: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
 /// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
 const WITHOUT_VALUES: [&[u8]; 9] =
     [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
 
-/// Returns true if a masked principal's maintenance is running. REFRESH and ANALYZE evaluate stored expressions on real values.
-fn is_in_masked_maintenance<G: Gate>(session: &Session<G>) -> bool {
+/// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
+/// stored expressions on them.
+fn may_quote_masked<G: Gate>(session: &Session<G>) -> bool {
     let front = session.replies.pending.front().and_then(PendingReply::run);
-    front
-        .is_some_and(|run| run.ruling.facts.kinds.contains(&writ_model::StatementKind::Maintenance))
+    let maintains = front.is_some_and(|run| {
+        run.ruling.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
+    });
+    (maintains || (front.is_some() && session.ddl_race.has_lost_race))
         && session.gate.hides_values()
 }
 
@@ -88,7 +81,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         // Debug messages report what VERBOSE would.
         let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
-        if is_in_masked_block(self) || (is_debug && is_in_masked_maintenance(self)) {
+        if is_debug && may_quote_masked(self) {
             return;
         }
         match self.cleared_fields(body) {
@@ -100,17 +93,23 @@ impl<G: Gate> Session<G> {
     /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
     pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
-        let only = |message| {
-            [b"S", field(b'S'), b"\0V", field(b'V'), b"\0C", field(b'C'), b"\0M", message, b"\0\0"]
-                .concat()
-        };
-        if is_in_masked_block(self) {
-            return Some(only(BLOCK_FAILED));
-        }
-        if is_in_masked_maintenance(self)
+        if may_quote_masked(self)
             && !WITHOUT_VALUES.iter().any(|code| field(b'C').starts_with(code))
         {
-            return Some(only(MAINTENANCE_FAILED));
+            return Some(
+                [
+                    b"S",
+                    field(b'S'),
+                    b"\0V",
+                    field(b'V'),
+                    b"\0C",
+                    field(b'C'),
+                    b"\0M",
+                    DETAILS_HIDDEN,
+                    b"\0\0",
+                ]
+                .concat(),
+            );
         }
         let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
         let of_code = is_of_code(body);

@@ -388,7 +388,6 @@ impl<G: Gate> Session<G> {
         self.note_guess_failed();
         self.apart.changes.note_undone();
         self.apart.login.iter_mut().for_each(|login| login.note_error());
-        self.gate.note_failure();
         match self.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 self.put_error(whole, body, None, ErrorPositions::Kept, cx);

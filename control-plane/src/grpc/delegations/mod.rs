@@ -1,5 +1,7 @@
 //! Starts and lists delegations.
 
+pub(crate) mod deployments;
+
 use std::collections::BTreeSet;
 
 use tonic::Status;
@@ -40,6 +42,7 @@ impl AdminHandler {
             purpose: purpose.trim().to_owned(),
             budget: budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
             expires_at: now.plus(DurationMs(valid_ms)),
+            deployment: None,
         };
         let token = IssuedToken {
             id: terms.id.to_string(),
@@ -105,7 +108,8 @@ impl AdminHandler {
         let own = caller.delegation().map(|it| &it.id);
         let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
         let seen = state.delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
-            sees_all || terms.person == *caller.id() || own == Some(&terms.id)
+            terms.deployment.is_none()
+                && (sees_all || terms.person == *caller.id() || own == Some(&terms.id))
         });
         let counters = self.fleet.usage_counts();
         let delegations = seen.map(|(given, IssuedDelegation { terms, .. })| {

@@ -1,0 +1,85 @@
+//! Prints the requests of another program's held statements, because most programs show no notices.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use tokio_stream::StreamExt;
+use tokio_util::task::AbortOnDropHandle;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::status_word;
+use crate::client;
+use crate::failure::Result;
+use crate::output::note;
+use crate::settings::ClientSettings;
+
+/// The pause before the stream of requests is opened again.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Prints a pending request, and how to decide it.
+pub(crate) fn print_pending(approval: &v1::Approval) {
+    let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
+    let (verb, awaited) = match approval.awaits_confirmation() {
+        true => ("confirm", format!("confirmation by {}", approval.confirmer)),
+        false => (
+            "approve",
+            format!("approval by {}", writ_model::ApprovalStep::describe_all(&request.steps())),
+        ),
+    };
+    note(&format!("writ: {id} waits for {awaited}: {}", approval.summary));
+    let why = request.has_statement().then_some(request.reason);
+    for line in why
+        .into_iter()
+        .chain([approval.link.clone(), format!("writ approvals {verb} {id}")])
+        .filter(|it| !it.is_empty())
+    {
+        note(&format!("    {line}"));
+    }
+}
+
+/// Prints each request for which `is_wanted` holds, and its decision, until the result is dropped.
+pub(crate) fn held_statements(
+    settings: &ClientSettings,
+    is_wanted: impl Fn(&v1::ApprovalRequest) -> bool + Send + Sync + 'static,
+) -> AbortOnDropHandle<()> {
+    let settings = settings.clone();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut pending = HashSet::new();
+        loop {
+            // The stream ends with its token, or with the control plane's leader.
+            let _ = follow(&settings, &is_wanted, &mut pending).await;
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }))
+}
+
+async fn follow(
+    settings: &ClientSettings,
+    is_wanted: &(impl Fn(&v1::ApprovalRequest) -> bool + Sync),
+    pending: &mut HashSet<String>,
+) -> Result<()> {
+    let mut admin = client::connect(settings).await?;
+    let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
+    while let Some(approval) = changes.next().await.transpose()? {
+        let (id, status) = (approval.id.clone(), approval.status());
+        if status != ApprovalStatus::Pending {
+            if pending.remove(&id) {
+                let word =
+                    if status == ApprovalStatus::Used { "granted" } else { status_word(status) };
+                let verb = if status == ApprovalStatus::Expired { "has" } else { "is" };
+                note(
+                    format!("writ: {id} {verb} {word}: {}", approval.ended_reason)
+                        .trim_end_matches([':', ' ']),
+                );
+            }
+        } else if approval.request.is_some_and(|it| it.has_statement() && is_wanted(&it))
+            && !pending.contains(&id)
+        {
+            print_pending(
+                admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.get_ref(),
+            );
+            pending.insert(id);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,301 @@
+//! `writ migrate`: runs a migration tool under one approval.
+//!
+//! The tool connects to a local port with a password of this run. It never gets the deployment's token, so
+//! nothing that it leaves behind can connect after this process has ended.
+
+use std::ffi::OsString;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
+use writ_model::DurationMs;
+use writ_model::approval::deployment::{
+    COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentAllowance, DeploymentReport, RequestedDeployment,
+};
+use writ_model::database_reference::qualified;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::local_port::{self, LocalAccess};
+use super::route::{EdgeRoute, nearest_edge};
+use crate::args::MigrateArgs;
+use crate::client::{self, AdminClient};
+use crate::commands::agents::program::{exit_like, supervise};
+use crate::commands::approvals::announce;
+use crate::commands::auth::edge_address;
+use crate::failure::{CommandOutcome, Failure, Result, file};
+use crate::output::note;
+use crate::planes;
+use crate::settings::ClientSettings;
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The longest outage of the control plane that a waiting request or the final call outlasts.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(90);
+/// The most lines of each part of the report that are printed.
+const REPORT_LINES_MAX: usize = 10;
+/// The longest command line that approvers are shown, in bytes.
+const COMMAND_BYTES_MAX: usize = 1_000;
+
+/// A request of this process, with the secret that lets it use the approval.
+struct OwnRequest {
+    admin: AdminClient,
+    id: String,
+    run_key: Vec<u8>,
+}
+
+impl OwnRequest {
+    /// Renews the lease, or ends the deployment if there is an `outcome`.
+    async fn advance(&mut self, outcome: &str) -> Result<v1::RunDeploymentReply> {
+        let request = v1::RunDeploymentRequest {
+            id: self.id.clone(),
+            run_key: self.run_key.clone(),
+            outcome: outcome.to_owned(),
+        };
+        let started = tokio::time::Instant::now();
+        loop {
+            match self.admin.run_deployment(request.clone()).await {
+                Err(status)
+                    if matches!(
+                        status.code(),
+                        Code::Unavailable | Code::Unknown | Code::Cancelled
+                    ) && started.elapsed() < OUTAGE_MAX =>
+                {
+                    tokio::time::sleep(POLL_EVERY).await;
+                }
+                reply => return Ok(reply?.into_inner()),
+            }
+        }
+    }
+
+    /// Waits until the deployment has started, and returns its token.
+    async fn started(&mut self) -> Result<String> {
+        let mut known = String::new();
+        loop {
+            let v1::RunDeploymentReply { approval, token, waits_for } = self.advance("").await?;
+            let approval = approval.unwrap_or_default();
+            if !token.is_empty() {
+                return Ok(token);
+            }
+            if !matches!(approval.status(), ApprovalStatus::Pending | ApprovalStatus::Granted) {
+                return Err(Failure::no(format!(
+                    "the command did not run, because {} has ended: {}",
+                    self.id, approval.ended_reason
+                )));
+            }
+            if !waits_for.is_empty() && waits_for != known {
+                note(&format!("writ: approved; waiting for deployment {waits_for} to end"));
+                known = waits_for;
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Renews the lease until something else ends the deployment. Without the control plane, `duration` still applies.
+    async fn ended_elsewhere(&mut self, duration: Duration) -> String {
+        let ended = async {
+            loop {
+                let approval = self.advance("").await.ok().and_then(|it| it.approval);
+                if let Some(ended) =
+                    approval.filter(|it| it.run().is_some_and(|run| run.ended_at.is_some()))
+                {
+                    return ended.ended_reason;
+                }
+                tokio::time::sleep(POLL_EVERY).await;
+            }
+        };
+        tokio::time::timeout(duration, ended)
+            .await
+            .unwrap_or_else(|_| "it reached its time limit".to_owned())
+    }
+
+    async fn report(&mut self) -> Option<DeploymentReport> {
+        loop {
+            if let Some(report) = self.advance("").await.ok()?.approval?.run()?.report {
+                return Some(report);
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+/// Runs `writ migrate`.
+pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
+    let deployment_json = serde_json::to_string(&requested(args)?).unwrap_or_default();
+    let mut admin = client::connect(settings).await?;
+    let v1::Database { environment, name: database, .. } =
+        client::find_database(&mut admin, &args.database).await?;
+    let reference = qualified(&environment, &database);
+    // Nobody is asked to approve a run that cannot connect.
+    match &args.edge {
+        Some(edge) => drop(edge_address(edge)?),
+        None => drop(nearest_edge(settings, &reference).await?),
+    }
+    let run_key = rand::random::<[u8; 32]>().to_vec();
+    let request = v1::RequestDeploymentRequest {
+        environment,
+        database,
+        reason: args.reason.clone(),
+        deployment_json,
+        run_key: run_key.clone(),
+    };
+    let approval = admin.request_deployment(request).await?.into_inner();
+    announce::print_pending(&approval);
+    let mut own = OwnRequest { admin, id: approval.id, run_key };
+    let token = tokio::select! {
+        token = own.started() => token?,
+        _ = planes::asked_to_end() => {
+            own.advance("the requester withdrew it").await?;
+            return Err(Failure::no(format!("{} is withdrawn", own.id)));
+        }
+    };
+    note(&format!(
+        "writ: approved; the command has the owner's access to {reference} for up to {}",
+        DurationMs(args.duration_ms).describe()
+    ));
+    let was_used = Arc::new(AtomicBool::new(false));
+    let route = EdgeRoute::of_deployment(settings, &reference, args.edge.as_deref(), token).await;
+    let status = async { run_command(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
+    let outcome = match &status {
+        Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
+        Ok(status) => format!("{COMMAND_FAILED} ({status})"),
+        Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY).to_owned(),
+    };
+    finish(&mut own, &outcome, was_used.load(Ordering::Relaxed)).await;
+    exit_like(settings, status?).await
+}
+
+const ENDED_EARLY: &str = "the deployment ended before the command did: ";
+
+/// Ends the deployment and prints its report. A failure here does not change the exit status, because the
+/// command's changes have committed (E10).
+async fn finish(own: &mut OwnRequest, outcome: &str, was_used: bool) {
+    if let Err(failure) = own.advance(outcome).await {
+        return note(&format!(
+            "writ: could not end {}, which will end by itself: {failure}",
+            own.id
+        ));
+    }
+    if !was_used {
+        return note(
+            "writ: the command did not connect through Writ; it must use DATABASE_URL or the PG* variables",
+        );
+    }
+    note(&format!("writ: {outcome}; the access has ended; checking what changed"));
+    let report = tokio::select! {
+        report = tokio::time::timeout(REPORT_WAIT_MAX, own.report()) => report.ok().flatten(),
+        _ = planes::asked_to_end() => None,
+    };
+    for (title, lines) in report.iter().flat_map(DeploymentReport::sections) {
+        let more = (lines.len() > REPORT_LINES_MAX)
+            .then(|| format!("and {} more", lines.len() - REPORT_LINES_MAX));
+        for (number, line) in
+            lines.into_iter().take(REPORT_LINES_MAX).chain(more.as_deref()).enumerate()
+        {
+            note(&format!("    {:<18}{line}", if number == 0 { title } else { "" }));
+        }
+    }
+    let missing = if report.is_none() { "the edge has not reported; " } else { "" };
+    note(&format!("writ: {missing}for the statements that ran: writ approvals show {}", own.id));
+}
+
+async fn run_command(
+    own: &mut OwnRequest,
+    route: EdgeRoute,
+    args: &MigrateArgs,
+    was_used: Arc<AtomicBool>,
+) -> Result<ExitStatus> {
+    let (listener, port) = super::bind(0).await?;
+    let password = hex::encode(rand::random::<[u8; 16]>());
+    let variables = variables(port, &route.database, &password);
+    let id = own.id.clone();
+    let _announcer =
+        announce::held_statements(&route.settings, move |request| request.delegation == id);
+    let access = LocalAccess { password, allows_any_user: true, was_used };
+    let _server =
+        AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, Arc::new(route), access)));
+    let mut ended = None;
+    let stop =
+        async { ended = Some(own.ended_elsewhere(Duration::from_millis(args.duration_ms)).await) };
+    let status = supervise(&args.command, variables, stop).await;
+    match (status, ended) {
+        (Err(error), _) => Err(Failure::no(format!("could not run the command: {error}"))),
+        (Ok(status), Some(reason)) if !status.success() => {
+            Err(Failure::no(format!("{ENDED_EARLY}{reason}")))
+        }
+        (Ok(status), _) => Ok(status),
+    }
+}
+
+/// Returns the variables that tell a tool where to connect. The local port replaces the user's name.
+fn variables(port: u16, database: &str, password: &str) -> Vec<(&'static str, String)> {
+    let place = format!("127.0.0.1:{port}/{database}?sslmode=disable");
+    vec![
+        ("DATABASE_URL", format!("postgresql://writ:{password}@{place}")),
+        ("JDBC_DATABASE_URL", format!("jdbc:postgresql://{place}&user=writ&password={password}")),
+        ("PGHOST", "127.0.0.1".to_owned()),
+        ("PGPORT", port.to_string()),
+        ("PGDATABASE", database.to_owned()),
+        ("PGUSER", "writ".to_owned()),
+        ("PGPASSWORD", password.to_owned()),
+        ("PGSSLMODE", "disable".to_owned()),
+    ]
+}
+
+fn requested(args: &MigrateArgs) -> Result<RequestedDeployment> {
+    let program =
+        std::path::Path::new(args.command.first().map(OsString::as_os_str).unwrap_or_default());
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let exists = match program.components().count() {
+        1 => std::env::split_paths(&path).any(|directory| directory.join(program).is_file()),
+        _ => program.is_file(),
+    };
+    if !exists {
+        return Err(Failure::usage(format!("the program {} was not found", program.display())));
+    }
+    let plan = args
+        .plan
+        .as_ref()
+        .map(|path| std::fs::read_to_string(path).map_err(|error| file(path, error)));
+    let may_drop =
+        args.may_drop.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
+    Ok(RequestedDeployment {
+        duration: DurationMs(args.duration_ms),
+        allowance: DeploymentAllowance { may_drop, may_grant: args.may_grant },
+        command: command_line(&args.command),
+        commit: args.commit.clone().or_else(current_commit).unwrap_or_default(),
+        plan: plan.transpose()?.unwrap_or_default(),
+    })
+}
+
+fn command_line(command: &[OsString]) -> String {
+    let quoted = |word: &OsString| match word.to_string_lossy() {
+        word if !word.is_empty()
+            && word.chars().all(|c| c.is_alphanumeric() || "-_./:=@,".contains(c)) =>
+        {
+            word.into_owned()
+        }
+        word => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    let mut line = command.iter().map(quoted).collect::<Vec<_>>().join(" ");
+    if line.len() > COMMAND_BYTES_MAX {
+        line.truncate(line.floor_char_boundary(COMMAND_BYTES_MAX));
+        line.push_str(" … (cut off)");
+    }
+    line
+}
+
+fn current_commit() -> Option<String> {
+    let git = std::process::Command::new("git")
+        .args(["describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"])
+        .output();
+    let described = git
+        .ok()
+        .filter(|it| it.status.success())
+        .map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned());
+    described.or_else(|| {
+        ["GITHUB_SHA", "CI_COMMIT_SHA"].into_iter().find_map(|name| std::env::var(name).ok())
+    })
+}

@@ -1,0 +1,79 @@
+//! Fetches the JWT of a GitHub Actions job. It lasts five minutes, so a command that waits needs new ones.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use writ_model::Secret;
+use writ_node::http_client::{self, ProxyUse};
+
+use crate::failure::{Failure, Result};
+use crate::output::now_micros;
+use crate::settings::payload;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const REPLY_BYTES_MAX: usize = 64 * 1024;
+/// The time for which a given JWT must still be valid to be used, in seconds.
+const LEFT_SECONDS_MIN: i64 = 30;
+
+/// The job's token endpoint.
+#[derive(Debug, Clone)]
+pub(crate) struct JobTokenSource {
+    url: url::Url,
+    bearer: Secret<String>,
+    /// `WRIT_WORKLOAD_TOKEN`, which is used until it expires.
+    given: Option<Secret<String>>,
+}
+
+impl JobTokenSource {
+    /// Returns the source if the job may request tokens, and `WRIT_WORKLOAD_AUDIENCE` or a given JWT names their audience.
+    pub(super) fn from_environment(
+        variable: impl Fn(&'static str) -> Option<String>,
+    ) -> Option<Self> {
+        let mut url: url::Url = variable("ACTIONS_ID_TOKEN_REQUEST_URL")?.parse().ok()?;
+        let given = variable("WRIT_WORKLOAD_TOKEN");
+        let of_given = || payload::<Value>(given.as_ref()?)?["aud"].as_str().map(str::to_owned);
+        url.query_pairs_mut()
+            .append_pair("audience", &variable("WRIT_WORKLOAD_AUDIENCE").or_else(of_given)?);
+        Some(Self {
+            url,
+            bearer: Secret::new(variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?),
+            given: given.map(Secret::new),
+        })
+    }
+
+    pub(super) async fn fetch(&self) -> Result<String> {
+        let lasts = |token: &&String| {
+            payload::<Value>(token).and_then(|it| it["exp"].as_i64())
+                > Some(now_micros() / 1_000_000 + LEFT_SECONDS_MIN)
+        };
+        if let Some(given) = self.given.as_ref().map(Secret::expose).filter(lasts) {
+            return Ok(given.clone());
+        }
+        let fetch = async {
+            let client = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)?
+                .timeout(TIMEOUT)
+                .build();
+            let request = client
+                .map_err(http_client::describe)?
+                .get(self.url.clone())
+                .bearer_auth(self.bearer.expose());
+            let reply = request
+                .send()
+                .await
+                .and_then(reqwest::Response::error_for_status)
+                .map_err(http_client::describe)?;
+            let body: Value =
+                serde_json::from_slice(&http_client::read_body(reply, REPLY_BYTES_MAX).await?)
+                    .unwrap_or_default();
+            body["value"]
+                .as_str()
+                .map(str::to_owned)
+                .ok_or_else(|| "the reply has no token".to_owned())
+        };
+        fetch.await.map_err(|why: String| {
+            Failure::no(format!(
+                "could not get the job's token from GitHub: {why}; the job needs `id-token: write`"
+            ))
+        })
+    }
+}

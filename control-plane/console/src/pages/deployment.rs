@@ -1,0 +1,129 @@
+//! The parts of a request's page that describe a deployment.
+
+use axum::Extension;
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+use writ_model::approval::deployment::{
+    ACCESS_WARNING, COMMAND_SUCCEEDED, GUARD_WARNING, RequestedDeployment,
+};
+use writ_proto::v1::command::Command;
+use writ_proto::v1::{self, ApprovalStatus};
+
+use super::inbox::is_own;
+use crate::error::PageResult;
+use crate::lake::LakeRow;
+use crate::login;
+use crate::user::{CurrentUser, SignedInUser};
+use crate::view::text::{Excerpt, Untrusted, sql_block};
+use crate::view::{Tone, badge, fact, link, table, text_fact, time};
+
+/// The most statements that the page lists.
+pub(super) const STATEMENTS_MAX: usize = 200;
+
+/// Ends a running deployment.
+pub(crate) async fn end(
+    Extension(user): CurrentUser,
+    Path(id): Path<String>,
+) -> PageResult<Response> {
+    let reason = "ended in the console".to_owned();
+    user.submit(Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason })).await?;
+    Ok(login::redirect(&user.console, &format!("/approvals/{id}")))
+}
+
+pub(super) fn request(deployment: &RequestedDeployment) -> Markup {
+    html! {
+        h3 { "Access" }
+        p class={ "notice " (Tone::Warning.class()) } { (ACCESS_WARNING) }
+        dl.facts { @for (title, text) in deployment.terms() { (text_fact(title, &text)) } }
+        p.hint { (GUARD_WARNING) }
+        h3 { "The requester's claim" }
+        dl.facts {
+            (fact("Command", &html! { code { (Untrusted(&deployment.command)) } }))
+            (text_fact("Commit", &deployment.commit))
+        }
+        @if !deployment.plan.is_empty() { (sql_block(&deployment.plan)) }
+        p.hint { "Writ cannot verify the command, the commit or the plan. It records every statement that runs." }
+    }
+}
+
+/// Returns the state of a request, where a deployment's differs from a statement's.
+pub(super) fn verdict<'a>(
+    user: &SignedInUser,
+    approval: &'a v1::Approval,
+) -> Option<(Tone, &'static str, &'a str)> {
+    approval.request.as_ref()?.deployment()?;
+    Some(match (approval.status(), approval.run().map(|run| run.ended_at)) {
+        (ApprovalStatus::Used, Some(None)) => {
+            (Tone::Warning, "Running.", "The command has the owner's access.")
+        }
+        (ApprovalStatus::Used, _) => (
+            if approval.ended_reason == COMMAND_SUCCEEDED { Tone::Good } else { Tone::Bad },
+            "Ended.",
+            &approval.ended_reason,
+        ),
+        (ApprovalStatus::Granted, _) => (
+            Tone::Good,
+            "Approved.",
+            "It starts once no other deployment to the database is running.",
+        ),
+        (ApprovalStatus::Denied, _) => (Tone::Bad, "Denied.", "The command did not run."),
+        (ApprovalStatus::Pending, _) if is_own(approval, user) => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "To withdraw the request, stop `writ migrate`.",
+        ),
+        _ => return None,
+    })
+}
+
+/// Renders the report and the statements. `statements` is `None` if the lake has not answered yet.
+pub(super) fn run(
+    user: &SignedInUser,
+    approval: &v1::Approval,
+    statements: Option<PageResult<Vec<LakeRow>>>,
+) -> Markup {
+    let Some(run) = approval.run() else { return html! {} };
+    html! {
+        @if run.ended_at.is_none() {
+            form.decision method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.danger { "End the deployment" } }
+            p.hint { "Ending it rolls back its open transactions. It ends by itself when its command exits, and at the latest at " (time::moment(run.until.0)) "." }
+        } @else {
+            h3 { "Changes" }
+            @if let Some(report) = &run.report {
+                dl.facts { @for (title, lines) in report.sections() { (fact(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) } }
+            } @else { p { "No edge has reported yet. There is no report if the command never connected, or its edge was lost." } }
+        }
+        h3 { "Statements" }
+        @match statements {
+            Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
+            Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
+                @let remarks = writ_sql::uncommitted(rows.iter().map(recorded));
+                @for (position, row) in rows.iter().enumerate() {
+                    tr {
+                        td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
+                        td { (result(row, remarks.get(&position).copied())) }
+                    }
+                }
+            })),
+            Some(Err(_)) => p { "They are unknown, because the lake is not available." },
+            None => p { "Looking them up…" },
+        }
+        p.hint { "This list has up to " (STATEMENTS_MAX) " statements, and no plain reads. " a href=(link("/audit", &[("delegation", &approval.id)])) { "The audit log has all of them." } }
+    }
+}
+
+fn recorded(row: &LakeRow) -> writ_sql::RecordedQuery<'_> {
+    let [session, text, command_tag, sqlstate] =
+        ["session_id", "statement_text", "command_tag", "sqlstate"].map(|it| row.text(it));
+    writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
+}
+
+fn result(row: &LakeRow, remark: Option<&str>) -> Markup {
+    match (remark, row.text("sqlstate"), row.text("command_tag")) {
+        (Some(remark), ..) => badge(Tone::Warning, remark),
+        (None, "", "") => html! { "No result" },
+        (None, "", tag) => html! { code { (Untrusted(tag)) } },
+        (None, code, _) => badge(Tone::Bad, &format!("error {code}")),
+    }
+}

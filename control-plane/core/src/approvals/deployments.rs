@@ -1,0 +1,350 @@
+//! Deployments (C4). The request is voted on like one for temporary access. Its grant becomes a delegation's
+//! token, which only the run that asked can get.
+
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+use writ_model::approval::deployment::{
+    DURATION_MAX, DeploymentReport, DeploymentRun, DeploymentTerms, MAY_DROP_BYTES_MAX,
+    RequestedDeployment,
+};
+use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::delegation::PURPOSE_BYTES_MAX;
+use writ_model::delegation::untrusted_text::is_marker;
+use writ_model::{
+    ApprovalId, BindingDigest, DatabaseName, Delegation, DelegationAmounts, DurationMs,
+    EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
+};
+
+use super::access::{NO_EDGE, check_basis, name, statementless_request};
+use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
+use super::decide::{find, has_room};
+use super::validation::{at_most, check_request};
+use crate::IssuedToken;
+use crate::decide::{CommandContext, needs_edge, needs_system, short};
+use crate::event::{ActorName, Event};
+use crate::identity::delegations::IssuedDelegation;
+use crate::refusal::Refusal;
+use crate::state::ControlState;
+
+/// The largest report, in bytes of JSON.
+const REPORT_BYTES_MAX: usize = 512 * 1024;
+
+/// A request for a deployment that policy permits.
+#[allow(missing_docs)] // the fields carry the names of `ApprovalRequest`
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PermittedDeployment {
+    pub environment: EnvironmentName,
+    pub database: DatabaseName,
+    pub deployment: RequestedDeployment,
+    pub reason: String,
+    pub rules: Vec<RuleId>,
+    pub terms: HoldTerms,
+    /// The digest of the run's secret.
+    pub run_key: String,
+    /// [`ControlState::access_basis`] in the state on which policy was evaluated.
+    pub basis: BindingDigest,
+}
+
+/// A command that acts on one deployment.
+#[allow(missing_docs)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DeploymentCommand {
+    Request(Box<PermittedDeployment>),
+    /// Uses the grant, unless another deployment to the database is running. The deployment ends with the single
+    /// sign-on login `login`.
+    Start {
+        run_key: String,
+        login: Option<String>,
+    },
+    /// Ends the deployment, or withdraws its request. Only the system may omit the key.
+    End {
+        run_key: Option<String>,
+        reason: String,
+    },
+    /// Adds the calling edge's report.
+    Report(Box<DeploymentReport>),
+}
+
+impl Approval {
+    /// Returns true for a deployment that has started and not ended.
+    #[must_use]
+    pub fn is_deploying(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.ended_at.is_none())
+    }
+
+    /// Fails unless this is a deployment that `actor` requested with the run's secret.
+    pub fn check_run(&self, actor: &ActorName, run_key: &str) -> Result<(), Refusal> {
+        let ApprovalRequest { deployment, principal, idempotency_key, .. } = &self.request;
+        if deployment.is_some()
+            && *actor == ActorName::Principal(principal.clone())
+            && idempotency_key == run_key
+        {
+            return Ok(());
+        }
+        Err(Refusal::Conflict(format!("{} belongs to another run of `writ migrate`", self.id)))
+    }
+}
+
+impl ControlState {
+    /// Returns the other deployment that is running in the database of `approval`.
+    #[must_use]
+    pub fn deployment_before(&self, approval: &Approval) -> Option<&ApprovalId> {
+        let ApprovalRequest { environment, database, .. } = &approval.request;
+        let mut running =
+            self.approvals.values().filter(|it| it.is_deploying() && it.id != approval.id);
+        running
+            .find(|it| it.request.environment == *environment && it.request.database == *database)
+            .map(|it| &it.id)
+    }
+}
+
+pub(super) fn check(deployment: &RequestedDeployment, reason: &str) -> Result<(), Refusal> {
+    let RequestedDeployment { duration, allowance, command, commit, plan } = deployment;
+    short("the command", command)?;
+    short("the commit", commit)?;
+    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
+    let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
+        format!(
+            "a deployment lasts at most {}; choose another time with --for",
+            DURATION_MAX.describe()
+        )
+    } else if reason.len() > PURPOSE_BYTES_MAX
+        || lines.any(|it| it.trim().is_empty() || it.contains(char::is_control))
+    {
+        format!(
+            "the reason and each name in --may-drop must be one line of 1 to {PURPOSE_BYTES_MAX} bytes"
+        )
+    } else if serde_json::to_vec(&allowance.may_drop).unwrap_or_default().len() > MAY_DROP_BYTES_MAX
+    {
+        format!(
+            "--may-drop has more than {MAY_DROP_BYTES_MAX} bytes; name whole tables, or SCHEMA.*"
+        )
+    } else if plan.len() > SHOWN_TEXT_BYTES_MAX {
+        format!("the plan has more than {SHOWN_TEXT_BYTES_MAX} bytes; attach a summary instead")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Invalid(problem))
+}
+
+pub(super) fn decide(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &ApprovalId,
+    command: &DeploymentCommand,
+) -> Result<Vec<Event>, Refusal> {
+    match command {
+        DeploymentCommand::Request(permitted) => request(state, (actor, at), id, permitted),
+        DeploymentCommand::Start { run_key, login } => {
+            let approval = find(state, id)?;
+            approval.check_run(actor, run_key)?;
+            start(state, at, approval, login.clone())
+        }
+        DeploymentCommand::End { run_key, reason } => {
+            let approval = find(state, id)?;
+            run_key
+                .as_ref()
+                .map_or_else(|| needs_system(actor), |key| approval.check_run(actor, key))?;
+            short("the outcome", reason)?;
+            let withdrawn = Event::ApprovalCancelled { id: id.clone(), reason: reason.clone() };
+            Ok(if approval.status.can_expire() { vec![withdrawn] } else { ended(approval, reason) })
+        }
+        DeploymentCommand::Report(found) => report(state, actor, find(state, id)?, found),
+    }
+}
+
+fn request(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &ApprovalId,
+    permitted: &PermittedDeployment,
+) -> Result<Vec<Event>, Refusal> {
+    let PermittedDeployment {
+        environment,
+        database,
+        deployment,
+        reason,
+        rules,
+        terms,
+        run_key,
+        basis,
+    } = permitted.clone();
+    let requester = match actor {
+        ActorName::Principal(id)
+            if matches!(id.kind(), PrincipalKind::User | PrincipalKind::Service) =>
+        {
+            state.actor(id)?
+        }
+        _ => {
+            return Err(Refusal::Invalid(
+                "only a user or a service can request a deployment".to_owned(),
+            ));
+        }
+    };
+    let known = state
+        .database_in(&environment, &database)
+        .zip(rules.first())
+        .filter(|_| !state.approvals.contains_key(id));
+    let ((_, target), rule) = known
+        .ok_or_else(|| Refusal::Conflict("the configuration has changed; try again".to_owned()))?;
+    let common =
+        statementless_request(state, (id, &requester.principal.id), (rule.clone(), terms), basis)?;
+    let request = Box::new(ApprovalRequest {
+        idempotency_key: run_key,
+        database_owner: target.owner.clone(),
+        deployment: Some(Box::new(deployment)),
+        environment,
+        database,
+        reason,
+        rules,
+        ..common
+    });
+    check_request(&request)?;
+    check_basis(state, &request)?;
+    let (edge, expires_at) = (name(NO_EDGE)?, at.plus(request.expires));
+    has_room(state, (&edge, &request.environment), &requester)?;
+    Ok(vec![Event::ApprovalRequested {
+        id: id.clone(),
+        edge,
+        request,
+        involved: Vec::new(),
+        expires_at,
+    }])
+}
+
+fn start(
+    state: &ControlState,
+    at: Timestamp,
+    approval: &Approval,
+    login: Option<String>,
+) -> Result<Vec<Event>, Refusal> {
+    let Approval { id, request, .. } = approval;
+    let is_due = approval.status == ApprovalStatus::Granted
+        && at < approval.expires_at
+        && state.deployment_before(approval).is_none();
+    let Some(deployment) = request.deployment.as_deref().filter(|_| is_due) else {
+        return Ok(Vec::new());
+    };
+    let approvers = state.standing_approvers(approval, at);
+    if check_basis(state, request).is_err() || state.open_step(request, &approvers).is_some() {
+        let reason =
+            "the policy, the requester's groups or the approvers changed after the request"
+                .to_owned();
+        return Ok(vec![Event::ApprovalCancelled { id: id.clone(), reason }]);
+    }
+    let ApprovalRequest { principal, environment, database, reason, .. } = request;
+    let until = at.plus(deployment.duration);
+    let terms = Delegation {
+        id: name(id.as_str())?,
+        person: state.actor(principal)?.principal.id,
+        purpose: reason.clone(),
+        budget: DelegationAmounts::default(),
+        expires_at: until,
+        deployment: Some(Box::new(DeploymentTerms {
+            database: database.clone(),
+            allowance: deployment.allowance.clone(),
+            approvers: request.approvers.clone(),
+            quorum: request.quorum,
+        })),
+    };
+    let token = IssuedToken {
+        id: id.to_string(),
+        principal: principal.clone(),
+        audience: format!("edge/{environment}"),
+        expires_at: until,
+        delegation: Some(Box::new(IssuedDelegation { terms, login })),
+    };
+    let approvers: Vec<String> = approvers.iter().map(ToString::to_string).collect();
+    // The command may contain SQL, which an evidence pack leaves out by default.
+    let commit = &deployment.commit;
+    let summary = format!(
+        "{environment}/{database}, approved by {}; the requester states reason {reason:?} and commit {commit:?}",
+        approvers.join(", ")
+    );
+    Ok(vec![
+        Event::ApprovalUsed {
+            id: id.clone(),
+            binding_digest: request.binding_digest,
+            key: String::new(),
+            end_is_told: false,
+        },
+        Event::DeploymentStarted { id: id.clone(), until, summary },
+        Event::TokenIssued { token },
+    ])
+}
+
+/// Returns the events that end a running deployment and its sessions.
+pub(super) fn ended(approval: &Approval, reason: &str) -> Vec<Event> {
+    let Some(run) = approval.run.as_ref().filter(|_| approval.is_deploying()) else {
+        return Vec::new();
+    };
+    vec![
+        Event::DeploymentEnded { id: approval.id.clone(), reason: reason.to_owned() },
+        Event::TokenRevoked { id: approval.id.to_string(), expires_at: run.until },
+    ]
+}
+
+/// Adds an edge's report, and masks the copies that it found.
+fn report(
+    state: &ControlState,
+    actor: &ActorName,
+    approval: &Approval,
+    found: &DeploymentReport,
+) -> Result<Vec<Event>, Refusal> {
+    let Approval { id, request, run, .. } = approval;
+    let is_own = needs_edge(state, actor)?.1.environment.as_ref() == Some(&request.environment);
+    let known = run
+        .as_ref()
+        .zip(state.database_in(&request.environment, &request.database))
+        .filter(|_| is_own);
+    let (run, (database, _)) = known.ok_or_else(|| {
+        Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"))
+    })?;
+    let mut report = run.report.clone().unwrap_or_default();
+    report.merge(found.clone());
+    at_most(REPORT_BYTES_MAX, "its report", serde_json::to_vec(&report).unwrap_or_default().len())?;
+    if run.report.as_ref() == Some(&report) {
+        return Ok(Vec::new());
+    }
+    // C7: another tag could have a weaker mask, so a report tags only columns that have none.
+    let known = state.classifications.get(&database).map(|it| it.effective()).unwrap_or_default();
+    let is_open = |column: &writ_model::ColumnRef| {
+        !known.iter().any(|it| {
+            it.column == *column
+                && (it.tag.is_some() || it.source == ClassificationSource::Override)
+        })
+    };
+    let copies =
+        report.copies.iter().filter(|(column, tag)| is_open(column) && !is_marker(tag)).cloned();
+    let tagged = |(column, tag)| Event::ClassificationOverridden {
+        database: database.clone(),
+        classification: ColumnClassification {
+            column,
+            tag: Some(tag),
+            confidence_percent: 100,
+            reason: format!("deployment {id} filled it with the values of a sensitive column"),
+            source: ClassificationSource::Override,
+        },
+    };
+    Ok(copies
+        .map(tagged)
+        .chain([Event::DeploymentReported { id: id.clone(), report: Box::new(report.clone()) }])
+        .collect())
+}
+
+/// Applies an event of a deployment's run.
+pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
+    let Some(approval) = event.approval().and_then(|id| state.approvals.get_mut(id)) else {
+        return;
+    };
+    let run: &mut DeploymentRun = approval.run.get_or_insert_default();
+    match event {
+        Event::DeploymentStarted { until, .. } => run.until = *until,
+        Event::DeploymentEnded { reason, .. } => {
+            (run.ended_at, approval.ended_reason) = (Some(at), reason.clone())
+        }
+        Event::DeploymentReported { report, .. } => {
+            run.report = Some(DeploymentReport::clone(report))
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,61 @@
+//! Tests of the grant of a deployment.
+
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
+use writ_control_core::{ActorName, Command};
+use writ_model::approval::deployment::RequestedDeployment;
+use writ_model::{DurationMs, HoldTerms};
+
+use crate::world::*;
+
+fn command(id: &str, command: DeploymentCommand) -> Command {
+    ApprovalCommand::Deployment { id: id.parse().expect("id"), command }.into()
+}
+
+fn ask(world: &World, id: &str, requester: &str) -> Command {
+    let approvers = groups(&["admins"]).into_iter().collect();
+    let statement = request(requester, &[]);
+    let permitted = PermittedDeployment {
+        environment: statement.environment,
+        database: statement.database,
+        deployment: RequestedDeployment { duration: DurationMs(60_000), ..Default::default() },
+        reason: "release".into(),
+        rules: statement.rules,
+        terms: HoldTerms {
+            approvers,
+            quorum: 1,
+            expires: DurationMs(30_000),
+            ..HoldTerms::default()
+        },
+        run_key: "own".into(),
+        basis: world.state.access_basis(&statement.principal),
+    };
+    command(id, DeploymentCommand::Request(Box::new(permitted)))
+}
+
+fn start(id: &str, key: &str) -> Command {
+    command(id, DeploymentCommand::Start { run_key: key.into(), login: None })
+}
+
+#[test]
+fn only_the_run_that_asked_gets_a_token_and_only_once() {
+    let (mut world, dana) = (World::new(), || person("user:dana"));
+    world.refused(person("agent:copilot"), ask(&world, "apr-1", "agent:copilot"));
+    for id in ["apr-1", "apr-2"] {
+        world.ok(dana(), ask(&world, id, "user:dana"));
+        assert_eq!(world.ok(dana(), start(id, "own")), [], "it is not approved yet");
+        world.ok(person("user:admin"), vote(&id.parse().expect("id"), true));
+    }
+    world.refused(dana(), start("apr-1", "another"));
+    world.refused(person("user:admin"), start("apr-1", "own"));
+    let started = ["approval_used", "deployment_started", "token_issued"];
+    assert_eq!(kinds(&world.ok(dana(), start("apr-1", "own"))), started);
+    assert_eq!(world.ok(dana(), start("apr-2", "own")), [], "the database is taken");
+
+    let end = || command("apr-1", DeploymentCommand::End { run_key: None, reason: "lost".into() });
+    world.refused(dana(), end());
+    world.refused(dana(), command("apr-1", DeploymentCommand::Report(Box::default())));
+    assert_eq!(kinds(&world.ok(ActorName::System, end())), ["deployment_ended", "token_revoked"]);
+    assert_eq!(world.ok(dana(), start("apr-1", "own")), [], "the grant is spent");
+    assert_eq!(kinds(&world.ok(dana(), start("apr-2", "own"))), started);
+}

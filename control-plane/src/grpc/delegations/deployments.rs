@@ -1,0 +1,207 @@
+//! Requests, starts and ends deployments.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Status;
+use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
+use writ_control_core::{ActorName, Approval, ApprovalStatus, ControlState, EventHash};
+use writ_model::approval::deployment::RequestedDeployment;
+use writ_model::{ApprovalId, Delegation, Timestamp};
+use writ_node::token::{Audience, TokenClaims};
+use writ_policy::PolicySubject;
+use writ_proto::v1;
+
+use crate::grpc::admin_service::{AdminHandler, unknown};
+use crate::grpc::convert::{id, invalid, status};
+use crate::grpc::tokens::Caller;
+use crate::leader::LeaderHandle;
+
+/// The time after which a run counts as lost if `writ migrate` has not called.
+const LEASE: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const RUN_KEY_BYTES_MIN: usize = 16;
+
+/// The time of the last call of each open run. A new leader gives every run a full lease.
+#[derive(Default)]
+pub(crate) struct DeploymentLeases(Mutex<HashMap<ApprovalId, Instant>>);
+
+impl DeploymentLeases {
+    /// Ends the deployments whose time, token or lease is over. Never returns.
+    pub(crate) async fn end_overdue(self: Arc<Self>, leader: Arc<LeaderHandle>) {
+        loop {
+            leader.leads().await;
+            self.0.lock().clear();
+            while tokio::time::timeout(CHECK_EVERY, leader.leads_no_more()).await.is_err() {
+                for (id, reason) in self.overdue(&leader.state(), leader.log_time()) {
+                    let command =
+                        DeploymentCommand::End { run_key: None, reason: reason.to_owned() };
+                    if let Err(error) = leader
+                        .submit(
+                            ActorName::System,
+                            ApprovalCommand::Deployment { id, command }.into(),
+                        )
+                        .await
+                    {
+                        tracing::warn!(%error, "could not end a deployment; will try again");
+                    }
+                }
+            }
+        }
+    }
+
+    fn overdue(&self, state: &ControlState, now: Timestamp) -> Vec<(ApprovalId, &'static str)> {
+        let is_open = |it: &Approval| {
+            it.is_deploying() || (it.request.deployment.is_some() && it.status.can_expire())
+        };
+        let mut heard = self.0.lock();
+        heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
+        let mut reason = |approval: &Approval| match &approval.run {
+            Some(run) if run.until <= now => Some("it reached its time limit"),
+            Some(_) if terms(state, approval, now).is_none() => {
+                Some("its token or its requester's login was revoked")
+            }
+            _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed() > LEASE)
+                .then_some("`writ migrate` was killed, or lost the control plane"),
+        };
+        state
+            .approvals
+            .values()
+            .filter(|it| is_open(it))
+            .filter_map(|it| Some((it.id.clone(), reason(it)?)))
+            .collect()
+    }
+}
+
+/// Returns the terms of a deployment whose token is valid.
+fn terms<'s>(
+    state: &'s ControlState,
+    approval: &Approval,
+    now: Timestamp,
+) -> Option<&'s Delegation> {
+    Some(&state.delegation(&approval.id.as_str().parse().ok()?, now)?.1.terms)
+}
+
+fn digest(run_key: &[u8]) -> Result<String, Status> {
+    let digest =
+        (run_key.len() >= RUN_KEY_BYTES_MIN).then(|| hex::encode(EventHash::of(run_key).0));
+    digest.ok_or_else(|| invalid(format!("run_key must have at least {RUN_KEY_BYTES_MIN} bytes")))
+}
+
+impl AdminHandler {
+    /// Evaluates policy on a request for a deployment, and submits it.
+    pub(crate) async fn ask_to_deploy(
+        &self,
+        caller: &Caller,
+        request: v1::RequestDeploymentRequest,
+    ) -> Result<v1::Approval, Status> {
+        let v1::RequestDeploymentRequest {
+            environment,
+            database,
+            reason,
+            deployment_json,
+            run_key,
+        } = request;
+        let (environment, database) =
+            (id("environment", &environment)?, id("database", &database)?);
+        let deployment: RequestedDeployment =
+            serde_json::from_str(&deployment_json).map_err(invalid)?;
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let actor = state
+            .actor(caller.id())
+            .map_err(|error| Status::permission_denied(error.to_string()))?;
+        let (_, target) = state
+            .database_in(&environment, &database)
+            .ok_or_else(|| unknown("database", &database, "writ databases list"))?;
+        let subject = PolicySubject {
+            actor: &actor,
+            database: target,
+            is_protected: true,
+            epoch: state.epoch,
+        };
+        let amr: Vec<String> =
+            caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
+        let permitted = self.visible.policies(&state)?.request_deployment(
+            &subject,
+            deployment.duration,
+            (now, &amr),
+        );
+        let (rules, terms) = permitted
+            .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+        let (run_key, basis) = (digest(&run_key)?, state.access_basis(caller.id()));
+        let permitted = PermittedDeployment {
+            environment,
+            database,
+            deployment,
+            reason,
+            rules,
+            terms,
+            run_key,
+            basis,
+        };
+        let (id, command) = (
+            id("id", &self.ids.fresh("apr", now))?,
+            DeploymentCommand::Request(Box::new(permitted)),
+        );
+        self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
+    }
+
+    /// Renews a run's lease. Starts the deployment once it is approved, or ends it if the request has an outcome.
+    pub(crate) async fn advance_deployment(
+        &self,
+        caller: &Caller,
+        request: v1::RunDeploymentRequest,
+    ) -> Result<v1::RunDeploymentReply, Status> {
+        let (id, run_key): (ApprovalId, _) = (id("id", &request.id)?, digest(&request.run_key)?);
+        let missing = || unknown("deployment", &id, "writ approvals list");
+        let state = self.leader.state();
+        let approval = state
+            .approvals
+            .get(&id)
+            .filter(|it| it.check_run(&caller.name(), &run_key).is_ok())
+            .ok_or_else(missing)?;
+        self.leases.0.lock().insert(id.clone(), Instant::now());
+        let is_granted = approval.status == ApprovalStatus::Granted;
+        let before =
+            state.deployment_before(approval).filter(|_| is_granted).map(ToString::to_string);
+        let command = match request.outcome {
+            reason if !reason.is_empty() => {
+                Some(DeploymentCommand::End { run_key: Some(run_key), reason })
+            }
+            _ if is_granted && before.is_none() => {
+                Some(DeploymentCommand::Start { run_key, login: caller.login().map(str::to_owned) })
+            }
+            _ => None,
+        };
+        if let Some(command) = command {
+            let command = ApprovalCommand::Deployment { id: id.clone(), command };
+            self.leader.submit(caller.name(), command.into()).await.map_err(|e| status(&e))?;
+        }
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let approval = state.approvals.get(&id).ok_or_else(missing)?;
+        let token = terms(&state, approval, now).map(|terms| {
+            let audience = Audience::Edge(approval.request.environment.clone());
+            let claims = TokenClaims {
+                authentication: caller.authentication().cloned(),
+                delegation: Some(terms.clone()),
+                ..TokenClaims::new(
+                    caller.actor(),
+                    None,
+                    audience,
+                    (now, terms.expires_at),
+                    id.to_string(),
+                )
+            };
+            self.sign_for(caller, &claims).map_err(|e| Status::internal(e.to_string()))
+        });
+        Ok(v1::RunDeploymentReply {
+            approval: Some(self.approval(caller, id.as_str())?),
+            token: token.transpose()?.unwrap_or_default(),
+            waits_for: before.unwrap_or_default(),
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Decides the statements of a deployment. Its approval replaces policy, and a guard holds what was not approved.
+
+use writ_model::approval::deployment::DeploymentTerms;
+use writ_model::{
+    Decision, DurationMs, Epoch, HoldTerms, Limits, OpaqueReason, StatementFacts, Verdict,
+};
+
+use crate::request::DecisionRequest;
+
+/// The rule in the record of a statement that the deployment's approval covers.
+pub const APPROVED_RULE: &str = "deployment.approved";
+/// The rule that holds a statement only because it may destroy data.
+pub const DROP_RULE: &str = "deployment.hold-drop";
+const GRANT_RULE: &str = "deployment.hold-grant";
+const UNBOUNDED_RULE: &str = "deployment.hold-unbounded";
+
+/// The time for which a guarded statement waits.
+const EXPIRES: DurationMs = DurationMs::from_seconds(5 * 60);
+/// The most tables and columns that a reason names.
+const NAMED_MAX: usize = 5;
+
+/// Returns true for the decision on a deployment's statement.
+#[must_use]
+pub fn made(decision: &Decision) -> bool {
+    decision
+        .rules
+        .iter()
+        .any(|it| [APPROVED_RULE, DROP_RULE, GRANT_RULE, UNBOUNDED_RULE].contains(&it.as_str()))
+}
+
+/// Returns the decision before the guard, or `None` for a syntax error, which policy reports.
+pub(crate) fn allowed(facts: &StatementFacts, epoch: Epoch) -> Option<Decision> {
+    let is_parsed = !facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Syntax(_)));
+    is_parsed.then(|| Decision {
+        verdict: Verdict::Allow,
+        rules: APPROVED_RULE.parse().into_iter().collect(),
+        epoch,
+        strict: facts.is_strict(),
+        limits: Limits::default(),
+    })
+}
+
+/// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
+pub(crate) fn guarded(
+    request: &DecisionRequest<'_>,
+    terms: &DeploymentTerms,
+    (text, facts): (&str, &StatementFacts),
+    answer: Decision,
+) -> Decision {
+    let Some(allowed) =
+        allowed(facts, answer.epoch).filter(|_| !matches!(answer.verdict, Verdict::Deny(_)))
+    else {
+        return answer;
+    };
+    let mut holds = Vec::new();
+    match writ_sql::guarded_effects(text, request.catalog, request.names, &terms.allowance) {
+        Err(why) => holds.push((
+            UNBOUNDED_RULE,
+            format!("the deployment's guard cannot read the statement: {}", why.detail()),
+        )),
+        Ok(effects) => {
+            let names: Vec<&str> =
+                effects.destroyed.0.values().take(NAMED_MAX).map(String::as_str).collect();
+            let more = if effects.destroyed.0.len() > NAMED_MAX { " and more" } else { "" };
+            let drops = format!(
+                "the deployment destroys data that its request did not name with --may-drop: {}{more}",
+                names.join(", ")
+            );
+            let grants =
+                "the deployment changes roles or grants, and was not requested with --may-grant";
+            let unbounded =
+                "the deployment changes the server, or drops objects that Writ cannot list";
+            holds.extend((!names.is_empty()).then_some((DROP_RULE, drops)));
+            holds.extend(effects.changes_privileges.then(|| (GRANT_RULE, grants.to_owned())));
+            holds.extend(effects.is_unbounded.then(|| (UNBOUNDED_RULE, unbounded.to_owned())));
+        }
+    }
+    if holds.is_empty() {
+        return allowed;
+    }
+    let (rules, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
+    let (approvers, reason) = (terms.approvers.clone(), reasons.join("; "));
+    Decision {
+        verdict: Verdict::Hold(HoldTerms {
+            approvers,
+            quorum: terms.quorum,
+            expires: EXPIRES,
+            reason,
+            ..HoldTerms::default()
+        }),
+        rules: rules.into_iter().filter_map(|rule| rule.parse().ok()).collect(),
+        strict: true,
+        ..allowed
+    }
+}

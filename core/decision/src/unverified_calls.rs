@@ -1,0 +1,73 @@
+//! Lets a statement be approved although it runs a function that is not known to be harmless.
+//!
+//! Its author has to ask, because database tools call such functions on their own and must not hang.
+
+use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
+
+use crate::request::DecisionRequest;
+use crate::undefined_objects::CLOSED_RULE;
+
+/// The comment with which a statement asks for an approval.
+const REQUEST: &str = "/* writ:request-approval */";
+
+/// Returns the OIDs of the functions that a reason names, except built-in ones, which can reach the server's files.
+fn functions(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
+    let (OpaqueReason::UntrustedFunction(name) | OpaqueReason::DynamicSql(name)) = reason else {
+        return Vec::new();
+    };
+    let (schema, name) = name.split_once('.').unwrap_or(("", name));
+    let named: Vec<u32> = catalog
+        .functions_named(name)
+        .filter(|it| schema.is_empty() || it.schema == schema)
+        .map(|it| it.oid)
+        .collect();
+    if named.iter().all(|oid| *oid >= writ_model::catalog::FIRST_USER_OID) {
+        named
+    } else {
+        Vec::new()
+    }
+}
+
+/// Replaces the reasons for which policy would refuse the statement by those that it can hold.
+pub(crate) fn propose(request: &DecisionRequest<'_>, text: &str, facts: &mut StatementFacts) {
+    let catalog = request.catalog;
+    let replaced = |reason: &OpaqueReason| match functions(reason, catalog).as_slice() {
+        // An event trigger is stored code that the DDL runs. It returns nothing.
+        [oid]
+            if facts.has_permanent_ddl() && catalog.hooks(0).any(|hook| hook.function == *oid) =>
+        {
+            OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()))
+        }
+        [_, ..] if text.contains(REQUEST) => {
+            OpaqueReason::UnverifiedCall(reason.detail().to_owned())
+        }
+        _ => reason.clone(),
+    };
+    let proposed = facts.opaque.iter().map(replaced).collect();
+    if proposed != facts.opaque && is_closed(&request.ask(facts)) {
+        facts.opaque = proposed;
+    }
+}
+
+fn is_closed(decision: &Decision) -> bool {
+    matches!(decision.verdict, Verdict::Deny(_))
+        && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE)
+}
+
+/// Adds the way to ask for an approval to a refusal that one could lift.
+pub(crate) fn explain(
+    request: &DecisionRequest<'_>,
+    facts: &StatementFacts,
+    decision: &mut Decision,
+) {
+    let can_ask = is_closed(decision)
+        && request.asker.subject.actor.chain.is_empty()
+        && facts.opaque.iter().any(|reason| !functions(reason, request.catalog).is_empty());
+    if let (Verdict::Deny(denial), true) = (&mut decision.verdict, can_ask)
+        && !denial.next_step.contains(REQUEST)
+    {
+        denial
+            .next_step
+            .push_str(&format!("; to ask for an approval, add {REQUEST} to the statement"));
+    }
+}

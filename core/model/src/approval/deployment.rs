@@ -1,0 +1,205 @@
+//! Deployments. A deployment is one approved run of a migration tool, with the main login.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ColumnRef, DatabaseName, DurationMs, GroupName, Tag, Timestamp};
+
+/// The longest deployment.
+pub const DURATION_MAX: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
+/// The most bytes in all names of `--may-drop`. The deployment's token carries them.
+pub const MAY_DROP_BYTES_MAX: usize = 1_500;
+/// The most lines in each list of a report.
+pub const REPORT_LINES_MAX: usize = 500;
+
+/// The access that an approval gives, as approvers are told.
+pub const ACCESS_WARNING: &str = "This is the database owner's access. The command can read and change all data without masks, and store code.";
+/// The extent of the guard, as approvers are told.
+pub const GUARD_WARNING: &str = "A drop of data, or a change to roles or grants, is held unless the request names it. This guard catches mistakes. It does not see inside DO blocks or functions.";
+
+/// The outcome that `writ migrate` reports for exit status 0.
+pub const COMMAND_SUCCEEDED: &str = "the command succeeded";
+/// The start of the outcome that it reports for any other status.
+pub const COMMAND_FAILED: &str = "the command failed";
+
+/// The tables in which migration tools keep their versions and locks.
+#[rustfmt::skip]
+const VERSION_TABLES: &[&str] = &[
+    "SequelizeMeta", "__EFMigrationsHistory", "__diesel_schema_migrations", "__drizzle_migrations", "_prisma_migrations",
+    "_sqlx_migrations", "alembic_version", "ar_internal_metadata", "atlas_schema_revisions", "databasechangelog",
+    "databasechangeloglock", "django_migrations", "flyway_schema_history", "goose_db_version", "knex_migrations",
+    "knex_migrations_lock", "pgmigrations", "schema_migration", "schema_migrations",
+];
+
+/// The guarded statements that a deployment may run without a further approval.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeploymentAllowance {
+    /// The tables and columns that it may drop or truncate, as `[SCHEMA.]TABLE[.COLUMN]`. A part may be `*`.
+    pub may_drop: Vec<String>,
+    /// True if it may change roles and grants.
+    pub may_grant: bool,
+}
+
+impl DeploymentAllowance {
+    /// Returns true if the deployment may destroy a table, or the given column of it.
+    #[must_use]
+    pub fn covers(&self, schema: &str, table: &str, column: Option<&str>) -> bool {
+        let path: Vec<&str> = [schema, table].into_iter().chain(column).collect();
+        let starts = |parts: &[&str], path: &[&str]| {
+            parts.len() <= path.len()
+                && parts.iter().zip(path).all(|(part, name)| part == name || *part == "*")
+        };
+        let names = |pattern: &String| {
+            let parts: Vec<&str> = pattern.split('.').collect();
+            starts(&parts, path.get(1..).unwrap_or_default())
+                || (parts.len() > 1 && starts(&parts, &path))
+        };
+        VERSION_TABLES.contains(&table) || self.may_drop.iter().any(names)
+    }
+}
+
+/// The deployment that a user or a service requests. Writ cannot verify the command, the commit or the plan.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RequestedDeployment {
+    /// The longest time that the run may take.
+    pub duration: DurationMs,
+    /// The guarded statements that it may run.
+    pub allowance: DeploymentAllowance,
+    /// The command line.
+    pub command: String,
+    /// The commit that is deployed. It may be empty.
+    pub commit: String,
+    /// The SQL or the description of the migration. It may be empty.
+    pub plan: String,
+}
+
+impl RequestedDeployment {
+    /// Returns the terms that Writ enforces, as pairs of a title and a text.
+    #[must_use]
+    pub fn terms(&self) -> Vec<(&'static str, String)> {
+        let DeploymentAllowance { may_drop, may_grant } = &self.allowance;
+        let drops = if may_drop.is_empty() {
+            "only empty tables and columns".to_owned()
+        } else {
+            may_drop.join(", ")
+        };
+        let grants = may_grant.then(|| ("May change", "roles and grants".to_owned()));
+        [("May drop", drops)].into_iter().chain(grants).collect()
+    }
+}
+
+/// The terms that are signed into a deployment's token.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeploymentTerms {
+    /// The only database that the token opens.
+    pub database: DatabaseName,
+    /// The guarded statements that need no further approval.
+    pub allowance: DeploymentAllowance,
+    /// The groups that approve the other guarded statements.
+    pub approvers: Vec<GroupName>,
+    /// The number of approvals that such a statement needs.
+    pub quorum: u32,
+}
+
+/// A deployment that has started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentRun {
+    /// The time at which its token ends.
+    pub until: Timestamp,
+    /// The time at which it ended. `None` while it runs.
+    pub ended_at: Option<Timestamp>,
+    /// The changes that the edges found afterwards. `None` until one has reported.
+    pub report: Option<DeploymentReport>,
+}
+
+/// The differences in a database between the first session of a deployment and its end. They include the
+/// changes that others made in that time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeploymentReport {
+    /// The changed tables, columns, indexes and other objects, such as `column orders.note: added (text)`.
+    pub schema: BTreeSet<String>,
+    /// The changed functions, triggers, rules, policies and views.
+    pub code: BTreeSet<String>,
+    /// The columns that have become sensitive.
+    pub classified: BTreeSet<String>,
+    /// The findings of `writ databases harden --check`. `None` if the database has no limited role.
+    pub role_problems: Option<BTreeSet<String>>,
+    /// The columns that hold the values of a sensitive column, with that column's tag.
+    pub copies: BTreeSet<(ColumnRef, Tag)>,
+    /// True if a list was cut off at [`REPORT_LINES_MAX`].
+    pub truncated: bool,
+}
+
+impl DeploymentReport {
+    /// Adds the report of another edge, and cuts each list of lines off at [`REPORT_LINES_MAX`].
+    pub fn merge(&mut self, other: Self) {
+        fn add<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
+            let mut more = more.into_iter();
+            all.extend(more.by_ref().take(REPORT_LINES_MAX.saturating_sub(all.len())));
+            more.any(|it| !all.contains(&it))
+        }
+        let Self { schema, code, classified, role_problems, copies, truncated } = other;
+        // A copy that is left out would stay unmasked.
+        self.copies.extend(copies);
+        self.truncated |= truncated
+            | add(&mut self.schema, schema)
+            | add(&mut self.code, code)
+            | add(&mut self.classified, classified)
+            | role_problems.is_some_and(|it| add(self.role_problems.get_or_insert_default(), it));
+    }
+
+    /// Returns the report as titled lists of lines.
+    #[must_use]
+    pub fn sections(&self) -> Vec<(&'static str, Vec<&str>)> {
+        fn lines<'r>(all: &'r BTreeSet<String>, otherwise: &'r str) -> Vec<&'r str> {
+            if all.is_empty() { vec![otherwise] } else { all.iter().map(String::as_str).collect() }
+        }
+        let roles = self.role_problems.as_ref().map(|it| lines(it, "no problems"));
+        let all = [
+            ("Schema changes", lines(&self.schema, "none")),
+            ("Stored code", lines(&self.code, "no changes")),
+            ("Newly classified", lines(&self.classified, "none")),
+            ("Role check", roles.unwrap_or(vec!["the database has no limited roles"])),
+        ];
+        all.into_iter()
+            .chain(
+                self.truncated
+                    .then(|| ("Incomplete", vec!["the lists are too long and were cut off"])),
+            )
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn may_drop_names_tables_and_columns() {
+        for (pattern, column, expected) in [
+            ("orders", None, true),
+            ("orders", Some("note"), true),
+            ("shop.orders", None, true),
+            ("shop.*", None, true),
+            ("orders.note", Some("note"), true),
+            ("shop.orders.note", Some("note"), true),
+            ("orders.note", None, false),
+            ("orders.*", None, false),
+            ("orders.note", Some("total"), false),
+            ("note", Some("note"), false),
+            ("shop", None, false),
+            ("other.orders", None, false),
+        ] {
+            let allowance =
+                DeploymentAllowance { may_drop: vec![pattern.to_owned()], may_grant: false };
+            assert_eq!(
+                allowance.covers("shop", "orders", column),
+                expected,
+                "{pattern} {column:?}"
+            );
+        }
+    }
+}

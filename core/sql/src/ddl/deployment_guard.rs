@@ -1,0 +1,316 @@
+//! Finds the effects of a migration that its approval does not cover by default: lost data, and changes to
+//! privileges or to the server.
+//!
+//! The guard catches mistakes. It does not look inside DO blocks or functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pg_query::protobuf::{self as pb, ObjectType};
+use pg_query::{Node, NodeEnum};
+use writ_model::approval::deployment::DeploymentAllowance;
+use writ_model::approval::impact::display_name;
+use writ_model::{Catalog, Column, OpaqueReason, Relation, RelationKind, StatementKind};
+
+use super::statement_kinds;
+use crate::resolve::search_path::NameContext;
+use crate::syntax_tree::{limits, parse};
+
+/// The tables and columns that a query string drops or truncates, with their names. The key is the table's OID
+/// and the column's number, which is 0 for the whole table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DestroyedData(pub BTreeMap<(u32, i16), String>);
+
+impl DestroyedData {
+    /// Returns a query whose only value is true if any of them holds data, or may. It does not fail if one is gone.
+    #[must_use]
+    pub fn data_query(&self) -> String {
+        let rows: Vec<String> =
+            self.0.keys().map(|(oid, column)| format!("({oid}, {column})")).collect();
+        format!(
+            "SELECT EXISTS (SELECT FROM (VALUES {}) AS t (relation, number) \
+             JOIN pg_catalog.pg_class AS c ON c.oid = t.relation::pg_catalog.oid \
+             LEFT JOIN pg_catalog.pg_attribute AS a ON a.attrelid = c.oid AND a.attnum = t.number \
+             WHERE CASE WHEN a.attisdropped THEN false \
+             WHEN pg_catalog.row_security_active(c.oid) OR NOT pg_catalog.has_table_privilege(c.oid, 'SELECT') THEN true \
+             ELSE pg_catalog.query_to_xml(pg_catalog.format('SELECT 1 AS n FROM %s WHERE pg_catalog.num_nonnulls(%s) > 0 LIMIT 1', \
+             c.oid::pg_catalog.regclass, COALESCE(pg_catalog.quote_ident(a.attname), '1')), false, true, '')::pg_catalog.text <> '' END)",
+            rows.join(", ")
+        )
+    }
+}
+
+/// The effects of a query string that need a further approval in a deployment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GuardedEffects {
+    /// The tables and columns that it destroys, whether or not they hold data.
+    pub destroyed: DestroyedData,
+    /// True if it changes roles, grants or owners.
+    pub changes_privileges: bool,
+    /// True if it reaches beyond the database, or drops objects that it does not name, as `DROP OWNED` does.
+    pub is_unbounded: bool,
+}
+
+/// Returns the effects of `text` that `allowance` does not cover. Fails if the text cannot be parsed.
+pub fn guarded_effects(
+    text: &str,
+    catalog: &Catalog,
+    names: &NameContext,
+    allowance: &DeploymentAllowance,
+) -> Result<GuardedEffects, OpaqueReason> {
+    if limits::check(text).is_err() && !may_be_guarded(text) {
+        return Ok(GuardedEffects::default());
+    }
+    parse::with_stack(text, 0, || {
+        let tree = parse::parse(text)?;
+        let mut scan = GuardScan {
+            catalog,
+            names,
+            allowance,
+            found: GuardedEffects::default(),
+            renamed: Vec::new(),
+            is_path_known: true,
+            temporary: names.temp_relations.iter().map(String::as_str).collect(),
+        };
+        tree.stmts
+            .iter()
+            .filter_map(|raw| raw.stmt.as_deref()?.node.as_ref())
+            .for_each(|it| scan.statement(it));
+        scan.found.changes_privileges &= !allowance.may_grant;
+        Ok(Some(scan.found))
+    })
+}
+
+/// Returns true if a guarded statement may start somewhere in `text`, which is too large to parse.
+fn may_be_guarded(text: &str) -> bool {
+    const FIRST_WORDS: [&str; 8] =
+        ["alter", "copy", "create", "drop", "grant", "reassign", "revoke", "truncate"];
+    // A statement follows a semicolon or a comment.
+    let starts = text.split([';', '\n', '\r']).flat_map(|it| it.split("*/"));
+    let mut words =
+        starts.filter_map(|it| it.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next());
+    words.any(|word| FIRST_WORDS.iter().any(|it| it.eq_ignore_ascii_case(word)))
+}
+
+struct GuardScan<'c> {
+    catalog: &'c Catalog,
+    names: &'c NameContext,
+    allowance: &'c DeploymentAllowance,
+    found: GuardedEffects,
+    /// The new names that earlier statements gave to tables, or to their columns.
+    renamed: Vec<(String, &'c Relation, Option<&'c Column>)>,
+    /// False once an earlier statement may have changed what a schema's name or the search path means.
+    is_path_known: bool,
+    /// The temporary tables that still hide permanent ones.
+    temporary: BTreeSet<&'c str>,
+}
+
+fn is_table(relation: &&Relation) -> bool {
+    matches!(relation.kind, RelationKind::Table | RelationKind::PartitionedTable)
+        && !relation.is_system()
+}
+
+impl<'c> GuardScan<'c> {
+    fn statement(&mut self, statement: &NodeEnum) {
+        use NodeEnum as N;
+        match statement {
+            N::DropStmt(it) => it.objects.iter().for_each(|object| self.drop_object(it, object)),
+            N::TruncateStmt(it) => self.truncate(it),
+            N::AlterTableStmt(it) => self.alter_table(it),
+            N::RenameStmt(it) => self.rename(it),
+            N::AlterObjectSchemaStmt(it) => {
+                let moved = self.tables_of(it.relation.as_ref());
+                self.renamed
+                    .extend(moved.into_iter().map(|table| (table.name.clone(), table, None)));
+            }
+            N::VariableSetStmt(it) => {
+                self.is_path_known &= !["search_path", "role", ""].contains(&it.name.as_str())
+            }
+            N::DiscardStmt(_) => self.temporary.clear(),
+            // They may call set_config.
+            N::SelectStmt(_) | N::DoStmt(_) | N::CallStmt(_) => self.is_path_known = false,
+            N::CreateSchemaStmt(it) => it
+                .schema_elts
+                .iter()
+                .filter_map(|it| it.node.as_ref())
+                .for_each(|it| self.statement(it)),
+            N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.found.changes_privileges = true,
+            N::CopyStmt(it) => self.found.is_unbounded |= !it.filename.is_empty(),
+            N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
+                self.found.is_unbounded = true
+            }
+            other => {
+                self.found.changes_privileges |= matches!(
+                    statement_kinds::plain(other),
+                    Some(StatementKind::Role | StatementKind::Grant)
+                );
+            }
+        }
+    }
+
+    /// Returns the existing tables that a name may refer to.
+    fn tables(&self, schema: &str, name: &str) -> Vec<&'c Relation> {
+        let mut found: Vec<&Relation> = match schema {
+            "" if self.temporary.contains(name) => Vec::new(),
+            "" if self.is_path_known => {
+                self.catalog.resolve(&self.names.search_path, name).into_iter().collect()
+            }
+            "" => self.catalog.relations_named(name).collect(),
+            schema => self.catalog.relation(schema, name).into_iter().collect(),
+        };
+        found.extend(
+            self.renamed
+                .iter()
+                .filter(|(new, _, column)| new == name && column.is_none())
+                .map(|it| it.1),
+        );
+        found.retain(|it| is_table(it) && !it.schema.starts_with("pg_temp"));
+        found
+    }
+
+    fn tables_of(&self, relation: Option<&pb::RangeVar>) -> Vec<&'c Relation> {
+        relation.map(|it| self.tables(&it.schemaname, &it.relname)).unwrap_or_default()
+    }
+
+    fn column(&self, table: &'c Relation, name: &str) -> Option<&'c Column> {
+        let renamed =
+            self.renamed.iter().rev().filter(|(new, of, _)| new == name && of.oid == table.oid);
+        renamed.filter_map(|it| it.2).chain(table.column(name)).next()
+    }
+
+    fn destroy(&mut self, table: &Relation, column: Option<&Column>) {
+        // The request may use the old name or a new one.
+        let names = |own: &'_ str, number: Option<i16>| -> Vec<String> {
+            let new = self
+                .renamed
+                .iter()
+                .filter(|it| it.1.oid == table.oid && it.2.map(|it| it.number) == number);
+            new.map(|it| it.0.clone()).chain([own.to_owned()]).collect()
+        };
+        let is_covered = names(&table.name, None).iter().any(|name| match column {
+            None => self.allowance.covers(&table.schema, name, None),
+            Some(it) => names(&it.name, Some(it.number))
+                .iter()
+                .any(|it| self.allowance.covers(&table.schema, name, Some(it))),
+        });
+        if !is_covered {
+            let suffix = column.map(|it| format!(".{}", it.name)).unwrap_or_default();
+            let name = display_name(&format!("{}.{}{suffix}", table.schema, table.name));
+            self.found.destroyed.0.insert((table.oid, column.map_or(0, |it| it.number)), name);
+        } else if table.kind == RelationKind::Table && column.is_none() {
+            // A partition is part of the table that was named. An inheriting table is not.
+            let catalog = self.catalog;
+            catalog
+                .relations()
+                .iter()
+                .filter(|it| it.parents.contains(&table.oid))
+                .for_each(|it| self.destroy(it, None));
+        }
+    }
+
+    fn drop_object(&mut self, drop: &pb::DropStmt, object: &Node) {
+        let cascades = drop.behavior() == pb::DropBehavior::DropCascade;
+        let parts = match &object.node {
+            Some(NodeEnum::List(list)) => parse::strings(&list.items),
+            Some(NodeEnum::TypeName(name)) => parse::strings(&name.names),
+            _ => parse::strings(std::slice::from_ref(object)),
+        };
+        let mut backwards = parts.iter().rev().map(String::as_str);
+        let (name, schema) =
+            (backwards.next().unwrap_or_default(), backwards.next().unwrap_or_default());
+        match drop.remove_type() {
+            ObjectType::ObjectTable => {
+                self.tables(schema, name).into_iter().for_each(|table| self.destroy(table, None));
+                self.temporary.remove(name);
+            }
+            ObjectType::ObjectSchema if cascades => {
+                let tables =
+                    self.catalog.relations().iter().filter(is_table).filter(|it| it.schema == name);
+                tables.for_each(|table| self.destroy(table, None));
+                self.drop_typed_columns(|schema, _| schema == name);
+                self.found.is_unbounded |= !self.renamed.is_empty();
+            }
+            ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
+                self.drop_typed_columns(|own, typed| {
+                    typed == name && (schema.is_empty() || own == schema)
+                });
+                // The catalog does not say which tables and domains are built on these.
+                self.found.is_unbounded |= drop.remove_type() == ObjectType::ObjectDomain
+                    || self
+                        .catalog
+                        .relations_named(name)
+                        .any(|it| it.kind == RelationKind::CompositeType);
+            }
+            // The catalog does not say which columns depend on these.
+            ObjectType::ObjectExtension | ObjectType::ObjectCollation => {
+                self.found.is_unbounded |= cascades
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the columns whose type is dropped. `is_dropped` gets the schema and the name of a type.
+    fn drop_typed_columns(&mut self, is_dropped: impl Fn(&str, &str) -> bool) {
+        for table in self.catalog.relations().iter().filter(is_table) {
+            for column in &table.columns {
+                let plain = column.type_name.trim_end_matches("[]").replace('"', "");
+                if plain.split_once('.').is_some_and(|(schema, name)| is_dropped(schema, name)) {
+                    self.destroy(table, Some(column));
+                }
+            }
+        }
+    }
+
+    fn truncate(&mut self, truncate: &pb::TruncateStmt) {
+        let named = |node: &Node| match &node.node {
+            Some(NodeEnum::RangeVar(it)) => self.tables_of(Some(it)),
+            _ => Vec::new(),
+        };
+        let (mut open, mut seen): (Vec<_>, _) =
+            (truncate.relations.iter().flat_map(named).collect(), BTreeSet::new());
+        while let Some(table) = open.pop() {
+            self.destroy(table, None);
+            if truncate.behavior() == pb::DropBehavior::DropCascade && seen.insert(table.oid) {
+                let keys = self.catalog.keys(table.oid).filter(|key| key.referenced == table.oid);
+                open.extend(keys.filter_map(|key| self.catalog.relation_by_oid(key.relation)));
+            }
+        }
+    }
+
+    fn alter_table(&mut self, alter: &pb::AlterTableStmt) {
+        for command in &alter.cmds {
+            let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
+            self.found.changes_privileges |= command.subtype() == pb::AlterTableType::AtChangeOwner;
+            if command.subtype() == pb::AlterTableType::AtDropColumn {
+                self.found.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
+                for table in self.tables_of(alter.relation.as_ref()) {
+                    if let Some(column) = self.column(table, &command.name) {
+                        self.destroy(table, Some(column));
+                    }
+                }
+            }
+        }
+    }
+
+    fn rename(&mut self, rename: &pb::RenameStmt) {
+        let tables = self.tables_of(rename.relation.as_ref());
+        let new = || rename.newname.clone();
+        let renamed: Vec<_> = match rename.rename_type() {
+            ObjectType::ObjectTable => {
+                tables.into_iter().map(|table| (new(), table, None)).collect()
+            }
+            ObjectType::ObjectColumn => tables
+                .into_iter()
+                .filter_map(|table| {
+                    Some((new(), table, Some(self.column(table, &rename.subname)?)))
+                })
+                .collect(),
+            ObjectType::ObjectSchema => {
+                let moved =
+                    self.catalog.relations().iter().filter(|it| it.schema == rename.subname);
+                moved.map(|table| (table.name.clone(), table, None)).collect()
+            }
+            other => return self.found.changes_privileges |= other == ObjectType::ObjectRole,
+        };
+        self.renamed.extend(renamed);
+    }
+}

@@ -1,0 +1,127 @@
+//! Works out from recorded statements which of them did not commit.
+
+use std::collections::BTreeMap;
+
+use super::normalize::written;
+
+/// A query string from the audit log.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordedQuery<'r> {
+    /// The id of its session.
+    pub session: &'r str,
+    /// Its SQL.
+    pub text: &'r str,
+    /// Its last command tag.
+    pub command_tag: &'r str,
+    /// Its error code, or an empty string.
+    pub sqlstate: &'r str,
+}
+
+#[derive(Default)]
+struct OpenTransaction {
+    queries: Vec<usize>,
+    /// Each savepoint's name, and the number of queries before it.
+    savepoints: Vec<(String, usize)>,
+}
+
+/// Returns a remark for each query whose explicit transaction did not commit, by its position. `queries` are in order.
+#[must_use]
+pub fn uncommitted<'r>(
+    queries: impl Iterator<Item = RecordedQuery<'r>>,
+) -> BTreeMap<usize, &'static str> {
+    let (mut open, mut undone) = (BTreeMap::<&str, OpenTransaction>::new(), Vec::new());
+    let mut unsure = Vec::new();
+    for (position, query) in queries.enumerate() {
+        let statements: Vec<String> = written(query.text).map_or_else(
+            |_| vec![String::new()],
+            |all| all.into_iter().map(|it| it.words.to_ascii_lowercase()).collect(),
+        );
+        // The record does not say whether the error came before or after a COMMIT in the middle.
+        if !query.sqlstate.is_empty()
+            && statements
+                .iter()
+                .rev()
+                .skip(1)
+                .any(|it| it.starts_with("commit\0") || it.starts_with("end\0"))
+        {
+            unsure.extend(
+                open.remove(query.session)
+                    .into_iter()
+                    .flat_map(|it| it.queries)
+                    .map(|it| (it, "may have committed")),
+            );
+            unsure.push((position, "failed, part may have committed"));
+            continue;
+        }
+        for statement in statements {
+            let words: Vec<&str> = statement.split_terminator('\0').collect();
+            if matches!(words[..], ["begin" | "start", ..]) {
+                open.entry(query.session).or_default();
+                continue;
+            }
+            let Some(own) = open.get_mut(query.session) else { continue };
+            match words[..] {
+                ["savepoint", name] => own.savepoints.push((name.to_owned(), own.queries.len())),
+                ["rollback", .., "to" | "savepoint", name] => {
+                    let kept = own.savepoints.iter().rfind(|it| it.0 == name).map_or(0, |it| it.1);
+                    undone.extend(own.queries.drain(kept.min(own.queries.len())..));
+                }
+                [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
+                    let commits = matches!(verb, "commit" | "end")
+                        && query.sqlstate.is_empty()
+                        && query.command_tag != "ROLLBACK";
+                    undone.extend(std::mem::take(own).queries.into_iter().filter(|_| !commits));
+                    if !words.ends_with(&["and", "chain"]) {
+                        open.remove(query.session);
+                    }
+                }
+                _ => own.queries.extend(query.sqlstate.is_empty().then_some(position)),
+            }
+        }
+    }
+    let left_open = open.into_values().flat_map(|it| it.queries).map(|it| (it, "no commit seen"));
+    undone.into_iter().map(|it| (it, "rolled back")).chain(left_open).chain(unsure).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_after_a_commit_does_not_undo_it() {
+        let failed = |text| {
+            uncommitted(
+                [RecordedQuery { session: "a", text, command_tag: "", sqlstate: "22012" }]
+                    .into_iter(),
+            )
+            .len()
+        };
+        assert_eq!(
+            (failed("BEGIN; TRUNCATE t; COMMIT; SELECT 1/0"), failed("BEGIN; SELECT 1/0; COMMIT")),
+            (1, 0)
+        );
+    }
+
+    #[test]
+    fn each_session_has_its_own_transaction() {
+        let queries = [
+            ("a", "BEGIN; TRUNCATE t"),
+            ("b", "BEGIN"),
+            ("b", "SAVEPOINT s"),
+            ("b", "TRUNCATE u"),
+            ("b", "ROLLBACK TO s"),
+            ("b", "TRUNCATE v"),
+            ("b", "COMMIT"),
+        ];
+        let queries = queries.map(|(session, text)| RecordedQuery {
+            session,
+            text,
+            command_tag: "",
+            sqlstate: "",
+        });
+        assert_eq!(
+            uncommitted(queries.into_iter()),
+            [(0, "no commit seen"), (3, "rolled back")].into()
+        );
+    }
+}

@@ -1,0 +1,342 @@
+//! Compares a database before and after a deployment.
+//!
+//! Copies of sensitive columns are found by their values, because a migration can make them in a DO block or in its
+//! own program. The edge reads only hashes of the values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use writ_decision::hardening::{ReadableColumns, RolePlan};
+use writ_decision::sensitivity::UNCLASSIFIED;
+use writ_model::approval::deployment::DeploymentReport;
+use writ_model::approval::impact::display_name;
+use writ_model::config::LoginKind;
+use writ_model::{
+    Catalog, Column, ColumnRef, Relation, RelationKind, RelationUse, StatementFacts, StatementKind,
+    Tag,
+};
+
+use crate::policy_gate::state::DatabaseState;
+
+/// The query whose rows [`DatabaseSnapshot::new`] takes.
+pub const OBJECTS_QUERY: &str = include_str!("objects.sql");
+
+/// The number of rows that are sampled from a table.
+const SAMPLE_ROWS: usize = 2_000;
+/// The most tables that are sampled.
+const SAMPLED_TABLES_MAX: usize = 2_000;
+/// Shorter values, such as small numbers, are equal in unrelated columns.
+const VALUE_CHARS_MIN: usize = 4;
+/// One common value, such as `admin`, does not make a column a copy.
+const COMMON_VALUES_MIN: usize = 2;
+/// The number of values by which a possible copy is judged.
+const COMPARED_VALUES_MAX: usize = 100;
+/// The number of rows in which those values are sought, in a sensitive column that the deployment has read.
+const SEARCHED_ROWS_MAX: usize = 2_000_000;
+/// The same, in a column that only its code may have read.
+const SEARCHED_ROWS_OF_CODE_MAX: usize = 50_000;
+
+/// The columns that a deployment's statements have used.
+#[derive(Debug, Default)]
+pub struct UsedColumns(Mutex<ColumnUses>);
+
+/// Columns are given by the OID of their table and their name.
+#[derive(Debug, Default)]
+struct ColumnUses {
+    read: BTreeSet<(u32, String)>,
+    written: BTreeSet<(u32, String)>,
+    /// True if a statement may have used other columns.
+    is_incomplete: bool,
+}
+
+impl UsedColumns {
+    fn lock(&self) -> MutexGuard<'_, ColumnUses> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cold]
+    pub(crate) fn note(&self, facts: &StatementFacts) {
+        use StatementKind as K;
+        let columns = |it: &RelationUse| {
+            it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
+        };
+        let mut uses = self.lock();
+        uses.is_incomplete |=
+            !facts.opaque.is_empty() || facts.runs_users_code() || facts.kinds.contains(&K::Do);
+        uses.read.extend(facts.reads.iter().flat_map(columns));
+        if facts.kinds.iter().any(|it| matches!(it, K::Insert | K::Update | K::Merge | K::CopyIn)) {
+            uses.written.extend(facts.writes.iter().flat_map(columns));
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct ObjectDefinition {
+    name: String,
+    /// The table that the object is part of, or the role that it is granted to.
+    owner: String,
+    is_code: bool,
+    shown: String,
+    digest: String,
+}
+
+/// The definitions and the sensitive values of a database at one time.
+#[derive(Debug)]
+pub struct DatabaseSnapshot {
+    catalog: Arc<Catalog>,
+    objects: BTreeMap<String, ObjectDefinition>,
+    tags: BTreeMap<ColumnRef, Tag>,
+    samples: BTreeMap<ColumnRef, BTreeSet<i64>>,
+}
+
+fn text(value: &Option<impl AsRef<[u8]>>) -> String {
+    let text = String::from_utf8_lossy(value.as_ref().map_or(&[][..], AsRef::as_ref));
+    // A name must not start a line of the report.
+    text.replace(char::is_control, "?")
+}
+
+/// Returns the query that samples columns of one table, for [`DatabaseSnapshot::add_samples`].
+#[must_use]
+pub fn sample_query(columns: &[ColumnRef]) -> String {
+    hashes_query(columns, SAMPLE_ROWS, "true")
+}
+
+/// Returns a query for the hashes that meet `condition`, as rows of a column's position and an array.
+fn hashes_query(columns: &[ColumnRef], rows_max: usize, condition: &str) -> String {
+    let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+    // `concat` calls no user-defined cast. A copy may differ in case, in punctuation, or in a number's scale.
+    let value = |(position, it): (usize, &ColumnRef)| {
+        let start =
+            format!("lower(left(concat(sample.{}) COLLATE \"C\", 200))", quoted(&it.column));
+        format!("({position}, translate(regexp_replace({start}, '[.]0+$', ''), ' -()+', ''))")
+    };
+    let table = columns
+        .first()
+        .map(|it| format!("{}.{}", quoted(&it.schema), quoted(&it.relation)))
+        .unwrap_or_default();
+    format!(
+        "SELECT v.place, array_agg(DISTINCT h.hash) FROM (TABLE {table} LIMIT {rows_max}) AS sample, LATERAL (VALUES {}) AS v (place, value), \
+         LATERAL (SELECT hashtextextended(v.value, 0)) AS h (hash) WHERE length(v.value) >= {VALUE_CHARS_MIN} AND {condition} GROUP BY 1",
+        columns.iter().enumerate().map(value).collect::<Vec<_>>().join(", ")
+    )
+}
+
+/// Returns the findings of `writ databases harden --check`, or `None` if the database has no limited role.
+#[must_use]
+pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
+    let readable = ReadableColumns::new(&state.catalog, state.sensitive());
+    let of_role = |kind: LoginKind| {
+        let (name, privileges) =
+            (&state.database.limited(kind)?.username, state.roles.privileges.get(&kind)?);
+        let problems = RolePlan { kind, name, readable: &readable, privileges }.problems();
+        Some(
+            problems
+                .into_iter()
+                .map(|it| text(&Some(format!("{name}, {}: {}", it.object, it.description))))
+                .collect::<BTreeSet<_>>(),
+        )
+    };
+    LoginKind::LIMITED.into_iter().filter_map(of_role).reduce(|all, more| &all | &more)
+}
+
+/// Describes what happened to one object.
+fn changes(
+    old: Option<&ObjectDefinition>,
+    new: Option<&ObjectDefinition>,
+    is_owner_renamed: bool,
+) -> Vec<String> {
+    let line = |it: &ObjectDefinition, verb: &str| match it.shown.as_str() {
+        "" => format!("{}: {verb}", it.name),
+        shown => format!("{}: {verb} ({shown})", it.name),
+    };
+    let (Some(old), Some(new)) = (old, new) else {
+        return old
+            .map(|it| format!("{}: dropped", it.name))
+            .into_iter()
+            .chain(new.map(|it| line(it, "added")))
+            .collect();
+    };
+    let own_name = |it: &ObjectDefinition| {
+        it.name.strip_prefix("column ").and_then(|it| it.rsplit('.').next()).map(str::to_owned)
+    };
+    let is_renamed =
+        if is_owner_renamed { own_name(old) != own_name(new) } else { old.name != new.name };
+    let renamed = is_renamed.then(|| {
+        format!("{}: renamed to {}", old.name, new.name.split_once(' ').unwrap_or_default().1)
+    });
+    let was = if old.shown == new.shown || old.shown.is_empty() {
+        String::new()
+    } else {
+        format!(", was {}", old.shown)
+    };
+    let changed = ((&old.shown, &old.digest) != (&new.shown, &new.digest))
+        .then(|| line(new, "changed") + &was);
+    renamed.into_iter().chain(changed).collect()
+}
+
+impl DatabaseSnapshot {
+    /// Creates a snapshot without samples from the rows of [`OBJECTS_QUERY`].
+    #[must_use]
+    pub fn new(state: &DatabaseState, rows: &[Vec<Option<impl AsRef<[u8]>>>]) -> Self {
+        // The edge itself changes the grants of these roles.
+        let limited = LoginKind::LIMITED
+            .map(|kind| state.database.limited(kind).map(|it| format!("role {}", it.username)));
+        let objects = rows.iter().filter_map(|row| {
+            let [identity, name, owner, is_code, shown, digest] =
+                row.iter().map(text).collect::<Vec<_>>().try_into().ok()?;
+            let is_managed = limited.iter().flatten().any(|it| *it == owner);
+            (!is_managed).then(|| {
+                (identity, ObjectDefinition { name, owner, is_code: is_code == "t", shown, digest })
+            })
+        });
+        let tagged = state.sensitive().iter().filter(|it| it.tag.as_str() != UNCLASSIFIED);
+        Self {
+            catalog: Arc::clone(&state.catalog),
+            objects: objects.collect(),
+            tags: tagged.map(|it| (it.column.clone(), it.tag.clone())).collect(),
+            samples: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the sensitive columns, the written ones and those that `before` lacks, grouped by table.
+    #[must_use]
+    pub fn columns_to_sample(
+        &self,
+        before: Option<&Self>,
+        used: &UsedColumns,
+    ) -> Vec<Vec<ColumnRef>> {
+        let written = &used.lock().written;
+        let of_table = |table: &Relation| {
+            let name = |it: &Column| ColumnRef {
+                schema: table.schema.clone(),
+                relation: table.name.clone(),
+                column: it.name.clone(),
+            };
+            let is_new = |column: &Column| {
+                let earlier = before.map(|it| {
+                    it.catalog.relation_by_oid(table.oid).and_then(|it| it.column(&column.name))
+                });
+                earlier.is_some_and(|it| it.is_none_or(|it| it.number != column.number))
+            };
+            table
+                .columns
+                .iter()
+                .filter(|it| {
+                    is_new(it)
+                        || written.contains(&(table.oid, it.name.clone()))
+                        || self.tags.contains_key(&name(it))
+                })
+                .map(name)
+                .collect::<Vec<_>>()
+        };
+        let is_table = |it: &&Relation| {
+            matches!(it.kind, RelationKind::Table | RelationKind::PartitionedTable)
+                && !it.is_system()
+        };
+        self.catalog
+            .relations()
+            .iter()
+            .filter(is_table)
+            .map(of_table)
+            .filter(|it| !it.is_empty())
+            .take(SAMPLED_TABLES_MAX)
+            .collect()
+    }
+
+    /// Adds the result of [`sample_query`], or of a query from [`Self::source_searches`].
+    pub fn add_samples(&mut self, columns: &[ColumnRef], rows: &[Vec<Option<impl AsRef<[u8]>>>]) {
+        for row in rows {
+            let [position, hashes] = row.as_slice() else { continue };
+            let Some(column) = text(position).parse().ok().and_then(|it: usize| columns.get(it))
+            else {
+                continue;
+            };
+            // They are sorted, so the first ones are a random choice.
+            let count =
+                if self.tags.contains_key(column) { usize::MAX } else { COMPARED_VALUES_MAX };
+            let hashes = text(hashes);
+            let hashes = hashes.split(['{', ',', '}']).filter_map(|it| it.parse::<i64>().ok());
+            self.samples.entry(column.clone()).or_default().extend(hashes.take(count));
+        }
+    }
+
+    /// Returns queries that seek the values of possible copies in the sensitive columns. The samples of a large table
+    /// and of its copy need not overlap.
+    #[must_use]
+    pub fn source_searches(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
+        let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
+        let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
+        let (uses, mut groups) = (used.lock(), BTreeMap::<_, Vec<ColumnRef>>::new());
+        for column in
+            self.tags.keys().filter(|it| !sought.is_empty() && self.samples.contains_key(it))
+        {
+            let Some(table) = self.catalog.relation(&column.schema, &column.relation) else {
+                continue;
+            };
+            let rows_max = match uses.read.contains(&(table.oid, column.column.clone())) {
+                true => SEARCHED_ROWS_MAX,
+                false if uses.is_incomplete => SEARCHED_ROWS_OF_CODE_MAX,
+                false => continue,
+            };
+            groups.entry((table.oid, rows_max)).or_default().push(column.clone());
+        }
+        let condition = format!("h.hash = ANY ('{{{}}}'::int8[])", sought.join(","));
+        groups
+            .into_iter()
+            .map(|((_, rows_max), columns)| {
+                (columns.clone(), hashes_query(&columns, rows_max, &condition))
+            })
+            .collect()
+    }
+
+    /// Returns the sensitive column that has most of these values.
+    fn source_of(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
+        let has_most = |own: &BTreeSet<i64>| {
+            own.intersection(values).count() >= COMMON_VALUES_MIN.max(values.len() / 2 + 1)
+        };
+        self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
+    }
+
+    /// Returns the changes since `before`.
+    #[must_use]
+    pub fn report(
+        &self,
+        before: &Self,
+        role_problems: Option<BTreeSet<String>>,
+    ) -> DeploymentReport {
+        let mut found = DeploymentReport { role_problems, ..DeploymentReport::default() };
+        for (identity, object) in before.objects.iter().chain(&self.objects) {
+            let owner = |it: &Self| it.objects.get(&object.owner).map(|it| it.name.clone());
+            let (old_owner, new_owner) = (owner(before), owner(self));
+            // The table's own line stands for its parts.
+            if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
+                continue;
+            }
+            let lines = changes(
+                before.objects.get(identity),
+                self.objects.get(identity),
+                old_owner != new_owner,
+            );
+            if object.is_code { &mut found.code } else { &mut found.schema }.extend(lines);
+        }
+        let shown = |column: &ColumnRef| display_name(&column.to_string());
+        let tagged = self.tags.iter().filter(|(column, tag)| before.tags.get(column) != Some(tag));
+        found.classified.extend(tagged.map(|(column, tag)| format!("{}: {tag}", shown(column))));
+        for (column, values) in
+            self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column))
+        {
+            if let Some((source, tag)) = before.source_of(values).or_else(|| self.source_of(values))
+            {
+                found.classified.insert(format!(
+                    "{}: {tag}, a copy of {}",
+                    shown(column),
+                    shown(source)
+                ));
+                found.copies.insert((column.clone(), tag.clone()));
+            }
+        }
+        let mut bounded = DeploymentReport::default();
+        bounded.merge(found);
+        bounded
+    }
+}

@@ -1,0 +1,50 @@
+//! Remembers the relations that a session has created, so that an approved file does not continue on another
+//! relation that has taken the name (C4).
+
+use std::collections::BTreeSet;
+
+use writ_model::StatementFacts;
+
+use super::PolicyGate;
+use crate::gate::StatementDecision;
+
+/// The most relations that a session remembers. The oldest are forgotten.
+const REMEMBERED_MAX: usize = 1_000;
+
+/// A relation that a forwarded statement creates.
+pub(super) struct CreatedName {
+    name: (String, String),
+    /// The highest OID before the CREATE. An older relation may be renamed to this name.
+    after_oid: u32,
+}
+
+impl PolicyGate {
+    /// Returns the names that these statements created, but that refer to older relations now.
+    pub(super) fn replaced_creations(&self, rulings: &[&StatementDecision]) -> BTreeSet<String> {
+        let Some(earlier) = &self.earlier else { return BTreeSet::new() };
+        let is_replaced = |name: &&(String, String)| {
+            let created = earlier.created.iter().rfind(|it| it.name == **name);
+            self.catalog()
+                .relation(&name.0, &name.1)
+                .zip(created)
+                .is_some_and(|(found, created)| found.oid <= created.after_oid)
+        };
+        let creations = rulings.iter().map(|it| &it.facts.defined).filter(|it| it.moves.is_empty());
+        creations
+            .flat_map(|it| &it.creates)
+            .filter(is_replaced)
+            .map(|(_, name)| name.clone())
+            .collect()
+    }
+
+    /// Remembers the relations that a statement creates.
+    #[cold]
+    pub(super) fn note_created(&mut self, facts: &StatementFacts) {
+        let after_oid = self.state.catalog.relations().iter().map(|it| it.oid).max().unwrap_or(0);
+        let created = &mut self.earlier.get_or_insert_default().created;
+        created.extend(
+            facts.defined.creates.iter().cloned().map(|name| CreatedName { name, after_oid }),
+        );
+        created.drain(..created.len().saturating_sub(REMEMBERED_MAX));
+    }
+}

@@ -1,0 +1,271 @@
+//! Reads a database before and after a deployment, and reports the difference.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tonic::Code;
+use writ_edge_core::deployment_report::{
+    DatabaseSnapshot, OBJECTS_QUERY, UsedColumns, role_problems, sample_query,
+};
+use writ_edge_core::policy_gate::DatabaseStateSource;
+use writ_model::approval::deployment::DeploymentReport;
+use writ_model::config::PrincipalLookup;
+use writ_model::{Delegation, DelegationId};
+use writ_proto::v1;
+
+use super::{ApprovalClient, RETRY, answer};
+use crate::accept::acceptor::connect;
+use crate::database::APPLICATION_NAME;
+use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
+use crate::upstream::UpstreamConnection;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// The time in which a cancelled statement must answer before its backend is terminated.
+pub(crate) const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The longest wait until new tables are classified.
+const CLASSIFIED_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The number of checks during which the edge may still be granting on new tables.
+const GRANT_CHECKS_MAX: usize = 20;
+/// The number of attempts to read the database after a deployment.
+const ATTEMPTS_MAX: usize = 10;
+/// The settings of the connection. A locked table is skipped.
+const SETTINGS: [(&str, &str); 6] = [
+    ("application_name", APPLICATION_NAME),
+    ("search_path", "pg_catalog"),
+    ("client_encoding", "UTF8"),
+    ("default_transaction_read_only", "on"),
+    ("lock_timeout", "2s"),
+    ("statement_timeout", "60s"),
+];
+
+/// The running deployments that have had a session at this edge.
+pub(super) type FollowedDeployments = Mutex<HashMap<DelegationId, Arc<FollowedDeployment>>>;
+
+/// The state that a deployment's sessions at this edge share.
+pub(crate) struct FollowedDeployment {
+    served: Arc<DatabaseHandle>,
+    /// Set once the database's earlier state is read.
+    begun: OnceCell<()>,
+    /// The process id of each session's backend, and a time shortly after its start.
+    backends: Mutex<Vec<(i32, Instant)>>,
+    pub(crate) used: Arc<UsedColumns>,
+}
+
+impl FollowedDeployment {
+    pub(crate) fn add_backend(&self, process_id: i32) {
+        self.backends.lock().push((process_id, Instant::now()));
+    }
+
+    /// Returns a query for the process ids of the deployment's backends. A later backend may reuse an id.
+    fn backends_query(&self) -> String {
+        let rows: String = self
+            .backends
+            .lock()
+            .iter()
+            .map(|(id, at)| format!(", ({id}, {})", at.elapsed().as_secs()))
+            .collect();
+        format!(
+            "SELECT pid FROM pg_stat_activity JOIN (VALUES (0, 0){rows}) AS own (pid, age) USING (pid) \
+             WHERE usename = session_user AND extract(epoch FROM now() - backend_start) BETWEEN age AND age + 120"
+        )
+    }
+
+    /// Terminates the backends that are left, and waits until they are gone. Code can ignore a cancel request.
+    async fn terminate(&self, served: &DatabaseHandle) -> Result<(), String> {
+        let mut connection = open(served).await?;
+        let started = Instant::now();
+        loop {
+            let action = if started.elapsed() < OUTCOME_WAIT_MAX {
+                "pid"
+            } else {
+                "pg_terminate_backend(pid)"
+            };
+            let query = format!("SELECT {action} FROM ({}) AS own", self.backends_query());
+            if connection.query(&query).await.map_err(|error| error.to_string())?.is_empty() {
+                connection.close().await;
+                return Ok(());
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Returns once another client waits for a lock of the deployment, or `None` if that cannot be checked.
+    async fn blocks_others(&self) -> Option<()> {
+        let mut connection = open(&self.served).await.ok()?;
+        loop {
+            let query = format!(
+                "SELECT pid FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND locktype <> 'advisory' \
+                 AND application_name <> '{APPLICATION_NAME}' AND pg_blocking_pids(pid) && ARRAY({})",
+                self.backends_query()
+            );
+            if !connection.query(&query).await.ok()?.is_empty() {
+                connection.close().await;
+                return Some(());
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+}
+
+async fn open(served: &DatabaseHandle) -> Result<UpstreamConnection, String> {
+    let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Ok(Box::pin(connect(served, &settings)).await.map_err(|refusal| refusal.reason)?.0)
+}
+
+impl ApprovalClient {
+    /// Reads the database if this is the deployment's first session here, and reports the changes after its end.
+    pub(crate) async fn follow_deployment(
+        &self,
+        deployment: &Delegation,
+        served: &Arc<DatabaseHandle>,
+        databases: &Arc<DatabaseRegistry>,
+    ) -> Result<Arc<FollowedDeployment>, String> {
+        let new = || {
+            Arc::new(FollowedDeployment {
+                served: Arc::clone(served),
+                begun: OnceCell::new(),
+                backends: Mutex::default(),
+                used: Arc::default(),
+            })
+        };
+        let followed =
+            Arc::clone(self.deployments.lock().entry(deployment.id.clone()).or_insert_with(new));
+        let begin = || async {
+            let before = Box::pin(read(served, None, &followed.used)).await?;
+            self.background.spawn(self.clone().report_at_end(
+                deployment.clone(),
+                before,
+                Arc::clone(databases),
+            ));
+            Ok::<(), String>(())
+        };
+        followed.begun.get_or_try_init(begin).await?;
+        Ok(followed)
+    }
+
+    /// Returns a reason once the deployment `id` blocks another client. Never returns for any other id.
+    pub(super) async fn deployment_blocks(&self, id: String) -> &'static str {
+        let followed = id
+            .parse::<DelegationId>()
+            .ok()
+            .and_then(|id| self.deployments.lock().get(&id).cloned());
+        match followed {
+            Some(it) if it.blocks_others().await.is_some() => {
+                "its transaction was blocking other sessions"
+            }
+            _ => std::future::pending().await,
+        }
+    }
+
+    async fn report_at_end(
+        self,
+        deployment: Delegation,
+        before: DatabaseSnapshot,
+        databases: Arc<DatabaseRegistry>,
+    ) {
+        let id = deployment.id.as_str();
+        while (self.clock)() < deployment.expires_at
+            && !databases.config().is_some_and(|it| it.is_revoked(id))
+        {
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+        let Some(followed) = self.deployments.lock().remove(&deployment.id) else { return };
+        let mut backoff = RETRY;
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(served) =
+                deployment.deployment.as_ref().and_then(|it| databases.get(&it.database))
+            else {
+                return;
+            };
+            match compare(&served, &before, &followed).await {
+                Ok(report) => return self.send_report(id, &report).await,
+                Err(reason) => {
+                    tracing::warn!(deployment = id, %reason, "could not read the database after a deployment")
+                }
+            }
+            backoff.wait().await;
+        }
+    }
+
+    async fn send_report(&self, id: &str, report: &DeploymentReport) {
+        let report_json = serde_json::to_string(report).unwrap_or_default();
+        let (request, mut backoff) =
+            (v1::ReportDeploymentRequest { id: id.to_owned(), report_json }, RETRY);
+        while let Ok(mut client) = self.client() {
+            let Err(status) = answer(client.report_deployment(request.clone())).await else {
+                return;
+            };
+            if !matches!(
+                status.code(),
+                Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled
+            ) {
+                return tracing::warn!(
+                    deployment = id,
+                    reason = status.message(),
+                    "the control plane refused a deployment's report"
+                );
+            }
+            backoff.wait().await;
+        }
+    }
+}
+
+async fn compare(
+    served: &DatabaseHandle,
+    before: &DatabaseSnapshot,
+    followed: &FollowedDeployment,
+) -> Result<DeploymentReport, String> {
+    followed.terminate(served).await?;
+    let after = read(served, Some(before), &followed.used).await?;
+    let problems = || served.state().and_then(|state| role_problems(&state));
+    for _ in 0..GRANT_CHECKS_MAX {
+        if problems().is_none_or(|it| it.is_empty()) {
+            break;
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+        served.refresh().await;
+    }
+    Ok(after.report(before, problems()))
+}
+
+/// Reads the definitions, and samples the sensitive columns and those that may be copies of them.
+async fn read(
+    served: &DatabaseHandle,
+    before: Option<&DatabaseSnapshot>,
+    used: &UsedColumns,
+) -> Result<DatabaseSnapshot, String> {
+    if before.is_some() {
+        served.refresh().await;
+        let mut view = served.watch().view();
+        let classified = async {
+            view.wait_for(|it| it.as_ref().is_some_and(|it| it.is_classified)).await.is_ok()
+        };
+        // A column stays masked until it is classified, so the report need not wait longer.
+        let _ = tokio::time::timeout(CLASSIFIED_WAIT_MAX, classified).await;
+    }
+    let state = served
+        .refresh()
+        .await
+        .then(|| served.state())
+        .flatten()
+        .ok_or("its catalog is not available")?;
+    let mut connection = open(served).await?;
+    let rows = connection.query(OBJECTS_QUERY).await.map_err(|error| error.to_string())?;
+    let mut snapshot = DatabaseSnapshot::new(&state, &rows);
+    for columns in snapshot.columns_to_sample(before, used) {
+        // The main login may be unable to read a table, and then so is the deployment.
+        if let Ok(rows) = connection.query(&sample_query(&columns)).await {
+            snapshot.add_samples(&columns, &rows);
+        }
+    }
+    for (columns, query) in snapshot.source_searches(used) {
+        if let Ok(rows) = connection.query(&query).await {
+            snapshot.add_samples(&columns, &rows);
+        }
+    }
+    connection.close().await;
+    Ok(snapshot)
+}
