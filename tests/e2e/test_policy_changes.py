@@ -3,6 +3,7 @@
 import os
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg2
 import pytest
@@ -44,6 +45,24 @@ def test_a_policy_change_is_effective_within_a_second(dev):
         file.write("// nothing beside the default pack\n")
     dev.writ("policy", "apply", policy, token="ADMIN")
     until("the old policy", lambda: not refused(), 1.0)
+    connection.close()
+
+
+@pytest.mark.alone
+def test_a_policy_change_lets_a_short_write_finish(dev):
+    connection, cursor = dev.connect("DEVELOPER")
+
+    def write():
+        with pytest.raises(psycopg2.errors.InsufficientPrivilege):
+            for _ in range(3000):
+                cursor.execute("UPDATE products SET stock = stock WHERE id = (SELECT 1 FROM pg_sleep(0.01))")
+
+    with ThreadPoolExecutor() as threads:
+        writing = threads.submit(write)
+        until("the writes", lambda: dev.direct("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") != "0")
+        dev.apply_policy('forbid (principal == User::"dana", action == Action::"Write", resource);')
+    dev.apply_policy("")
+    writing.result()
     connection.close()
 
 

@@ -47,6 +47,8 @@ pub enum SessionEvent {
     Revoked,
     /// The configuration has changed or temporary access has ended, so a running statement may have lost its access.
     Recheck,
+    /// The time that a `Recheck` left to a short write is over.
+    GraceEnded,
     /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<TerminationNotice>),
     /// The edge is draining or shutting down. The session should end as soon as it is idle.

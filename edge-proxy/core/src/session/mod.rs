@@ -28,7 +28,7 @@ use limits::approved_rows::ApprovedLimits;
 use limits::throttle::StatementThrottle;
 use limits::usage::SessionUsage;
 use masking::rollback_oracle::UncommittedGuesses;
-pub use masking::running_access::lost_access;
+pub use masking::running_access::{lost_access, write_grace};
 use masking::screening::ScreeningState;
 use pooling::lease::ConnectionLease;
 pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};

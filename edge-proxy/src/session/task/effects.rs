@@ -1,6 +1,7 @@
 //! Handles a session's mailbox events, and executes the effects that its core requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use writ_edge_core::approval_support::ApprovalSupport;
@@ -44,7 +45,11 @@ impl SessionTask {
         };
         match event {
             _ if !self.session.is_running() => return false,
-            SessionEvent::Recheck if self.is_closing || now >= expires_at => return true,
+            SessionEvent::Recheck | SessionEvent::GraceEnded
+                if self.is_closing || now >= expires_at =>
+            {
+                return true;
+            }
             SessionEvent::Revoked => {}
             SessionEvent::Killed(notice) if notice.event.is_none() => {
                 self.killed = Some(Arc::clone(notice))
@@ -53,14 +58,18 @@ impl SessionTask {
         }
         if !std::mem::replace(&mut self.is_closing, true) {
             self.cancel_running();
-            let events = self.events.clone();
-            self.shared.background.spawn(async move {
-                tokio::time::sleep(2 * OUTCOME_WAIT_MAX).await;
-                // Sending fails only if the session has ended.
-                let _ = events.send(SessionEvent::Kill);
-            });
+            self.send_after(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
         }
         true
+    }
+
+    fn send_after(&self, delay: Duration, event: SessionEvent) {
+        let events = self.events.clone();
+        self.shared.background.spawn(async move {
+            tokio::time::sleep(delay).await;
+            // Sending fails only if the session has ended.
+            let _ = events.send(event);
+        });
     }
 
     /// Handles one mailbox event.
@@ -71,7 +80,12 @@ impl SessionTask {
         if self.waits_for_outcome(&event) {
             return;
         }
-        if matches!(event, SessionEvent::Recheck) {
+        if matches!(event, SessionEvent::Recheck)
+            && let Some(grace) = writ_edge_core::write_grace(&self.session, (self.shared.clock)())
+        {
+            return self.send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded);
+        }
+        if matches!(event, SessionEvent::Recheck | SessionEvent::GraceEnded) {
             return self.recheck();
         }
         if matches!(event, SessionEvent::Revoked | SessionEvent::Killed(_) | SessionEvent::Kill) {
@@ -112,7 +126,7 @@ impl SessionTask {
                 self.killed = Some(killed);
             }
             // Handled above.
-            SessionEvent::Describe(_) | SessionEvent::Recheck => {}
+            SessionEvent::Describe(_) | SessionEvent::Recheck | SessionEvent::GraceEnded => {}
             SessionEvent::Drain => self.draining = true,
             SessionEvent::Resume => self.draining = false,
             SessionEvent::Kill => {

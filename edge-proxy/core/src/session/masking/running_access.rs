@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use writ_model::{OpaqueReason, Verdict, sqlstate};
+use writ_model::{DurationMs, OpaqueReason, Timestamp, Verdict, sqlstate};
 
 use crate::gate::{Gate, StatementDecision};
 use crate::session::freshness::ddl_race::statements_run_by;
@@ -11,6 +11,22 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
 
 const ENDED: &str = "the access that the running statement depends on has ended";
+
+/// The time from its start in which a write without result rows may finish although its access has ended.
+const WRITE_GRACE: DurationMs = DurationMs(250);
+
+/// Returns the time to wait before [`lost_access`], if only short writes are in flight. They would probably commit
+/// before a cancel request arrives, and then be reported as errors (E10).
+pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<DurationMs> {
+    let left = WRITE_GRACE.0.checked_sub(now.since(session.running_since()?).0)?;
+    let mut running =
+        session.replies.pending.iter().filter_map(PendingReply::run).map(|run| &run.ruling);
+    running
+        .all(|it| {
+            it.facts.may_write() && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+        })
+        .then_some(DurationMs(left))
+}
 
 /// Returns the reason why the session must end, if a statement in flight may no longer run as it was
 /// forwarded. The caller cancels the statement, and ends the session.
