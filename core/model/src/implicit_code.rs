@@ -219,6 +219,14 @@ pub struct ImplicitCode {
     pub versions: DefinitionVersions,
 }
 
+impl ImplicitCode {
+    /// Returns true if a trigger runs the function `oid`. A statement cannot call such a function itself.
+    #[must_use]
+    pub fn is_trigger_function(&self, oid: u32) -> bool {
+        self.triggers.values().flatten().any(|it| it.function == oid)
+    }
+}
+
 /// [`ImplicitCode`] with indexes for lookups.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ImplicitCodeIndex {

@@ -166,10 +166,8 @@ impl<'c> DryRunCheck<'c> {
                 return Err(format!("Writ cannot analyze the function {}", display_name(name)));
             }
             // `written` has checked the triggers that can fire.
-            let is_trigger =
-                |oid| catalog.behind().triggers.values().flatten().any(|it| it.function == oid);
             overloads
-                .filter(|it| !is_trigger(it.oid))
+                .filter(|it| !catalog.behind().is_trigger_function(it.oid))
                 .try_for_each(|function| self.function(function, row))?;
         }
         Ok(())

@@ -129,14 +129,13 @@ impl ApprovalSupport for PolicyGate {
 
     fn calls_user_functions(&self, ruling: &StatementDecision) -> bool {
         let catalog = self.catalog();
-        let is_trigger =
-            |oid| catalog.behind().triggers.values().flatten().any(|it| it.function == oid);
         let is_called = |name: &String| {
             let (schema, name) = name.split_once('.').unwrap_or_default();
             let mut overloads =
                 catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
             schema != "pg_catalog"
-                && (overloads.peek().is_none() || !overloads.all(|it| is_trigger(it.oid)))
+                && (overloads.peek().is_none()
+                    || !overloads.all(|it| catalog.behind().is_trigger_function(it.oid)))
         };
         let is_known = ruling
             .facts
