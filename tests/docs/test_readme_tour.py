@@ -19,7 +19,8 @@ from testkit.dev import until
 from testkit.paths import README, REGIONS_SCRIPT
 from testkit.ports import reserve_ports
 
-pytestmark = [pytest.mark.edge, pytest.mark.timeout(600)]
+# After a region is cut off, the three remaining nodes must answer each other within an election timeout.
+pytestmark = [pytest.mark.edge, pytest.mark.alone, pytest.mark.timeout(600)]
 
 # The fixture replaces the first, and the second would run this test again.
 NOT_RUN = re.compile(r"deploy/(quickstart|test)\b[^;&|]*")
