@@ -57,7 +57,9 @@ pub fn guarded_effects(
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
-    if limits::check(text).is_err() && !may_be_guarded(text) {
+    let shortened = limits::check(text).is_err().then(|| limits::without_inserts(text));
+    let text = shortened.as_deref().unwrap_or(text);
+    if shortened.is_some() && !may_be_guarded(text) {
         return Ok(GuardedEffects::default());
     }
     parse::with_stack(text, 0, || {

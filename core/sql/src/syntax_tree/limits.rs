@@ -59,14 +59,7 @@ pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
     if text.len() > TEXT_BYTES_MAX {
         return limit(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
     }
-    let mut scan = LimitScanner {
-        bytes: text.as_bytes(),
-        at: 0,
-        group: NestingGroup::default(),
-        around: Vec::new(),
-        longest: 0,
-        statements: 1,
-    };
+    let mut scan = LimitScanner::new(text);
     while scan.peek(0).is_some() {
         scan.token()?;
     }
@@ -77,6 +70,30 @@ pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
     Ok(scan.longest)
 }
 
+/// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large for another reason.
+pub(crate) fn without_inserts(text: &str) -> String {
+    let (mut scan, mut kept) = (LimitScanner::new(text), String::new());
+    let (mut start, mut is_insert) = (0, None);
+    while let Some(byte) = scan.peek(0) {
+        let at = scan.at;
+        // Only a comment that is nested too deeply stops the scanner inside a token.
+        if scan.token().is_err() && byte == b'/' {
+            return text.to_owned();
+        }
+        if is_word(byte) {
+            is_insert =
+                is_insert.or_else(|| Some(text.get(at..scan.at)?.eq_ignore_ascii_case("insert")));
+        }
+        if (byte == b';' && scan.around.is_empty()) || scan.peek(0).is_none() {
+            kept.extend(
+                text.get(start..scan.at.min(text.len())).filter(|_| is_insert != Some(true)),
+            );
+            (start, is_insert) = (scan.at, None);
+        }
+    }
+    kept
+}
+
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
 }
@@ -85,7 +102,12 @@ fn is_operator(byte: u8) -> bool {
     b"~!@#^&|`?+-*/%<>=".contains(&byte)
 }
 
-impl LimitScanner<'_> {
+impl<'a> LimitScanner<'a> {
+    fn new(text: &'a str) -> Self {
+        let (bytes, group) = (text.as_bytes(), NestingGroup::default());
+        Self { bytes, at: 0, group, around: Vec::new(), longest: 0, statements: 1 }
+    }
+
     fn peek(&self, ahead: usize) -> Option<u8> {
         self.bytes.get(self.at + ahead).copied()
     }
