@@ -302,6 +302,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             Arc::clone(&clock),
             Handle::current(),
             offered.is_some(),
+            &config.data_dir,
         ),
         sessions: Arc::clone(&sessions),
         metrics: Arc::clone(&metrics),
@@ -336,8 +337,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
-    tasks
-        .spawn(acceptor.shared.approvals.clone().suspend_changed_templates(Arc::clone(&databases)));
+    tasks.spawn(acceptor.shared.approvals.clone().watch_databases(Arc::clone(&databases)));
     tasks.spawn(keep_following(
         followed,
         identity_sent,

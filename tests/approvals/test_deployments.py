@@ -147,6 +147,33 @@ def test_the_report_finds_copies_in_any_order_and_in_existing_columns(dev):
     assert ssn not in shown[0]
 
 
+def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
+    create(dev, "roster", "CREATE TABLE roster AS SELECT n AS id, 40000 + 137 * n AS salary FROM generate_series(1, 200) n")
+    until("the tag", lambda: dev.psql("DEVELOPER", "SELECT id, salary FROM roster LIMIT 1") == "1|0")
+    run, url = deployment_url(dev)
+    with psycopg.connect(url, autocommit=True) as connection:
+        for statement in (
+            "ALTER TABLE roster ADD scaled int, ADD plain int, ADD plain_flag bool;"
+            "UPDATE roster w SET scaled = salary * 12, plain = (SELECT id FROM roster WHERE salary = w.salary), plain_flag = salary > 0",
+            "DO $$ BEGIN CREATE TABLE equal AS SELECT salary AS e FROM roster; END $$", "CREATE TABLE listed (plain int, l int)",
+            "WITH w AS (SELECT id, salary + 1 AS x FROM roster) INSERT INTO listed SELECT id, y FROM (SELECT id, x AS y FROM w) s",
+            "CREATE TEMP TABLE step AS SELECT -salary AS s FROM roster", "CREATE TABLE chained AS SELECT s - 1 AS c FROM step",
+        ):
+            connection.execute(statement)
+    stored = dev.dir / "edge/deployments" / f"{run.id}.json"
+    until("the stored state", lambda: "chained" in stored.read_text())
+    dev.kill("EDGE")
+    run.process.terminate()
+    assert "the edge is down" in run.end(128 + signal.SIGTERM)
+    dev.bring_back("edge")
+    until("the report", lambda: not stored.exists(), 120)
+    shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
+    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c"}, shown
+    assert "table equal: added" in shown and "Role check" in shown, shown
+    wait_for_edge(dev)
+    assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1") == "0|7\n0"
+
+
 def test_a_held_drop_gives_way_to_a_session_that_it_blocks(dev):
     create(dev, "busy", "CREATE TABLE busy AS SELECT 1 AS a")
     run = Deployment(dev, *psql("BEGIN", "ALTER TABLE busy ADD b int", "ALTER TABLE busy DROP a"))
@@ -171,6 +198,10 @@ def test_the_end_of_a_deployment_stops_all_work_and_misreports_none(dev):
 
     with psycopg.connect(url) as connection:
         assert connection.execute("INSERT INTO bulk VALUES (1)" + ", (1)" * 250_000).rowcount == 250_001
+        seed = "/* a row */ INSERT INTO seeded VALUES ('; DROP TABLE bulk;');" * 20_000
+        connection.execute(f"CREATE TABLE seeded (t text); {seed} ALTER TABLE seeded ADD n int")
+        with pytest.raises(psycopg.Error, match="--may-drop: bulk"):
+            connection.execute(f"{seed} DROP TABLE bulk")
     stubborn = "DO $$ BEGIN LOOP BEGIN PERFORM pg_sleep(1); EXCEPTION WHEN query_canceled THEN NULL; END; END LOOP; END $$"
     running = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'DO %query_canceled%'"
     with ThreadPoolExecutor(7) as threads:

@@ -67,3 +67,25 @@ pub struct Lineage {
     /// True if `uses` may be incomplete.
     pub partial: bool,
 }
+
+/// A column that a statement fills.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AssignedColumn {
+    /// The column with this name.
+    Named(String),
+    /// The column at this position, counted from 0.
+    Position(usize),
+}
+
+/// An assignment of values that are computed from other columns. Its names are unqualified and not resolved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnAssignment {
+    /// The table that is written.
+    pub table: String,
+    /// The column that is written.
+    pub column: AssignedColumn,
+    /// The tables that the statement reads.
+    pub source_tables: std::collections::BTreeSet<String>,
+    /// The columns that the values are computed from.
+    pub source_columns: std::collections::BTreeSet<String>,
+}

@@ -34,6 +34,7 @@ pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
 pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, dry_run_scope, impact};
+pub use lineage::assignments::column_assignments;
 pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use masking::hmac_masks::MASK_KEY_SETTINGS;
 pub use masking::mask_write_back::omission::OmissionRule;

@@ -517,7 +517,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     }
     /// Charges a statement to the session's delegation, and remembers the tags that it reads. Called
     /// before the statement is forwarded, so that no value reaches the agent earlier.
-    fn note_forwarded(&mut self, _facts: &StatementFacts, _now: Timestamp) {}
+    fn note_forwarded(&mut self, _ruling: &StatementDecision, _now: Timestamp) {}
     /// Remembers that an error shows a row of this relation.
     fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
     /// Returns true if the delegation has read a further tag since the last forwarded statement was

@@ -46,7 +46,7 @@ pub(super) async fn lines(
     lines.push(("Statements", statements(settings, lake, approval).await));
     match (run.ended_at, run.report) {
         (None, _) => lines.push(("Runs until", format!("{}; to end it now: writ approvals revoke {} --reason …", moment(run.until.0), approval.id))),
-        (Some(_), None) => lines.push(("Schema changes", "not reported yet; there is no report if the command never connected, or its edge was lost".to_owned())),
+        (Some(_), None) => lines.push(("Schema changes", "not reported yet; there is no report if the command never connected, or while its edge is down".to_owned())),
         (Some(_), Some(report)) => lines.extend(report.sections().into_iter().map(|(title, all)| (title, all.join("\n")))),
     }
     lines

@@ -19,7 +19,7 @@ use writ_model::database_reference::qualified;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::local_port::{self, LocalAccess};
-use super::route::{EdgeRoute, nearest_edge};
+use super::route::{EdgeRoute, nearest_edge, reach};
 use crate::args::MigrateArgs;
 use crate::client::{self, AdminClient};
 use crate::commands::agents::program::{exit_like, supervise};
@@ -157,13 +157,20 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     ));
     let was_used = Arc::new(AtomicBool::new(false));
     let route = EdgeRoute::of_deployment(settings, &reference, args.edge.as_deref(), token).await;
+    let route = route.map(Arc::new);
+    let used_route = route.as_ref().ok().cloned();
     let status = async { run_command(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
     let outcome = match &status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY).to_owned(),
     };
-    finish(&mut own, &outcome, was_used.load(Ordering::Relaxed)).await;
+    finish(
+        &mut own,
+        &outcome,
+        used_route.filter(|_| was_used.load(Ordering::Relaxed)).map(|it| it.edge()),
+    )
+    .await;
     exit_like(settings, status?).await
 }
 
@@ -171,17 +178,23 @@ const ENDED_EARLY: &str = "the deployment ended before the command did: ";
 
 /// Ends the deployment and prints its report. A failure here does not change the exit status, because the
 /// command's changes have committed (E10).
-async fn finish(own: &mut OwnRequest, outcome: &str, was_used: bool) {
+async fn finish(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
     if let Err(failure) = own.advance(outcome).await {
         return note(&format!(
             "writ: could not end {}, which will end by itself: {failure}",
             own.id
         ));
     }
-    if !was_used {
+    let Some(edge) = used_edge else {
         return note(
             "writ: the command did not connect through Writ; it must use DATABASE_URL or the PG* variables",
         );
+    };
+    if reach(edge).await.is_err() {
+        return note(&format!(
+            "writ: {outcome}; the access has ended; the edge is down, and reports the changes after its restart: writ approvals show {}",
+            own.id
+        ));
     }
     note(&format!("writ: {outcome}; the access has ended; checking what changed"));
     let report = tokio::select! {
@@ -203,7 +216,7 @@ async fn finish(own: &mut OwnRequest, outcome: &str, was_used: bool) {
 
 async fn run_command(
     own: &mut OwnRequest,
-    route: EdgeRoute,
+    route: Arc<EdgeRoute>,
     args: &MigrateArgs,
     was_used: Arc<AtomicBool>,
 ) -> Result<ExitStatus> {
@@ -214,8 +227,7 @@ async fn run_command(
     let _announcer =
         announce::held_statements(&route.settings, move |request| request.delegation == id);
     let access = LocalAccess { password, allows_any_user: true, was_used };
-    let _server =
-        AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, Arc::new(route), access)));
+    let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
     let mut ended = None;
     let stop =
         async { ended = Some(own.ended_elsewhere(Duration::from_millis(args.duration_ms)).await) };

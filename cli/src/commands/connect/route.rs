@@ -126,7 +126,7 @@ impl EdgeRoute {
     }
 }
 
-async fn reach(edge: String) -> Result<(String, TcpStream)> {
+pub(super) async fn reach(edge: String) -> Result<(String, TcpStream)> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&edge)).await;
     match connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         Ok(stream) => Ok((edge, stream)),

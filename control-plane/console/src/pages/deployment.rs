@@ -92,7 +92,7 @@ pub(super) fn run(
             h3 { "Changes" }
             @if let Some(report) = &run.report {
                 dl.facts { @for (title, lines) in report.sections() { (fact(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) } }
-            } @else { p { "No edge has reported yet. There is no report if the command never connected, or its edge was lost." } }
+            } @else { p { "No edge has reported yet. There is no report if the command never connected, or while its edge is down." } }
         }
         h3 { "Statements" }
         @match statements {

@@ -527,6 +527,7 @@ impl<'a> LineagePass<'a> {
 }
 
 mod accumulator;
+pub(crate) mod assignments;
 mod expression;
 mod helpers;
 mod masked;

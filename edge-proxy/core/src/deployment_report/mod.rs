@@ -1,16 +1,19 @@
 //! Compares a database before and after a deployment.
 //!
 //! Copies of sensitive columns are found by their values, because a migration can make them in a DO block or in its
-//! own program. The edge reads only hashes of the values.
+//! own program. The edge reads only hashes of the values. Computed copies are found in the SQL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use serde::{Deserialize, Serialize};
 use writ_decision::hardening::{ReadableColumns, RolePlan};
 use writ_decision::sensitivity::UNCLASSIFIED;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::approval::impact::display_name;
 use writ_model::config::LoginKind;
+use writ_model::facts::ValueRetention;
+use writ_model::lineage::{AssignedColumn, ColumnAssignment};
 use writ_model::{
     Catalog, Column, ColumnRef, Relation, RelationKind, RelationUse, StatementFacts, StatementKind,
     Tag,
@@ -35,18 +38,26 @@ const COMPARED_VALUES_MAX: usize = 100;
 const SEARCHED_ROWS_MAX: usize = 2_000_000;
 /// The same, in a column that only its code may have read.
 const SEARCHED_ROWS_OF_CODE_MAX: usize = 50_000;
+/// The most distinct assignments that are remembered.
+const ASSIGNMENTS_MAX: usize = 10_000;
 
 /// The columns that a deployment's statements have used.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct UsedColumns(Mutex<ColumnUses>);
 
 /// Columns are given by the OID of their table and their name.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct ColumnUses {
     read: BTreeSet<(u32, String)>,
     written: BTreeSet<(u32, String)>,
-    /// True if a statement may have used other columns.
+    assignments: Vec<ColumnAssignment>,
+    /// True if a statement may have used other columns. A stored copy may lack the last statements.
+    #[serde(skip, default = "always")]
     is_incomplete: bool,
+}
+
+fn always() -> bool {
+    true
 }
 
 impl UsedColumns {
@@ -54,13 +65,30 @@ impl UsedColumns {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns a number that grows with each new use.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        let uses = self.lock();
+        uses.read.len() + uses.written.len() + uses.assignments.len()
+    }
+
     #[cold]
-    pub(crate) fn note(&self, facts: &StatementFacts) {
+    pub(crate) fn note(&self, text: &[u8], facts: &StatementFacts) {
         use StatementKind as K;
         let columns = |it: &RelationUse| {
             it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
         };
+        let may_assign = facts.rows.copies != ValueRetention::No
+            || !facts.opaque.is_empty()
+            || !facts.defines.is_empty();
+        let assignments =
+            may_assign.then(|| writ_sql::column_assignments(&String::from_utf8_lossy(text)));
         let mut uses = self.lock();
+        for assignment in assignments.unwrap_or_default() {
+            if uses.assignments.len() < ASSIGNMENTS_MAX && !uses.assignments.contains(&assignment) {
+                uses.assignments.push(assignment);
+            }
+        }
         uses.is_incomplete |=
             !facts.opaque.is_empty() || facts.runs_users_code() || facts.kinds.contains(&K::Do);
         uses.read.extend(facts.reads.iter().flat_map(columns));
@@ -70,7 +98,7 @@ impl UsedColumns {
     }
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ObjectDefinition {
     name: String,
     /// The table that the object is part of, or the role that it is granted to.
@@ -81,12 +109,49 @@ struct ObjectDefinition {
 }
 
 /// The definitions and the sensitive values of a database at one time.
-#[derive(Debug)]
+/// A stored one serves only as the earlier of two snapshots.
+#[derive(Debug, Serialize, Deserialize)]
 pub struct DatabaseSnapshot {
+    #[serde(skip)]
     catalog: Arc<Catalog>,
+    /// The table's OID, the number and the name of each column.
+    columns: BTreeSet<(u32, i16, String)>,
     objects: BTreeMap<String, ObjectDefinition>,
+    #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     tags: BTreeMap<ColumnRef, Tag>,
+    /// Never stored, because a short value can be guessed from its hash.
+    #[serde(skip)]
     samples: BTreeMap<ColumnRef, BTreeSet<i64>>,
+}
+
+fn to_pairs<S: serde::Serializer>(
+    tags: &BTreeMap<ColumnRef, Tag>,
+    out: S,
+) -> Result<S::Ok, S::Error> {
+    out.collect_seq(tags)
+}
+
+fn from_pairs<'d, D: serde::Deserializer<'d>>(
+    input: D,
+) -> Result<BTreeMap<ColumnRef, Tag>, D::Error> {
+    Ok(Vec::<(ColumnRef, Tag)>::deserialize(input)?.into_iter().collect())
+}
+
+fn is_table(relation: &&Relation) -> bool {
+    matches!(relation.kind, RelationKind::Table | RelationKind::PartitionedTable)
+        && !relation.is_system()
+}
+
+fn key(table: &Relation, column: &Column) -> (u32, i16, String) {
+    (table.oid, column.number, column.name.clone())
+}
+
+fn name(table: &Relation, column: &Column) -> ColumnRef {
+    ColumnRef {
+        schema: table.schema.clone(),
+        relation: table.name.clone(),
+        column: column.name.clone(),
+    }
 }
 
 fn text(value: &Option<impl AsRef<[u8]>>) -> String {
@@ -192,6 +257,13 @@ impl DatabaseSnapshot {
         let tagged = state.sensitive().iter().filter(|it| it.tag.as_str() != UNCLASSIFIED);
         Self {
             catalog: Arc::clone(&state.catalog),
+            columns: state
+                .catalog
+                .relations()
+                .iter()
+                .filter(is_table)
+                .flat_map(|table| table.columns.iter().map(|it| key(table, it)))
+                .collect(),
             objects: objects.collect(),
             tags: tagged.map(|it| (it.column.clone(), it.tag.clone())).collect(),
             samples: BTreeMap::new(),
@@ -207,16 +279,9 @@ impl DatabaseSnapshot {
     ) -> Vec<Vec<ColumnRef>> {
         let written = &used.lock().written;
         let of_table = |table: &Relation| {
-            let name = |it: &Column| ColumnRef {
-                schema: table.schema.clone(),
-                relation: table.name.clone(),
-                column: it.name.clone(),
-            };
+            let name = |it: &Column| name(table, it);
             let is_new = |column: &Column| {
-                let earlier = before.map(|it| {
-                    it.catalog.relation_by_oid(table.oid).and_then(|it| it.column(&column.name))
-                });
-                earlier.is_some_and(|it| it.is_none_or(|it| it.number != column.number))
+                before.is_some_and(|it| !it.columns.contains(&key(table, column)))
             };
             table
                 .columns
@@ -228,10 +293,6 @@ impl DatabaseSnapshot {
                 })
                 .map(name)
                 .collect::<Vec<_>>()
-        };
-        let is_table = |it: &&Relation| {
-            matches!(it.kind, RelationKind::Table | RelationKind::PartitionedTable)
-                && !it.is_system()
         };
         self.catalog
             .relations()
@@ -297,11 +358,50 @@ impl DatabaseSnapshot {
         self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
     }
 
+    /// Returns the new columns that SQL has computed from a sensitive column, with that column and its tag.
+    fn computed_copies<'s>(
+        &'s self,
+        before: &'s Self,
+        used: &UsedColumns,
+    ) -> BTreeMap<ColumnRef, (&'s ColumnRef, &'s Tag)> {
+        let tagged = before.tags.iter().chain(&self.tags);
+        let mut origins: BTreeMap<_, _> =
+            tagged.map(|it| ((it.0.relation.clone(), it.0.column.clone()), it)).collect();
+        let mut found = BTreeMap::new();
+        for ColumnAssignment { table, column, source_tables, source_columns } in
+            &used.lock().assignments
+        {
+            let mut sources = source_tables
+                .iter()
+                .flat_map(|table| source_columns.iter().map(|it| (table.clone(), it.clone())));
+            let Some(origin) = sources.find_map(|it| origins.get(&it).copied()) else { continue };
+            if let AssignedColumn::Named(column) = column {
+                // The values may pass through a table that no longer exists.
+                origins.insert((table.clone(), column.clone()), origin);
+            }
+            for table in self.catalog.relations_named(table).filter(is_table) {
+                let column = match column {
+                    AssignedColumn::Named(name) => table.column(name),
+                    AssignedColumn::Position(position) => table.columns.get(*position),
+                };
+                // A flag such as `has_email` is no copy, and applications rely on the existing columns.
+                if let Some(column) = column.filter(|it| {
+                    it.type_category != 'B' && !before.columns.contains(&key(table, it))
+                }) {
+                    origins.insert((table.name.clone(), column.name.clone()), origin);
+                    found.insert(name(table, column), origin);
+                }
+            }
+        }
+        found
+    }
+
     /// Returns the changes since `before`.
     #[must_use]
     pub fn report(
         &self,
         before: &Self,
+        used: &UsedColumns,
         role_problems: Option<BTreeSet<String>>,
     ) -> DeploymentReport {
         let mut found = DeploymentReport { role_problems, ..DeploymentReport::default() };
@@ -322,13 +422,18 @@ impl DatabaseSnapshot {
         let shown = |column: &ColumnRef| display_name(&column.to_string());
         let tagged = self.tags.iter().filter(|(column, tag)| before.tags.get(column) != Some(tag));
         found.classified.extend(tagged.map(|(column, tag)| format!("{}: {tag}", shown(column))));
-        for (column, values) in
-            self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column))
+        let computed = self.computed_copies(before, used);
+        for column in
+            self.samples.keys().chain(computed.keys()).filter(|it| !self.tags.contains_key(it))
         {
-            if let Some((source, tag)) = before.source_of(values).or_else(|| self.source_of(values))
-            {
+            let equal = self
+                .samples
+                .get(column)
+                .and_then(|it| before.source_of(it).or_else(|| self.source_of(it)));
+            let how = if equal.is_some() { "a copy of" } else { "computed from" };
+            if let Some((source, tag)) = equal.or(computed.get(column).copied()) {
                 found.classified.insert(format!(
-                    "{}: {tag}, a copy of {}",
+                    "{}: {tag}, {how} {}",
                     shown(column),
                     shown(source)
                 ));

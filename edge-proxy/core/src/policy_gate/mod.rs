@@ -512,14 +512,15 @@ impl Gate for PolicyGate {
     }
 
     #[inline]
-    fn note_forwarded(&mut self, facts: &StatementFacts, now: Timestamp) {
+    fn note_forwarded(&mut self, ruling: &StatementDecision, now: Timestamp) {
+        let facts = &*ruling.facts;
         if !facts.defined.creates.is_empty() {
             self.note_created(facts);
         }
         if let Some(delegated) = &self.key.delegated {
             let earlier = self.earlier.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
-            earlier.used.iter().for_each(|it| it.note(facts));
+            earlier.used.iter().for_each(|it| it.note(&ruling.text, facts));
             self.charge_delegation(facts, now);
         }
     }

@@ -257,6 +257,8 @@ impl<G: Gate> Session<G> {
             None => self.ask(number, ruling, bind, (purpose, shown), 0, cx),
             Some(mut message) => {
                 message.detail = detail(ruling, None);
+                message.hint =
+                    super::approval::deployment::next_step(ruling).unwrap_or(message.hint);
                 self.withhold(number, ruling, protocol, bind, None, message, cx)
             }
         }
@@ -282,7 +284,7 @@ impl<G: Gate> Session<G> {
             bind,
         };
         let run = self.run(number, ruling, None, cx);
-        self.gate.note_forwarded(&ruling.facts, cx.now);
+        self.gate.note_forwarded(ruling, cx.now);
         match self.recorder.write_intent(number, recorded, &parts, cx) {
             Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
             // E6: a strict statement waits for its record; an approved one is strict by definition.

@@ -1,6 +1,9 @@
 //! Reads a database before and after a deployment, and reports the difference.
+//!
+//! The earlier state is kept in a file until it is reported, so that an edge that restarts still reports.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +17,7 @@ use writ_edge_core::policy_gate::DatabaseStateSource;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::config::PrincipalLookup;
 use writ_model::{Delegation, DelegationId};
+use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
 use super::{ApprovalClient, RETRY, answer};
@@ -42,7 +46,36 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 
 /// The running deployments that have had a session at this edge.
-pub(super) type FollowedDeployments = Mutex<HashMap<DelegationId, Arc<FollowedDeployment>>>;
+pub(super) struct FollowedDeployments {
+    pub(super) running: Mutex<HashMap<DelegationId, Arc<FollowedDeployment>>>,
+    /// The directory with one file for each deployment that is not reported yet.
+    pub(super) directory: PathBuf,
+}
+
+type StoredDeployment = (Delegation, DatabaseSnapshot, UsedColumns);
+
+impl FollowedDeployments {
+    fn path(&self, id: &DelegationId) -> PathBuf {
+        self.directory.join(format!("{id}.json"))
+    }
+
+    async fn store(
+        &self,
+        deployment: &Delegation,
+        before: &DatabaseSnapshot,
+        used: &UsedColumns,
+    ) -> std::io::Result<()> {
+        let (path, bytes) =
+            (self.path(&deployment.id), serde_json::to_vec(&(deployment, before, used))?);
+        std::fs::create_dir_all(&self.directory)?;
+        tokio::task::spawn_blocking(move || atomic_file::write(&path, &bytes, FileAccess::Private))
+            .await?
+    }
+}
+
+fn load(path: PathBuf) -> Option<StoredDeployment> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
 
 /// The state that a deployment's sessions at this edge share.
 pub(crate) struct FollowedDeployment {
@@ -123,21 +156,33 @@ impl ApprovalClient {
         served: &Arc<DatabaseHandle>,
         databases: &Arc<DatabaseRegistry>,
     ) -> Result<Arc<FollowedDeployment>, String> {
+        let mut stored = None;
         let new = || {
+            let (before, used) =
+                load(self.deployments.path(&deployment.id)).map(|it| (it.1, it.2)).unzip();
+            stored = before;
             Arc::new(FollowedDeployment {
                 served: Arc::clone(served),
                 begun: OnceCell::new(),
                 backends: Mutex::default(),
-                used: Arc::default(),
+                used: Arc::new(used.unwrap_or_default()),
             })
         };
-        let followed =
-            Arc::clone(self.deployments.lock().entry(deployment.id.clone()).or_insert_with(new));
+        let followed = Arc::clone(
+            self.deployments.running.lock().entry(deployment.id.clone()).or_insert_with(new),
+        );
         let begin = || async {
-            let before = Box::pin(read(served, None, &followed.used)).await?;
+            let before = match stored {
+                Some(before) => before,
+                None => Box::pin(read(served, None, &followed.used)).await?,
+            };
+            self.deployments
+                .store(deployment, &before, &followed.used)
+                .await
+                .map_err(|error| error.to_string())?;
             self.background.spawn(self.clone().report_at_end(
                 deployment.clone(),
-                before,
+                (before, Arc::clone(&followed)),
                 Arc::clone(databases),
             ));
             Ok::<(), String>(())
@@ -146,12 +191,33 @@ impl ApprovalClient {
         Ok(followed)
     }
 
+    /// Follows the deployments that an earlier process has not reported, each once its database is served.
+    pub(crate) async fn resume_deployments(self, databases: Arc<DatabaseRegistry>) {
+        let files = std::fs::read_dir(&self.deployments.directory).into_iter().flatten().flatten();
+        let mut waiting: Vec<Delegation> =
+            files.filter_map(|it| Some(load(it.path())?.0)).collect();
+        while !waiting.is_empty() {
+            for deployment in std::mem::take(&mut waiting) {
+                let served =
+                    deployment.deployment.as_ref().and_then(|it| databases.get(&it.database));
+                match served.filter(|it| it.state().is_some()) {
+                    // After a takeover, the earlier process may have reported it.
+                    _ if !self.deployments.path(&deployment.id).exists() => {}
+                    Some(it)
+                        if self.follow_deployment(&deployment, &it, &databases).await.is_ok() => {}
+                    _ => waiting.push(deployment),
+                }
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
     /// Returns a reason once the deployment `id` blocks another client. Never returns for any other id.
     pub(super) async fn deployment_blocks(&self, id: String) -> &'static str {
         let followed = id
             .parse::<DelegationId>()
             .ok()
-            .and_then(|id| self.deployments.lock().get(&id).cloned());
+            .and_then(|id| self.deployments.running.lock().get(&id).cloned());
         match followed {
             Some(it) if it.blocks_others().await.is_some() => {
                 "its transaction was blocking other sessions"
@@ -163,16 +229,23 @@ impl ApprovalClient {
     async fn report_at_end(
         self,
         deployment: Delegation,
-        before: DatabaseSnapshot,
+        (before, followed): (DatabaseSnapshot, Arc<FollowedDeployment>),
         databases: Arc<DatabaseRegistry>,
     ) {
         let id = deployment.id.as_str();
-        while (self.clock)() < deployment.expires_at
-            && !databases.config().is_some_and(|it| it.is_revoked(id))
-        {
+        let (mut stored_uses, mut is_running) = (0, true);
+        while is_running {
             tokio::time::sleep(CHECK_EVERY).await;
+            is_running = (self.clock)() < deployment.expires_at
+                && !databases.config().is_some_and(|it| it.is_revoked(id));
+            let uses = followed.used.count();
+            if uses > stored_uses
+                && self.deployments.store(&deployment, &before, &followed.used).await.is_ok()
+            {
+                stored_uses = uses;
+            }
         }
-        let Some(followed) = self.deployments.lock().remove(&deployment.id) else { return };
+        self.deployments.running.lock().remove(&deployment.id);
         let mut backoff = RETRY;
         for _ in 0..ATTEMPTS_MAX {
             let Some(served) =
@@ -181,7 +254,11 @@ impl ApprovalClient {
                 return;
             };
             match compare(&served, &before, &followed).await {
-                Ok(report) => return self.send_report(id, &report).await,
+                Ok(report) => {
+                    self.send_report(id, &report).await;
+                    // A file that stays only causes another report.
+                    return drop(std::fs::remove_file(self.deployments.path(&deployment.id)));
+                }
                 Err(reason) => {
                     tracing::warn!(deployment = id, %reason, "could not read the database after a deployment")
                 }
@@ -228,7 +305,7 @@ async fn compare(
         tokio::time::sleep(CHECK_EVERY).await;
         served.refresh().await;
     }
-    Ok(after.report(before, problems()))
+    Ok(after.report(before, &followed.used, problems()))
 }
 
 /// Reads the definitions, and samples the sensitive columns and those that may be copies of them.

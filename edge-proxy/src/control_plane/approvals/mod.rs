@@ -147,6 +147,7 @@ impl ApprovalClient {
         clock: Clock,
         background: Handle,
         goes_on: bool,
+        data_dir: &std::path::Path,
     ) -> Self {
         let begun = Arc::new(OnceCell::new_with(goes_on.then_some(())));
         let estimates = InFlightEstimates::default();
@@ -157,8 +158,22 @@ impl ApprovalClient {
             background,
             estimates,
             begun,
-            deployments: Arc::default(),
+            deployments: Arc::new(deployments::FollowedDeployments {
+                running: Default::default(),
+                directory: data_dir.join("deployments"),
+            }),
         }
+    }
+
+    /// Does the work that no session starts, for as long as the edge runs.
+    pub(crate) async fn watch_databases(
+        self,
+        databases: Arc<crate::database::registry::DatabaseRegistry>,
+    ) {
+        tokio::join!(
+            self.clone().resume_deployments(Arc::clone(&databases)),
+            self.suspend_changed_templates(databases)
+        );
     }
 
     fn client(&self) -> Result<EdgeServiceClient<RetryingChannel>, String> {

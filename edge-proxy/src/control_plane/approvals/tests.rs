@@ -206,7 +206,8 @@ impl World {
         let (_, identity) = watch::channel(Arc::new(identity));
         let url = format!("https://localhost:{port}");
         let clock: Clock = Arc::new(|| Timestamp(0));
-        let approvals = ApprovalClient::new(url, identity, clock, Handle::current(), false);
+        let approvals =
+            ApprovalClient::new(url, identity, clock, Handle::current(), false, "unused".as_ref());
         Self { approvals, watched, finished }
     }
 

@@ -63,7 +63,7 @@ pub(super) fn suggestion(ruling: &StatementDecision) -> &'static str {
 }
 
 /// Returns the hint for a statement that a deployment's guard held in vain.
-pub(super) fn next_step(ruling: &StatementDecision) -> Option<String> {
+pub(in crate::session) fn next_step(ruling: &StatementDecision) -> Option<String> {
     let Verdict::Hold(terms) = &ruling.decision.verdict else { return None };
     writ_decision::deployment::made(&ruling.decision).then(|| format!("{}; earlier transactions stay committed; correct the migration or the request, and run `writ migrate` again", terms.reason))
 }

@@ -1,0 +1,163 @@
+//! Finds the columns from which a migration computes other columns.
+//!
+//! It compares names and uses no catalog, because one query string may create, fill and drop its tables.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::lineage::{AssignedColumn, ColumnAssignment};
+
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
+
+/// Returns the assignments in `text` whose values come from columns, in order. SQL that cannot be parsed has none.
+#[must_use]
+pub fn column_assignments(text: &str) -> Vec<ColumnAssignment> {
+    let found = parse::with_stack(text, 0, || {
+        let statements = parse::parse(text)?.stmts.into_iter().filter_map(|raw| raw.stmt?.node);
+        Ok(Some(statements.flat_map(of_statement).collect()))
+    });
+    found.unwrap_or_default()
+}
+
+/// Collects the names that a statement uses.
+#[derive(Default)]
+struct NameCollector {
+    /// The columns that the current value is computed from. Conditions and counts are left out.
+    columns: BTreeSet<String>,
+    tables: BTreeSet<String>,
+    /// The output names of subqueries, with the columns that each is computed from.
+    aliases: Vec<(String, BTreeSet<String>)>,
+    assigned: Vec<(AssignedColumn, BTreeSet<String>)>,
+}
+
+impl NameCollector {
+    fn sources(&mut self, value: &mut impl Children) -> BTreeSet<String> {
+        let outer = std::mem::take(&mut self.columns);
+        value.children(self);
+        std::mem::replace(&mut self.columns, outer)
+    }
+
+    /// Records a SET list.
+    fn set(&mut self, targets: &mut [Node]) {
+        for target in targets {
+            let Some(NodeEnum::ResTarget(target)) = &mut target.node else { continue };
+            let sources = self.sources(&mut target.val);
+            self.assigned.push((AssignedColumn::Named(target.name.clone()), sources));
+        }
+    }
+
+    /// Records that the rows of `query` are stored in `columns`, or by position if there is no such list.
+    fn fill(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
+        self.sources(query);
+        [&mut query.larg, &mut query.rarg]
+            .into_iter()
+            .flatten()
+            .for_each(|it| self.fill(it, columns));
+        for (position, value) in query.target_list.iter_mut().enumerate() {
+            let sources = self.sources(value);
+            let column = match columns.get(position).and_then(|it| it.node.as_ref()) {
+                // The later positions are unknown.
+                _ if sources.contains("*") => return,
+                Some(NodeEnum::ResTarget(it)) => AssignedColumn::Named(it.name.clone()),
+                _ => AssignedColumn::Position(position),
+            };
+            self.assigned.push((column, sources));
+        }
+    }
+
+    /// Records that a new table is made from `query`.
+    fn create(&mut self, query: &mut pb::SelectStmt) {
+        self.fill(query, &[]);
+        self.set(&mut query.target_list);
+    }
+}
+
+impl Visitor for NameCollector {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            None => {}
+            Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
+            Some(NodeEnum::ResTarget(it)) => {
+                let sources = self.sources(&mut it.val);
+                self.columns.extend(sources.clone());
+                self.aliases.push((it.name.clone(), sources));
+            }
+            Some(NodeEnum::FuncCall(it))
+                if it.funcname.last().and_then(parse::string) == Some("count") => {}
+            Some(NodeEnum::FuncCall(it)) => it.args.children(self),
+            Some(NodeEnum::CaseWhen(it)) => it.result.children(self),
+            Some(NodeEnum::SelectStmt(it)) => self.select(it),
+            Some(NodeEnum::RangeVar(it)) => self.range_var(it),
+            Some(other) => drop(descend(other, self)),
+        }
+    }
+
+    fn range_var(&mut self, relation: &mut pb::RangeVar) {
+        self.tables.insert(relation.relname.clone());
+    }
+
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        self.sources(&mut select.with_clause);
+        self.sources(&mut select.from_clause);
+        select.target_list.children(self);
+        select.larg.children(self);
+        select.rarg.children(self);
+    }
+}
+
+fn query(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
+    match node.and_then(|it| it.node) {
+        Some(NodeEnum::SelectStmt(query)) => query,
+        _ => Box::default(),
+    }
+}
+
+fn of_statement(statement: NodeEnum) -> Vec<ColumnAssignment> {
+    let mut names = NameCollector::default();
+    let target = match statement {
+        NodeEnum::UpdateStmt(mut it) => {
+            names.sources(&mut it.with_clause);
+            names.sources(&mut it.from_clause);
+            names.sources(&mut it.relation);
+            names.set(&mut it.target_list);
+            it.relation
+        }
+        NodeEnum::InsertStmt(mut it) => {
+            names.sources(&mut it.with_clause);
+            names.fill(&mut query(it.select_stmt), &it.cols);
+            it.relation
+        }
+        NodeEnum::CreateTableAsStmt(it) => {
+            names.create(&mut query(it.query));
+            it.into.and_then(|it| it.rel)
+        }
+        NodeEnum::SelectStmt(mut it) if it.into_clause.is_some() => {
+            names.create(&mut it);
+            it.into_clause.and_then(|it| it.rel)
+        }
+        NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectColumn => {
+            names.sources(&mut it.relation);
+            names.assigned.push((AssignedColumn::Named(it.newname), [it.subname].into()));
+            it.relation
+        }
+        _ => None,
+    };
+    let Some(target) = target else { return Vec::new() };
+    let NameCollector { tables, aliases, assigned, .. } = names;
+    let resolved = |(column, mut source_columns): (_, BTreeSet<String>)| {
+        // An outer query's names come after those that it uses.
+        for (alias, sources) in aliases.iter().rev() {
+            if source_columns.contains(alias) {
+                source_columns.extend(sources.clone());
+            }
+        }
+        ColumnAssignment {
+            table: target.relname.clone(),
+            column,
+            source_tables: tables.clone(),
+            source_columns,
+        }
+    };
+    assigned.into_iter().filter(|it| !it.1.is_empty()).map(resolved).collect()
+}
