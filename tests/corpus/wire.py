@@ -16,7 +16,7 @@ PROTOCOL_3 = 196608
 SSL_REQUEST = 80877103
 CANCEL_REQUEST = 80877102
 # SQLSTATEs that the edge answers with where it does not let a statement pass.
-REFUSALS = {"42501", "57014", "58000", "54000", "08P01", "0A000"}
+REFUSALS = {"42501", "57014", "58000", "54000", "08007", "08P01", "0A000"}
 
 
 class Hang(Exception):

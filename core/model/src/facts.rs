@@ -272,6 +272,9 @@ pub enum CursorUse {
 pub struct RowsUse {
     /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
+    /// True if a write has a RETURNING clause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub returns: bool,
     /// Whether the values that it reads are retained.
     pub copies: ValueRetention,
 }

@@ -36,6 +36,8 @@ pub const UNKNOWN_DATABASE: SqlState = SqlState("3D000");
 pub const UPSTREAM_UNREACHABLE: SqlState = SqlState("08006");
 /// A connection was lost.
 pub const CONNECTION_FAILURE: SqlState = SqlState("08006");
+/// transaction_resolution_unknown: the edge cannot say whether the last change committed.
+pub const OUTCOME_UNKNOWN: SqlState = SqlState("08007");
 /// A message or statement is larger than the named limit.
 pub const TOO_LARGE: SqlState = SqlState("54000");
 /// A statement exceeded a policy limit on the data that it returns or changes.

@@ -30,6 +30,6 @@ pub use outbox::{
 };
 pub use session::{
     ActivitySnapshot, BackendStatements, Session, SessionState, StepContext,
-    client_message_bytes_max, is_meaningful, login_change, lost_access, write_grace,
+    client_message_bytes_max, closing, is_meaningful, login_change, lost_access, write_grace,
 };
 pub use stop_session::{FIRST_PROCESS_ID, StopRequest};

@@ -6,7 +6,7 @@ use std::time::Instant;
 use writ_edge_core::approval_support::DryRunRequest;
 use writ_edge_core::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason, StepContext};
 use writ_model::approval::impact::{DryRunResult, WriteCause};
-use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch, sqlstate};
+use writ_model::{ApprovalId, BindingDigest, Catalog, Epoch};
 
 use crate::control_plane::approvals::{ApprovalNotifier, ApprovalRequester, GrantToUse};
 use crate::database::{EstimateRequest, estimate};
@@ -107,18 +107,12 @@ impl SessionTask {
         };
         // If the session is holding another statement, the update is about that one.
         let runs = !self.session.is_held() && self.session.runs_approved(number);
-        if runs && ended.is_some() {
-            // C4: a revocation cancels the running statement, and the session ends without waiting
-            // for the cancel to complete.
-            self.cancel_running();
-        }
         let now = (self.shared.clock)();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {
             Some(reason) if runs => {
                 let text = format!("the approval for the running statement has ended: {reason}");
-                let code = sqlstate::ADMIN_SHUTDOWN;
-                self.session.end_with(code, &text, EndReason::Revoked, &mut cx);
+                self.close(crate::session::task::effects::shutdown(text), EndReason::Revoked);
             }
             _ => self.session.on_approval(number, news, &mut cx),
         }

@@ -55,7 +55,7 @@ pub enum SessionEvent {
     Drain,
     /// The drain was cancelled.
     Resume,
-    /// The session must end immediately.
+    /// The session must end. A second such event also ends its wait for a commit.
     Kill,
 }
 

@@ -53,6 +53,7 @@ impl Analyzer<'_> {
 
     fn returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
+        self.facts.rows.returns = true;
         let mut names = vec!["old".to_owned(), "new".to_owned()];
         for option in &clause.options {
             if let Some(NodeEnum::ReturningOption(option)) = &option.node {

@@ -23,7 +23,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
         session,
         cursors,
         compares,
-        rows: RowsUse { upserts, copies },
+        rows: RowsUse { upserts, returns, copies },
         uncounted_changes,
         defined: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.
@@ -51,6 +51,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.cursors.extend(cursors.iter().cloned());
     facts.compares.extend(compares.iter().cloned());
     facts.rows.upserts |= upserts;
+    facts.rows.returns |= returns;
     facts.uncounted_changes |= uncounted_changes;
     facts.rows.copies = facts.rows.copies.max(*copies);
     facts.defined.schemas.extend(schemas.iter().cloned());

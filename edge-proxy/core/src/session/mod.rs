@@ -5,6 +5,7 @@ mod activity;
 mod admission;
 mod approval;
 mod bind_admission;
+pub mod closing;
 mod compact_timestamp;
 mod freshness;
 mod limits;
@@ -317,7 +318,12 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) {
         if self.ended.is_none() {
-            message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+            let unknown = closing::unknown_outcome(self, message);
+            unknown.as_ref().unwrap_or(message).put_in(
+                self.freshness.charset,
+                b'E',
+                &mut cx.out.to_client,
+            );
             self.lease.call_off(message.code);
         }
         self.end(reason, cx);

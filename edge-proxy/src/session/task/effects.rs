@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_core::approval_support::ApprovalSupport;
 use writ_edge_core::wire::write::DiagnosticMessage;
-use writ_edge_core::{Effect, EndReason, StepContext};
+use writ_edge_core::{Effect, EndReason, StepContext, closing};
 use writ_model::{Timestamp, sqlstate};
 
 use super::{PooledLink, SessionTask, UpstreamLink};
@@ -16,51 +15,51 @@ use crate::session::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::session::registry::{ActivityReport, SessionEvent};
 use crate::upstream::pool::CancelInFlight;
 
+/// Returns the error for a session that the edge ends.
+pub(crate) fn shutdown(reason: String) -> DiagnosticMessage {
+    DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
+}
+
 impl SessionTask {
     /// Asks the server to cancel the running statement, if there is one.
-    pub(crate) fn cancel_running(&self) {
-        if self.session.running_since().is_some() {
+    fn cancel_running(&self) {
+        if self.session.running_since().is_some() || closing::may_commit(&self.session) {
             self.cancel_upstream(|| {});
         }
     }
 
-    /// Ends the session, and cancels its running statement, if that statement has lost its access.
+    /// Closes the session if its running statement has lost its access.
     fn recheck(&mut self) {
         let now = (self.shared.clock)();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        if let Some(reason) = writ_edge_core::lost_access(&mut self.session, &mut cx) {
-            self.cancel_running();
-            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-            self.session.end_with(sqlstate::ADMIN_SHUTDOWN, &reason, EndReason::Revoked, &mut cx);
+        if self.closing.is_none()
+            && let Some(reason) = writ_edge_core::lost_access(&mut self.session, &mut cx)
+        {
+            self.close(shutdown(reason), EndReason::Revoked);
         }
     }
 
-    /// Returns true if `event` would end a deployment's session while a statement runs. The statement is cancelled
-    /// and its answer awaited, because it may have committed already (E10). The deployment's end terminates a backend
-    /// that does not answer.
-    fn waits_for_outcome(&mut self, event: &SessionEvent) -> bool {
-        let now = (self.shared.clock)();
-        let Some(expires_at) = self.session.gate_mut().deployment().map(|it| it.expires_at) else {
-            return false;
-        };
-        match event {
-            _ if !self.session.is_running() => return false,
-            SessionEvent::Recheck | SessionEvent::GraceEnded
-                if self.is_closing || now >= expires_at =>
-            {
-                return true;
-            }
-            SessionEvent::Revoked => {}
-            SessionEvent::Killed(notice) if notice.event.is_none() => {
-                self.killed = Some(Arc::clone(notice))
-            }
-            _ => return false,
+    /// Cancels the running statement (C4), and ends the session as soon as that statement's outcome is known (E10).
+    pub(crate) fn close(&mut self, message: DiagnosticMessage, reason: EndReason) {
+        if self.closing.replace(Box::new((message, reason))).is_some() {
+            return;
         }
-        if !std::mem::replace(&mut self.is_closing, true) {
-            self.cancel_running();
+        self.cancel_running();
+        // Waiting must not let a statement start.
+        if closing::may_commit(&self.session) && self.outbox.to_upstream().is_empty() {
+            // A deployment's backend that does not answer is terminated after half of this time.
             self.send_after(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
+        } else {
+            self.finish_closing();
         }
-        true
+    }
+
+    /// Ends the session now, if it is closing.
+    pub(super) fn finish_closing(&mut self) {
+        let Some((message, reason)) = self.closing.as_deref() else { return };
+        let now = (self.shared.clock)();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        self.session.end_saying(message, *reason, &mut cx);
     }
 
     fn send_after(&self, delay: Duration, event: SessionEvent) {
@@ -74,25 +73,6 @@ impl SessionTask {
 
     /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
-        if let SessionEvent::Describe(answers) = event {
-            return self.describe(&answers);
-        }
-        if self.waits_for_outcome(&event) {
-            return;
-        }
-        if matches!(event, SessionEvent::Recheck)
-            && let Some(grace) = writ_edge_core::write_grace(&self.session, (self.shared.clock)())
-        {
-            return self.send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded);
-        }
-        if matches!(event, SessionEvent::Recheck | SessionEvent::GraceEnded) {
-            return self.recheck();
-        }
-        if matches!(event, SessionEvent::Revoked | SessionEvent::Killed(_) | SessionEvent::Kill) {
-            // C4: cancel the running statement, so that it does not continue after the connection
-            // closes.
-            self.cancel_running();
-        }
         let now = (self.shared.clock)();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match event {
@@ -112,7 +92,7 @@ impl SessionTask {
             SessionEvent::DatabaseUnread => self.session.on_database_unread(),
             SessionEvent::Revoked => {
                 let text = "access was revoked for this session's principal or its credentials";
-                self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
+                self.close(shutdown(text.to_owned()), EndReason::Revoked);
             }
             SessionEvent::Killed(killed) => {
                 let mut message = DiagnosticMessage::fatal(
@@ -122,20 +102,22 @@ impl SessionTask {
                 );
                 message.detail =
                     killed.event.map(|event| format!("event={event}")).unwrap_or_default();
-                self.session.end_saying(&message, EndReason::Killed, &mut cx);
+                self.close(message, EndReason::Killed);
                 self.killed = Some(killed);
             }
-            // Handled above.
-            SessionEvent::Describe(_) | SessionEvent::Recheck | SessionEvent::GraceEnded => {}
+            SessionEvent::Describe(answers) => self.describe(&answers),
+            SessionEvent::Recheck => match writ_edge_core::write_grace(&self.session, now) {
+                Some(grace) => {
+                    self.send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded)
+                }
+                None => self.recheck(),
+            },
+            SessionEvent::GraceEnded => self.recheck(),
             SessionEvent::Drain => self.draining = true,
             SessionEvent::Resume => self.draining = false,
+            SessionEvent::Kill if self.closing.is_some() => self.finish_closing(),
             SessionEvent::Kill => {
-                self.session.end_with(
-                    sqlstate::ADMIN_SHUTDOWN,
-                    super::DRAINED,
-                    EndReason::Drained,
-                    &mut cx,
-                );
+                self.close(shutdown(super::DRAINED.to_owned()), EndReason::Drained)
             }
         }
     }

@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::{EndReason, Outbox, Session, StepContext};
+use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_core::{EndReason, Outbox, Session, StepContext, closing};
 use writ_model::sqlstate;
 use writ_node::Clock;
 
@@ -33,7 +34,7 @@ use crate::telemetry::metrics::EdgeMetrics;
 use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
 
-mod effects;
+pub(crate) mod effects;
 
 /// Timeout for writing the final bytes to the client or the server.
 const FAREWELL: Duration = Duration::from_secs(5);
@@ -158,8 +159,8 @@ pub(crate) struct SessionTask {
     /// Keeps the held statement's dry run available to other sessions.
     pub(crate) dry_run: Option<SharedDryRun>,
     draining: bool,
-    /// True while a deployment's session that must end waits for the outcome of its last statement.
-    is_closing: bool,
+    /// The end of a session that waits for the outcome of its last statement.
+    closing: Option<Box<(DiagnosticMessage, EndReason)>>,
     pub(crate) held: Option<Instant>,
     pub(crate) buffers: BufferShare,
     end: Option<EndReason>,
@@ -206,7 +207,7 @@ impl SessionTask {
             asking: None,
             dry_run: None,
             draining: false,
-            is_closing: false,
+            closing: None,
             held: None,
             buffers,
             end: None,
@@ -250,11 +251,6 @@ impl SessionTask {
         }
         self.note_buffers();
         self.work();
-        if self.is_closing && !self.session.is_running() {
-            let event = self.killed.take().map_or(SessionEvent::Revoked, SessionEvent::Killed);
-            self.on_event(event);
-            self.work();
-        }
     }
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
@@ -290,6 +286,24 @@ impl SessionTask {
         })
     }
 
+    /// Feeds the server's buffered replies to the core, and returns the number of bytes consumed.
+    #[inline]
+    fn process_replies(&mut self, now: writ_model::Timestamp) -> usize {
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        let used = self.link.side().and_then(|side| {
+            let used = match self.closing {
+                None => self.session.on_upstream(&side.inbox, &mut cx),
+                Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx)?,
+            };
+            side.inbox.advance(used);
+            Some(used)
+        });
+        if used.is_none() {
+            self.finish_closing();
+        }
+        used.unwrap_or(0)
+    }
+
     /// Feeds buffered input to the core and executes its effects, until the core makes no more
     /// progress.
     fn work(&mut self) {
@@ -298,17 +312,12 @@ impl SessionTask {
         lend(&mut self.outbox.to_client);
         lend(self.outbox.to_upstream());
         loop {
-            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-            let mut from_upstream = 0;
-            if let Some(side) = self.link.side() {
-                from_upstream = self.session.on_upstream(&side.inbox, &mut cx);
-                side.inbox.advance(from_upstream);
-            }
+            let from_upstream = self.process_replies(now);
             if from_upstream > 0 {
                 self.give_way();
             }
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-            let from_client = if self.is_closing {
+            let from_client = if self.closing.is_some() {
                 0
             } else {
                 self.session.on_client(&self.client.inbox, &mut cx)

@@ -252,6 +252,11 @@ impl<G: Gate> Session<G> {
         // statement at a time.
         let defines = self.freshness.stale.catalog_in_transaction;
         let stood = defines.then(|| self.footing_of(&running));
+        if self.gate.refresh(cx.now).is_err() && commits_without_rows(self, &running) {
+            // E10: the revocation ends the session after this answer.
+            self.ddl_race.has_lost_race = true;
+            return false;
+        }
         if !self.fresh(cx) {
             return true;
         }
@@ -494,7 +499,7 @@ fn commits_without_rows<G: Gate>(session: &Session<G>, running: &[Arc<StatementD
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.
-fn is_approved_ddl_under_locks(ruling: &StatementDecision) -> bool {
+pub(in crate::session) fn is_approved_ddl_under_locks(ruling: &StatementDecision) -> bool {
     let unlocks = |it: &writ_sql::NormalizedStatement| {
         let first = it.words.split('\0').next().unwrap_or_default().to_ascii_lowercase();
         matches!(&*first, "commit" | "end" | "rollback" | "abort" | "prepare")
@@ -573,7 +578,7 @@ pub(in crate::session) fn ddl_race_error(
         !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
-    let code = if changes { sqlstate::UNAVAILABLE } else { sqlstate::SERIALIZATION_FAILURE };
+    let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
     let mut message =
         DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
     message.detail = detail(ruling, None);

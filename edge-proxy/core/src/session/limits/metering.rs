@@ -96,6 +96,17 @@ pub(crate) fn ends_transactions(facts: &StatementFacts) -> bool {
     facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }
 
+/// Returns true if a query makes changes and returns rows, and leaves its transaction to the server. Rows that lose a
+/// DDL race are replaced by an error, so the changes must not have committed by then (E10).
+#[inline]
+fn changes_and_returns(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let has = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+    (facts.rows.returns || (facts.statements > 1 && has(&[K::Select, K::CopyOut])))
+        && facts.may_write()
+        && !has(&[K::Transaction, K::Do])
+}
+
 impl<G: Gate> Session<G> {
     /// Reports that the request for [`Effect::CancelUpstream`] has completed. Call
     /// [`Session::on_client`] afterwards.
@@ -121,10 +132,12 @@ impl<G: Gate> Session<G> {
 
     /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
     /// back after a DDL race (see [`crate::session::freshness::ddl_race`]). This applies if it stores what it reads,
-    /// or if the session has uncommitted DDL.
+    /// if it would commit before its rows are checked, or if the session has uncommitted DDL.
     #[inline]
     pub(crate) fn may_be_undone(&self, facts: &StatementFacts) -> bool {
-        (facts.rows.copies != ValueRetention::No || self.freshness.stale.catalog_in_transaction)
+        (facts.rows.copies != ValueRetention::No
+            || self.freshness.stale.catalog_in_transaction
+            || (changes_and_returns(facts) && self.replies.transaction == TransactionStatus::Idle))
             && self.reads_what_others_define(facts)
     }
 
@@ -227,7 +240,10 @@ impl<G: Gate> Session<G> {
         // A notice can carry data, so it counts as a row.
         let is_data = matches!(header.tag, b'D' | b'd' | b'N') && self.freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
-            let silent = is_data || matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c');
+            // A Describe before the statement still needs its reply.
+            let has_begun = self.replies.pending.front().is_some_and(|it| it.run().is_some());
+            let silent =
+                is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
             return if silent { FrameAction::Drop } else { FrameAction::Pass };
         }
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
@@ -272,7 +288,7 @@ impl<G: Gate> Session<G> {
             meter.stage = MeterStage::Cut;
         }
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-            self.replies.pending.front_mut()
+            self.replies.pending.iter_mut().find(|it| it.run().is_some())
         {
             run.refusal = Some(Box::new(excess.message(run)));
         }
@@ -442,9 +458,13 @@ impl<G: Gate> Session<G> {
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.replies.transaction == TransactionStatus::Idle
-            && (changes_rows(facts) || facts.rows.copies == ValueRetention::Kept)
+            && (changes_rows(facts)
+                || facts.rows.copies == ValueRetention::Kept
+                || changes_and_returns(facts))
             && !facts.cursors.iter().any(ends)
             && !ends_transactions(facts)
+            // The edge must not commit a transaction that the query itself begins.
+            && !facts.kinds.contains(&StatementKind::Transaction)
     }
 
     /// Returns true if a client message must wait for the metered statement to finish.

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_model::{Verdict, sqlstate};
+use writ_model::{StatementKind, Verdict, sqlstate};
 
 use crate::gate::{Gate, Permit, StatementDecision};
 use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
+use crate::session::limits::metering::ends_transactions;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
@@ -61,6 +63,13 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         let decision = &ruled.ruling.decision;
         let denied = matches!(decision.verdict, Verdict::Deny(_));
+        if !denied && races_with_itself(session, &ruled.ruling) {
+            return LimitCheck::Refused(session.gate.refuse(
+                sqlstate::REFUSED,
+                "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
+                "send BEGIN and COMMIT by themselves, or use `writ migrate`",
+            ));
+        }
         ruled.metered = !denied
             && (session.is_metered(&ruled.ruling.facts, &decision.limits, None)
                 || session.apart.approved.of(&ruled.ruling).is_some());
@@ -105,6 +114,20 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session.note_effects(&ruling, cx);
         session.replies.push_query(run);
     }
+}
+
+/// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
+/// told from another session's, so the committed change would get an error (E10).
+#[inline]
+fn races_with_itself<G: Gate>(session: &Session<G>, ruling: &StatementDecision) -> bool {
+    let facts = &ruling.facts;
+    ends_transactions(facts)
+        && facts.kinds.contains(&StatementKind::Transaction)
+        && facts.has_permanent_ddl()
+        && facts.redefines()
+        && session.reads_what_others_define(facts)
+        && writ_sql::may_return_rows(&String::from_utf8_lossy(&ruling.text))
+        && (!is_approved_ddl_under_locks(ruling) || session.gate.calls_user_functions(ruling))
 }
 
 impl<G: Gate> Session<G> {

@@ -162,7 +162,7 @@ fn a_statement_that_may_have_changed_something_is_not_run_again_by_drivers() {
     after(&mut rig, LATE);
     rig.server_part(&answer_of(2));
     read(&mut rig, true);
-    assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("58000"));
+    assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("08007"));
 }
 
 fn text_of(bytes: &[u8]) -> String {
