@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -17,132 +17,56 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
-pub use writ_control_core::federation::trust::TokenIssuer;
-pub use writ_control_core::fleet::workloads::WorkloadRole;
-use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, EventSeq, Timestamp};
+use writ_model::EventSeq;
 use writ_node::{Clock, metrics_port, private_directory};
 
 use crate::approval_expiry::expire;
-pub use crate::bootstrap::FirstLogin;
 use crate::bootstrap::bootstrap;
-pub use crate::config::{ConnectionTimeouts, ControlPlaneConfig};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
-pub use crate::federation::node_admission::EnrollmentRule;
 use crate::federation::node_admission::NodeAdmission;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
-use crate::grpc::admin_service::AdminHandler;
+use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::cluster_service::ClusterHandler;
-use crate::grpc::cluster_status::LocalSettings;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::LeaderForwarder;
 use crate::grpc::listener::ListenerTls;
-pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 use crate::grpc::visibility::DatabaseVisibility;
 use crate::grpc::{console, listener, message_size};
-pub use crate::http::HttpConfig;
-pub use crate::http::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
 use crate::http::{HttpListener, scim};
-pub use crate::kubernetes::KubernetesApi;
-use crate::leader::{LeaderHandle, PolicyPort};
+use crate::ids::IdGenerator;
+use crate::leader::LeaderHandle;
+use crate::local_settings::LocalSettings;
 use crate::membership::clone_detection;
-use crate::membership::member_identity::MemberIdentity;
-use crate::membership::peer_connector::PeerConnector;
 use crate::monitoring::NodeMonitor;
 use crate::notifications::Notifier;
-pub use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation::{self, KeyRotator};
 use crate::push::ConfigPublisher;
-use crate::raft::{Durability, Raft, RaftRuntime, RaftStore, ReplicationHandler};
-pub use crate::start_error::StartError;
-use crate::{backup, raft};
+use crate::raft::member_identity::MemberIdentity;
+use crate::raft::peer_connector::PeerConnector;
+use crate::raft::{Raft, RaftRuntime, RaftStore, ReplicationHandler};
+use crate::rotation::KeyRotator;
+use crate::{backup, raft, rotation};
 
-/// Default lifetime of a token.
-pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
-/// Default lifetime of a token from single sign-on or workload identity.
-pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
+pub use writ_control_core::federation::trust::TokenIssuer;
+pub use writ_control_core::fleet::workloads::WorkloadRole;
+
+pub use crate::config::{
+    ConnectionTimeouts, ControlPlaneConfig, FEDERATED_TOKEN_VALID, FirstLogin, TOKEN_VALID,
+};
+pub use crate::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
+pub use crate::federation::node_admission::EnrollmentRule;
+pub use crate::http::HttpConfig;
+pub use crate::ids::RandomSource;
+pub use crate::kubernetes::KubernetesApi;
+pub use crate::pki::key_files::KeysError;
+pub use crate::pki::tokens::TOKEN_VALID_MAX;
+pub use crate::ports::{ControlPlanePorts, compiles};
+pub use crate::start_error::StartError;
+
 /// Time that open streams are given to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Fills a buffer with random bytes.
-pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
-
-/// The injected dependencies of the control plane.
-#[derive(Clone)]
-pub struct ControlPlanePorts {
-    /// The current time.
-    pub clock: Clock,
-    /// Random bytes.
-    pub random: RandomSource,
-    /// Checks that a policy set compiles, and reports the location of any error.
-    pub check_policies: PolicyPort,
-    /// C3: always [`Durability::Synced`], except in tests of data loss.
-    pub durability: Durability,
-    /// Builds the console. The default has no pages.
-    pub console: ConsoleFactory,
-}
-
-impl ControlPlanePorts {
-    /// Returns the production dependencies: the system clock, system randomness and the policy
-    /// compiler.
-    #[must_use]
-    pub fn standard() -> Self {
-        Self::system(compiles)
-    }
-
-    /// Returns the system clock and system randomness with a custom policy check.
-    #[must_use]
-    pub fn system(
-        check_policies: impl Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync + 'static,
-    ) -> Self {
-        let clock = || {
-            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
-        };
-        Self {
-            clock: Arc::new(clock),
-            random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
-            check_policies: Arc::new(check_policies),
-            durability: Durability::Synced,
-            console: Arc::new(|_| axum::Router::new()),
-        }
-    }
-}
-
-/// Checks that a policy set compiles. The error names the location of the problem.
-pub fn compiles(files: &[PolicyFile]) -> Result<(), String> {
-    writ_policy::Policies::compile(&writ_policy::with_default_pack(files))
-        .map(|_| ())
-        .map_err(|e| e.to_string())
-}
-
-/// A generator of ids and secrets.
-#[derive(Clone)]
-pub(crate) struct IdGenerator {
-    pub(crate) random: RandomSource,
-}
-
-impl IdGenerator {
-    /// Returns `prefix-` followed by a ULID, which sorts by time and is unique without
-    /// coordination.
-    pub(crate) fn fresh(&self, prefix: &str, now: Timestamp) -> String {
-        let mut bytes = [0; 16];
-        (self.random)(&mut bytes);
-        let millis = u64::try_from(now.0 / 1_000).unwrap_or(0);
-        let ulid = ulid::Ulid::from_parts(millis, u128::from_be_bytes(bytes));
-        format!("{prefix}-{}", ulid.to_string().to_lowercase())
-    }
-
-    /// Returns `prefix-` followed by 256 random bits in hex.
-    pub(crate) fn secret(&self, prefix: &str) -> String {
-        let mut bytes = [0; 32];
-        (self.random)(&mut bytes);
-        format!("{prefix}-{}", hex::encode(bytes))
-    }
-}
 
 /// A running control plane.
 pub struct RunningControlPlane {
@@ -214,7 +138,8 @@ pub async fn start(
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
-    let ((http, console), metrics) = (config.bind_http().await?, config.bind_metrics().await?);
+    let ((http, console), metrics) =
+        (crate::http::bind_all(&config).await?, config.bind_metrics().await?);
     let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
     let admission = admission.map_err(StartError::Enrollment)?;
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
@@ -333,7 +258,8 @@ impl AppComponents {
         let leader = Arc::clone(&self.leader);
         let people = message_size::of_people(admin, leader, strangers, Arc::clone(&relay));
         if let Some(http) = http {
-            let routes = scim::router(people.clone(), Arc::clone(&self.leader), http.scheme());
+            let routes =
+                scim::router(Routes::new(people.clone()), Arc::clone(&self.leader), http.scheme());
             self.serve_http(http, routes);
         }
         let admin_service = Routes::new(people.clone());
@@ -368,7 +294,7 @@ impl AppComponents {
             smtp: Default::default(),
         });
         self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
-        let leases = Arc::new(crate::grpc::delegations::deployments::DeploymentLeases::default());
+        let leases = Arc::new(crate::deployment_leases::DeploymentLeases::default());
         self.spawn(Arc::clone(&leases).end_overdue(Arc::clone(&self.leader)));
         AdminHandler {
             leases,
@@ -388,7 +314,7 @@ impl AppComponents {
             visible: DatabaseVisibility::default(),
             recording: self.recording.subscribe(),
             readers: Arc::default(),
-            links: console::ConsoleLinks::new(self.config.console_url()),
+            links: crate::grpc::console_links::ConsoleLinks::new(self.config.console_url()),
             notifier,
             local: Arc::clone(&self.local),
             stop: self.stop.clone(),

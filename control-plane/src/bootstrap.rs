@@ -8,27 +8,19 @@ use writ_control_core::{ActorName, Command, GROUP_ADMINS};
 use writ_model::{Principal, PrincipalId, PrincipalKind};
 use writ_node::token::Audience;
 
-use crate::app::{ControlPlaneConfig, IdGenerator, StartError, TOKEN_VALID_MAX};
-use crate::grpc::tokens::sign;
+use crate::config::{ControlPlaneConfig, FirstLogin};
+use crate::ids::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::key_files::write_private;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation;
+use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
+use crate::rotation;
+use crate::start_error::StartError;
 
 /// The first administrator's name, unless the configuration names one.
 const ADMIN: &str = "admin";
 /// The name of the identity provider from the configuration.
 const PROVIDER: &str = "sso";
-
-/// The identity provider and the first administrator of a new cluster. It is ignored once the
-/// cluster exists.
-#[derive(Debug, Clone)]
-pub struct FirstLogin {
-    /// The provider's issuer URL, and Writ's client ID there.
-    pub provider: Option<(String, String)>,
-    /// The administrator's user name, such as `ada@example.com`.
-    pub admin: String,
-}
 
 /// Returns the first administrator, and the command that adds their identity provider.
 fn first_administrator(

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::net::TcpListener;
 use writ_model::DurationMs;
+use writ_node::http_listener::HttpConfig;
 
-use crate::app::{
-    ConsoleConfig, EnrollmentRule, FEDERATED_TOKEN_VALID, FirstLogin, HttpConfig, KubernetesApi,
-    StartError, TOKEN_VALID,
-};
-use crate::grpc::cluster_status::LocalSettings;
-use crate::http::{self, CONSOLE_CONNECTIONS_MAX, HttpListener, SCIM_CONNECTIONS_MAX};
+use crate::console::ConsoleConfig;
+use crate::federation::node_admission::EnrollmentRule;
+use crate::kubernetes::KubernetesApi;
+use crate::local_settings::LocalSettings;
+use crate::start_error::StartError;
 
 /// The configuration of a control plane node.
 #[derive(Debug, Clone)]
@@ -83,16 +83,6 @@ impl ControlPlaneConfig {
         format!("{host}:{}", bound.port())
     }
 
-    /// Opens the SCIM listener and the console's listener, if they are configured.
-    pub(crate) async fn bind_http(
-        &self,
-    ) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
-        let scim = self.http.as_ref().map(|it| http::bind(it, SCIM_CONNECTIONS_MAX));
-        let scim = OptionFuture::from(scim).await.transpose()?;
-        let console = self.console.as_ref().map(|it| http::bind(&it.http, CONSOLE_CONNECTIONS_MAX));
-        Ok((scim, OptionFuture::from(console).await.transpose()?))
-    }
-
     pub(crate) async fn bind_metrics(&self) -> Result<Option<TcpListener>, StartError> {
         let bind = async |address| {
             TcpListener::bind(address)
@@ -134,4 +124,19 @@ impl ControlPlaneConfig {
             timeouts: ConnectionTimeouts::default(),
         }
     }
+}
+
+/// Default lifetime of a token.
+pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+/// Default lifetime of a token from single sign-on or workload identity.
+pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
+
+/// The identity provider and the first administrator of a new cluster. It is ignored once the
+/// cluster exists.
+#[derive(Debug, Clone)]
+pub struct FirstLogin {
+    /// The provider's issuer URL, and Writ's client ID there.
+    pub provider: Option<(String, String)>,
+    /// The administrator's user name, such as `ada@example.com`.
+    pub admin: String,
 }

@@ -27,9 +27,9 @@ use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
 use crate::leader::LeaderHandle;
-use crate::membership::peer_connector::PeerConnector;
 use crate::pki::log_head;
 use crate::raft::RaftStore;
+use crate::raft::peer_connector::PeerConnector;
 
 /// Maximum number of records in one message. [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds
 /// their size.

@@ -3,24 +3,34 @@
 
 pub mod app;
 mod approval_expiry;
+mod auth;
 pub mod backup;
 mod bootstrap;
 mod config;
+mod console;
+mod convert;
+mod convert_approvals;
+mod deployment_leases;
 mod event_shipper;
 mod federation;
 mod fleet;
 mod grpc;
 mod http;
+mod ids;
 mod kubernetes;
+mod last_backup;
 pub mod leader;
+mod local_settings;
 mod membership;
 mod monitoring;
 mod notifications;
 pub mod pki;
+mod ports;
 mod push;
 pub mod raft;
+mod rotation;
 mod start_error;
 
-pub use grpc::login::{backup_proof, machine_proof, node_proof};
+pub use auth::machine_proofs::{backup_proof, machine_proof, node_proof};
+pub use membership::join::has_cluster_data;
 pub use membership::join::{JoinError, PendingJoin};
-pub use membership::member_identity::has_cluster_data;

@@ -19,9 +19,9 @@ use writ_proto::v1;
 
 use crate::event_shipper::ShippingStatus;
 use crate::fleet::FleetTracker;
-use crate::grpc::cluster_status::LocalSettings;
 use crate::leader::LeaderHandle;
-use crate::membership::cluster_view::progress;
+use crate::local_settings::LocalSettings;
+use crate::raft::cluster_view::progress;
 
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const MICROS_PER_SECOND: i64 = 1_000_000;

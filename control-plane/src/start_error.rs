@@ -10,7 +10,7 @@ use writ_node::token::TokenError;
 use crate::leader::SubmitError;
 use crate::pki::ca::CaError;
 use crate::pki::key_files::KeysError;
-use crate::raft::StoreError;
+use crate::raft::{OpenError, StoreError};
 
 /// An error that prevents the control plane from starting.
 #[derive(Debug, thiserror::Error)]
@@ -48,26 +48,15 @@ pub enum StartError {
     /// A name in the initial state is invalid.
     #[error(transparent)]
     Name(#[from] IdError),
-    /// The event log could not be replayed.
-    #[error("could not replay the event log: {0}; restore it from a backup")]
-    Replay(io::Error),
-    /// The log was written by a newer version. It is intact and was not modified.
-    #[error("this version of Writ is too old for its data: {0}")]
-    TooOld(io::Error),
-    /// Raft failed to start.
-    #[error("could not start the replicated log: {0}")]
-    Raft(String),
+    /// The replicated log could not be opened.
+    #[error(transparent)]
+    Log(#[from] OpenError),
     /// The initial state could not be created.
     #[error("could not create the initial state: {0}")]
     Bootstrap(#[from] SubmitError),
     /// The keys on disk do not match the keys recorded in the log.
     #[error("the keys under {0} do not match the event log; restore both from the same backup")]
     ForeignKeys(PathBuf),
-    /// The node's log is missing, and its Raft votes were lost with it.
-    #[error(
-        "the log in {0} is missing, and this node's Raft votes were lost with it; move the directory away, then restore a backup or join the control plane as a new node with `writ cluster join`"
-    )]
-    Forgetful(PathBuf),
     /// An enrollment rule is invalid.
     #[error("invalid enrollment rule: {0}")]
     Enrollment(String),

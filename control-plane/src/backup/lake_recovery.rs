@@ -14,10 +14,10 @@ use writ_proto::v1::ingest_service_client::IngestServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
 use crate::event_shipper;
-use crate::membership::peer_connector::PeerConnector;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::log_head;
 use crate::raft::RaftStore;
+use crate::raft::peer_connector::PeerConnector;
 
 /// Timeout for a reply from the lake. It is long because the lake scans its newest files to find
 /// the first events.

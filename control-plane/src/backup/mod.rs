@@ -17,14 +17,12 @@ use crate::raft::StoreError;
 
 mod file_format;
 mod lake_recovery;
-mod last_backup;
 mod restore;
 
+pub use crate::last_backup::note_backup;
 pub use file_format::{InvalidRecoveryKey, RecoveryKey, RecoveryKeyName, SealError};
 use file_format::{PartOpener, PartSealer, RecoveryPublicKey};
 pub use lake_recovery::{LakeEndpoint, UnprovenEvents};
-pub(crate) use last_backup::last_backup;
-pub use last_backup::note_backup;
 pub(crate) use restore::{ClaimedDataDir, is_unfinished};
 pub use restore::{RestoreSummary, restore};
 

@@ -1,10 +1,11 @@
 //! Restores a backup into the data directory of a control plane, completely or not at all.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufReader, ErrorKind};
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{BufReader, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
+use std::{fs, io};
 
 use writ_control_core::{
     ActorName, ChainLinks, Command, ControlState, Submission, decide, fleet, seal,
@@ -17,13 +18,12 @@ use super::lake_recovery::{LogEnd, take_back};
 use super::{
     BackupError, BackupPart, KEYS, KeyFile, LakeEndpoint, RecoveryKey, SealError, UnprovenEvents,
 };
-use crate::app::ControlPlanePorts;
-use crate::membership::member_identity;
-use crate::membership::member_identity::MemberIdentity;
-use crate::membership::peer_connector::PeerConnector;
 use crate::pki::key_files::write_private;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::raft::{Durability, EventStateMachine, RaftStore};
+use crate::ports::ControlPlanePorts;
+use crate::raft::member_identity::MemberIdentity;
+use crate::raft::peer_connector::PeerConnector;
+use crate::raft::{Durability, EventStateMachine, RaftStore, member_identity};
 
 /// The log directory, relative to the data directory.
 const LOG: &str = "raft";
@@ -238,7 +238,7 @@ pub async fn restore(
     drop(store);
     target.finish()?;
     // The restore is complete. Without this file, `writ doctor` only asks for a backup.
-    let _ = super::last_backup::note_backup_at(data_dir, made_at);
+    let _ = crate::last_backup::note_backup_at(data_dir, made_at);
     let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
     Ok(RestoreSummary { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
 }

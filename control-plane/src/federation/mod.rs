@@ -15,21 +15,23 @@ mod user_login;
 
 use std::sync::Arc;
 
+use self::issuers::IssuerClients;
+use self::oidc::OidcClient;
 use serde::Serialize;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{ProviderSettings, Trust};
 use writ_control_core::{ActorName, Refusal};
 use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
-use writ_node::token::{self, Audience, TokenClaims};
+use writ_node::token;
+use writ_node::token::{Audience, TokenClaims};
 
-use self::issuers::IssuerClients;
-use self::oidc::OidcClient;
-pub(crate) use self::scim::ScimError;
-pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
-use crate::app::IdGenerator;
+use crate::ids::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::value_sealer::ValueSealer;
+
+pub(crate) use self::scim::ScimError;
+pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
 
 /// The number of hexadecimal digits in the id of a login or a SCIM resource.
 const ID_DIGITS: usize = 26;

@@ -9,16 +9,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use writ_control_core::{ControlState, FleetNode};
-use writ_model::{DelegationId, PrincipalId, Usage, UsageCounter};
-use writ_model::{EdgeId, EnvironmentName, Epoch, Timestamp};
+use tonic::Status;
+use writ_control_core::{ControlState, EventHash, FleetNode};
+use writ_model::{
+    DelegationId, EdgeId, EnvironmentName, Epoch, PrincipalId, Timestamp, Usage, UsageCounter,
+};
+use writ_node::NodeRemoval;
 use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
 
-use crate::grpc::convert::wire_kind;
-
-/// Maximum stored length of a reason reported by a node, in bytes.
-const REASON_BYTES_MAX: usize = 4_096;
+use crate::convert::wire_kind;
+use crate::leader::refusal_log::shortened;
 
 /// Maximum number of unreachable databases stored per node.
 const UNREACHED_MAX: usize = 100;
@@ -28,11 +29,6 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(3);
 const APPLIED_POLL: Duration = Duration::from_millis(25);
 /// The longest wait for nodes to renew their certificates during a key rotation.
 const RENEWED_WITHIN: Duration = Duration::from_secs(20);
-
-/// Truncates a string reported by a node to the stored length.
-pub(crate) fn shortened(reason: &str) -> String {
-    reason.chars().take(REASON_BYTES_MAX / 4).collect()
-}
 
 /// Returns the `host:port` at which an edge accepts PostgreSQL clients.
 fn client_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
@@ -385,6 +381,22 @@ impl Drop for NodeReporter<'_> {
         {
             live.before = *said;
         }
+    }
+}
+
+/// Returns the error for a node that is not enrolled. It names the event that removed or replaced
+/// the node, if the log has one.
+pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
+    let replace = match state.nodes.contains_key(name) {
+        true => format!("writ join-token … --replace {name}"),
+        false => "writ join-token …".to_owned(),
+    };
+    let text = format!(
+        "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
+    );
+    match state.departure(name, key) {
+        Some((event, gone)) => NodeRemoval { event: event.0, replaced: gone.replaced }.status(text),
+        None => Status::permission_denied(text),
     }
 }
 

@@ -23,9 +23,9 @@ use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::fleet::{FleetTracker, NodeReporter, shortened};
-use crate::grpc::edge_service::{EdgeHandler, not_enrolled};
+use crate::fleet::{FleetTracker, NodeReporter, not_enrolled};
 use crate::leader::LeaderHandle;
+use crate::leader::refusal_log::shortened;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
 use crate::raft::RaftStore;
@@ -98,16 +98,30 @@ pub(crate) struct Subscription {
     key_version: u64,
 }
 
+/// The parts of a control plane node that a subscription uses.
+pub(crate) struct SubscriptionServices<'s> {
+    pub(crate) leader: &'s Arc<LeaderHandle>,
+    pub(crate) keys: &'s Arc<ControlPlaneKeys>,
+    pub(crate) fleet: &'s Arc<FleetTracker>,
+    pub(crate) lines: &'s Arc<EdgeConnections>,
+    pub(crate) publisher: &'s Arc<ConfigPublisher>,
+    pub(crate) store: &'s Arc<RaftStore>,
+}
+
 impl Subscription {
-    pub(crate) fn new(service: &EdgeHandler, who: Subscriber, sender: FrameSender) -> Self {
+    pub(crate) fn new(
+        service: &SubscriptionServices<'_>,
+        who: Subscriber,
+        sender: FrameSender,
+    ) -> Self {
         let oldest = service.leader.state().epoch;
         Self {
-            leader: Arc::clone(&service.leader),
-            keys: Arc::clone(&service.keys),
-            fleet: Arc::clone(&service.fleet),
-            lines: Arc::clone(&service.lines),
-            publisher: Arc::clone(&service.publisher),
-            store: Arc::clone(&service.store),
+            leader: Arc::clone(service.leader),
+            keys: Arc::clone(service.keys),
+            fleet: Arc::clone(service.fleet),
+            lines: Arc::clone(service.lines),
+            publisher: Arc::clone(service.publisher),
+            store: Arc::clone(service.store),
             feed: service.publisher.subscribe(who.environment.as_ref()),
             who,
             sender,

@@ -3,68 +3,28 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, Command, ControlState, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, PendingLoginChange,
-    databases, identity,
+    Approval, Command, ControlState, GROUP_ADMINS, PendingLoginChange, databases, identity,
 };
 use writ_model::config::Environment;
-use writ_model::{ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId, database_reference};
+use writ_model::{ApprovalId, DatabaseName, EventSeq, PrincipalId, database_reference};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_server::AdminService;
 
-use crate::app::IdGenerator;
-use crate::event_shipper::ShippingStatus;
-use crate::federation::{FederationService, LoginProgress};
-use crate::fleet::FleetTracker;
-use crate::fleet::edge_connections::EdgeConnections;
+use crate::auth::caller::{Caller, bearer, is_member};
+use crate::auth::machine_proofs::makes_backup;
+use crate::convert;
+use crate::convert::{id, status, wire_logins};
+use crate::federation::LoginProgress;
+use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, READERS, submit_reply, unknown};
 use crate::grpc::approvals::is_listed_for;
-use crate::grpc::cluster_status::LocalSettings;
-use crate::grpc::console::ConsoleLinks;
-use crate::grpc::convert::{id, status, wire_logins};
-use crate::grpc::delegations::deployments::DeploymentLeases;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
-use crate::grpc::login::makes_backup;
-use crate::grpc::stream_limits::EventStreamLimiter;
-use crate::grpc::tokens::{Caller, bearer, is_member};
-use crate::grpc::visibility::{DatabaseVisibility, without_place};
+use crate::grpc::visibility::without_place;
 use crate::grpc::watch_streams::WatchStream;
-use crate::grpc::{convert, federation, watch_streams};
-use crate::leader::{CommandOutcome, LeaderHandle};
-use crate::notifications::Notifier;
-use crate::pki::keys::ControlPlaneKeys;
-use crate::raft::RaftStore;
-
-pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
-pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
-
-/// The implementation of `AdminService`.
-pub(crate) struct AdminHandler {
-    pub(crate) leader: Arc<LeaderHandle>,
-    pub(crate) keys: Arc<ControlPlaneKeys>,
-    pub(crate) fleet: Arc<FleetTracker>,
-    pub(crate) lines: Arc<EdgeConnections>,
-    pub(crate) store: Arc<RaftStore>,
-    pub(crate) ids: IdGenerator,
-    pub(crate) token_valid: DurationMs,
-    pub(crate) sso: FederationService,
-    pub(crate) visible: DatabaseVisibility,
-    pub(crate) recording: watch::Receiver<ShippingStatus>,
-    pub(crate) readers: Arc<EventStreamLimiter>,
-    pub(crate) links: ConsoleLinks,
-    pub(crate) leases: Arc<DeploymentLeases>,
-    pub(crate) notifier: Arc<Notifier>,
-    pub(crate) local: Arc<LocalSettings>,
-    pub(crate) stop: CancellationToken,
-}
-
-pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
-    Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
-}
+use crate::grpc::{federation, watch_streams};
 
 impl AdminHandler {
     fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
@@ -80,17 +40,6 @@ impl AdminHandler {
         let caller = self.caller(metadata)?;
         is_member(&self.leader.state(), caller.id(), groups)?;
         Ok(caller)
-    }
-}
-
-/// Returns the reply that reports a command's events and epoch.
-pub(crate) fn submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
-    let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
-    v1::SubmitReply {
-        first_event: if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) },
-        last_event: if count == 0 { 0 } else { outcome.last.0 },
-        epoch: outcome.epoch.0,
-        ..v1::SubmitReply::default()
     }
 }
 

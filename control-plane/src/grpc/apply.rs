@@ -8,9 +8,10 @@ use writ_control_core::{Command, Event, batch};
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::convert::{self, id, invalid, some, status};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert;
+use crate::convert::{id, invalid, some, status};
+use crate::grpc::admin_handler::AdminHandler;
 use crate::notifications::ChannelTarget;
 
 /// The maximum number of changes in one request.

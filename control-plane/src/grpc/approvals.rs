@@ -7,10 +7,10 @@ use writ_control_core::{Approval, ApprovalRequest, ApprovalStatus, ControlState,
 use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
-use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, READERS, unknown};
-use crate::grpc::convert::{id, model, some, status, texts};
-use crate::grpc::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert::{id, model, some, status, texts};
+use crate::convert_approvals::{wire_listed_approval, wire_seat, wire_whole_approval};
+use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, READERS, unknown};
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
 /// approver, the requester, involved in the request, or a user of its template.

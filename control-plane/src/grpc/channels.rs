@@ -8,9 +8,9 @@ use writ_model::ChannelName;
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
-use crate::grpc::admin_service::{AdminHandler, submit_reply};
-use crate::grpc::convert::{id, ids, invalid, some, status, texts};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert::{id, ids, invalid, some, status, texts};
+use crate::grpc::admin_handler::{AdminHandler, submit_reply};
 use crate::notifications::{ChannelTarget, MailTarget};
 
 fn target(wire: Target) -> ChannelTarget {

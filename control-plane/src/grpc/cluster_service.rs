@@ -13,19 +13,19 @@ use writ_model::DurationMs;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_server::ClusterService;
 
-use crate::app::IdGenerator;
-use crate::backup;
+use crate::auth::caller::Caller;
+use crate::auth::machine_proofs::invites_node;
+use crate::convert::{invalid, status};
 use crate::federation::node_admission::NodeAdmission;
-use crate::grpc::cluster_status::LocalSettings;
-use crate::grpc::convert::{invalid, status};
-use crate::grpc::login::invites_node;
-use crate::grpc::tokens::Caller;
+use crate::ids::IdGenerator;
 use crate::leader::{CommandOutcome, LeaderHandle};
-use crate::membership::cluster_view::{ReplicationProgress, progress};
-use crate::membership::member_identity::MemberIdentity;
+use crate::local_settings::LocalSettings;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation::{KeyRotator, RotationError};
-use crate::raft::{self, Types};
+use crate::raft::Types;
+use crate::raft::cluster_view::{ReplicationProgress, progress};
+use crate::raft::member_identity::MemberIdentity;
+use crate::rotation::{KeyRotator, RotationError};
+use crate::{backup, raft};
 
 /// Default lifetime of a node's invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -51,7 +51,7 @@ impl From<RotationError> for Status {
         match error {
             RotationError::Submit(error) => status(&error),
             RotationError::Keys(_) => Self::internal(error.to_string()),
-            RotationError::Node { .. } | RotationError::NotAnnounced | RotationError::LimitedCa => {
+            RotationError::Node { .. } | RotationError::Staging(_) | RotationError::LimitedCa => {
                 Self::failed_precondition(error.to_string())
             }
         }

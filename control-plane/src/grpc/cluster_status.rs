@@ -1,44 +1,12 @@
 //! Describes the cluster: its status, and the address that new machines use.
 
-use std::path::PathBuf;
-
 use openraft::type_config::async_runtime::WatchReceiver;
 use writ_proto::v1;
 
 use crate::event_shipper::ShippingStatus;
-use crate::grpc::admin_service::AdminHandler;
-use crate::leader::LeaderHandle;
-use crate::membership::cluster_view::{ReplicationProgress, progress};
-use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation;
-
-/// The settings of this node that appear in replies.
-pub(crate) struct LocalSettings {
-    pub(crate) data_dir: PathBuf,
-    pub(crate) lake_ingest: Option<String>,
-    pub(crate) lake_sql: Option<String>,
-}
-
-impl LocalSettings {
-    pub(crate) fn cluster_address(
-        &self,
-        leader: &LeaderHandle,
-        keys: &ControlPlaneKeys,
-    ) -> v1::ClusterAddress {
-        let nodes = leader.standing().borrow().nodes.clone();
-        v1::ClusterAddress {
-            urls: nodes.values().map(|address| format!("https://{address}")).collect(),
-            ca_sha256: keys.get().current.ca_digest().0.to_vec(),
-            lake_ingest: self.lake_ingest.clone().unwrap_or_default(),
-            lake_sql: self.lake_sql.clone().unwrap_or_default(),
-        }
-    }
-
-    /// Returns the time of the newest backup made on this node or on a peer, or 0 if there is none.
-    pub(crate) fn last_backup_micros(&self, leader: &LeaderHandle) -> i64 {
-        crate::backup::last_backup(&self.data_dir).0.max(leader.contact().last_backup().0)
-    }
-}
+use crate::grpc::admin_handler::AdminHandler;
+use crate::raft::cluster_view::{ReplicationProgress, progress};
+use crate::rotation;
 
 impl AdminHandler {
     /// Returns this node's view of the cluster. `is_led` is false if no leader could be reached.

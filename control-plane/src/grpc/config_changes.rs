@@ -7,9 +7,9 @@ use writ_node::text_diff;
 use writ_policy::changed_files;
 use writ_proto::approvals::APPROVAL_KEY;
 
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::convert::{id, status};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert::{id, status};
+use crate::grpc::admin_handler::AdminHandler;
 use crate::leader::{CommandOutcome, SubmitError};
 
 fn waiting(message: String, request: &str) -> Status {

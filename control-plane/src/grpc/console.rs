@@ -4,16 +4,14 @@
 //! access. It only keeps other callers from choosing a redirect URI, or from turning a link into a
 //! token.
 
-use std::collections::HashMap;
-
-use parking_lot::Mutex;
 use tonic::Status;
 use writ_control_core::EventHash;
-use writ_model::{DurationMs, PrincipalId, PrincipalKind, Secret, Timestamp};
+use writ_model::{DurationMs, PrincipalKind, Secret, Timestamp};
 use writ_proto::v1;
 
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::grpc::admin_handler::AdminHandler;
+use crate::grpc::console_links::PendingLink;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// The purpose under which a console's URL is sealed.
@@ -22,29 +20,6 @@ const PROOF: &str = "console";
 const LINK_VALID: DurationMs = DurationMs::from_seconds(2 * 60);
 /// The maximum number of unused links per user.
 const LINKS_PER_USER_MAX: usize = 16;
-
-/// An unused sign-in link or OAuth authorization code. It stands for a token.
-struct PendingLink {
-    user: PrincipalId,
-    token: Secret<String>,
-    token_expires_at: Timestamp,
-    expires_at: Timestamp,
-    /// The digest of the OAuth request that the code is for. Empty for a sign-in link.
-    oauth_binding: String,
-}
-
-/// The unused links, by the hash of their code. Only the leader has them, so a failover voids them.
-pub(crate) struct ConsoleLinks {
-    /// The URL of this node's console, if it has one.
-    console_url: Option<String>,
-    pending: Mutex<HashMap<EventHash, PendingLink>>,
-}
-
-impl ConsoleLinks {
-    pub(crate) fn new(console_url: Option<String>) -> Self {
-        Self { console_url, pending: Mutex::default() }
-    }
-}
 
 /// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
 pub(crate) fn proof(keys: &ControlPlaneKeys, url: &str) -> String {

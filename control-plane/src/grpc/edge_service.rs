@@ -10,27 +10,27 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{
-    ActorName, Command, ControlState, EventHash, FleetNode, NodeKind, approvals, fleet, host_names,
+    ActorName, Command, EventHash, FleetNode, NodeKind, approvals, fleet, host_names,
 };
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
-use writ_node::{NodeRemoval, peer};
+use writ_node::peer;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_server::EdgeService;
 
-use crate::app::IdGenerator;
-use crate::fleet::FleetTracker;
+use crate::convert::{id, invalid, status};
 use crate::fleet::edge_connections::EdgeConnections;
-use crate::fleet::subscription::{Subscriber, Subscription};
-use crate::grpc::convert::{id, invalid, status};
+use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices};
+use crate::fleet::{FleetTracker, not_enrolled};
 use crate::grpc::leader_forwarding::OriginalClient;
+use crate::grpc::watch_streams;
 use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
-use crate::grpc::{self, convert_approvals};
-use crate::grpc::{convert, watch_streams};
+use crate::ids::IdGenerator;
 use crate::leader::LeaderHandle;
 use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
 use crate::pki::keys::{ControlPlaneKeys, KeySet};
 use crate::push::{ConfigPublisher, frames};
 use crate::raft::RaftStore;
+use crate::{convert, convert_approvals, grpc};
 
 /// The implementation of `EdgeService`.
 pub(crate) struct EdgeHandler {
@@ -61,22 +61,6 @@ fn certified<T>(request: &Request<T>) -> Result<(CertificateSubject, EventHash),
     let subject = subject
         .ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
     Ok((subject, EventHash(peer::key_digest(certificate).map_err(invalid)?)))
-}
-
-/// Returns the error for a node that is not enrolled. It names the event that removed or replaced
-/// the node, if the log has one.
-pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
-    let replace = match state.nodes.contains_key(name) {
-        true => format!("writ join-token … --replace {name}"),
-        false => "writ join-token …".to_owned(),
-    };
-    let text = format!(
-        "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
-    );
-    match state.departure(name, key) {
-        Some((event, gone)) => NodeRemoval { event: event.0, replaced: gone.replaced }.status(text),
-        None => Status::permission_denied(text),
-    }
 }
 
 fn certificate_error(error: &CaError) -> Status {
@@ -114,7 +98,9 @@ impl EdgeHandler {
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
-        let subscription = Subscription::new(self, who, sender);
+        let Self { leader, keys, fleet, lines, publisher, store, .. } = self;
+        let services = SubscriptionServices { leader, keys, fleet, lines, publisher, store };
+        let subscription = Subscription::new(&services, who, sender);
         let stop = self.stop.clone();
         let incoming = request.into_inner();
         tokio::spawn(async move {

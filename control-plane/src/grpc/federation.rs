@@ -13,10 +13,10 @@ use writ_proto::v1;
 use writ_proto::v1::change_trust_request::Change;
 use writ_proto::v1::trust::Kind;
 
+use crate::auth::caller::Caller;
+use crate::convert::{id, invalid, some, status};
 use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
-use crate::grpc::admin_service::{AdminHandler, submit_reply};
-use crate::grpc::convert::{id, invalid, some, status};
-use crate::grpc::tokens::Caller;
+use crate::grpc::admin_handler::{AdminHandler, submit_reply};
 
 impl From<LoginError> for Status {
     fn from(error: LoginError) -> Self {

@@ -6,9 +6,10 @@ use writ_control_core::fleet::FleetCommand;
 use writ_model::DurationMs;
 use writ_proto::v1;
 
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::convert::{self, id};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert;
+use crate::convert::id;
+use crate::grpc::admin_handler::AdminHandler;
 
 /// Default lifetime of a join token.
 const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);

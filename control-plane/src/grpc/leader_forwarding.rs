@@ -29,12 +29,11 @@ use writ_node::idempotent_retry::{
     REQUEST_BYTES_MAX, REQUEST_HEADER, RetryOutcome, is_lost, no_answer, unknown,
 };
 
-use crate::app::IdGenerator;
-use crate::leader::{REQUEST, RequestDigest, RequestId};
-use crate::membership::cluster_view::{ClusterView, majority_heard, until};
-use crate::membership::peer_connector::{CertificateStamp, PeerConnector, REQUESTS_PER_CONNECTION};
+use crate::ids::{IdGenerator, REQUEST, RequestDigest, RequestId};
 use crate::pki::ca::CertificateSubject;
 use crate::raft::Raft;
+use crate::raft::cluster_view::{ClusterView, majority_heard, until};
+use crate::raft::peer_connector::{CertificateStamp, PeerConnector, REQUESTS_PER_CONNECTION};
 
 /// Time that a request waits for a leader to be elected.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);

@@ -17,9 +17,9 @@ use writ_node::handshake_limit::HandshakeLimiter;
 use writ_node::preface_timeout::PrefaceTimeout;
 use writ_node::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
-use crate::membership::peer_connector::{CertificateStamp, PeerConnector};
 use crate::pki::ca::{CaError, CertificateSubject};
 use crate::pki::keys::ControlPlaneKeys;
+use crate::raft::peer_connector::{CertificateStamp, PeerConnector};
 
 /// Maximum number of accepted connections queued for the gRPC server.
 const ACCEPTED_MAX: usize = 256;

@@ -1,8 +1,6 @@
 //! Invitations and login (C6). An administrator invites a user, the user's machine generates a key,
 //! and that key logs the user in.
 
-use std::path::Path;
-
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
@@ -14,84 +12,16 @@ use writ_node::key_proof::ProofPurpose;
 use writ_node::token::Audience;
 use writ_proto::v1;
 
-use crate::app::StartError;
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::convert::{id, status};
-use crate::grpc::tokens::{Caller, TOKEN_VALID_MAX, bearer, sign};
-use crate::pki::key_files::known_token_key;
-use crate::pki::keys::ControlPlaneKeys;
+use crate::auth::caller::{Caller, bearer};
+use crate::auth::machine_proofs::machine_keys;
+use crate::convert::{id, status};
+use crate::grpc::admin_handler::AdminHandler;
+use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
 
 /// Default lifetime of an invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
-/// The placeholder principal in proofs for backups and node invitations.
-const BACKUP: &str = "service:backup";
-
-/// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
-/// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
-pub fn machine_proof(
-    data_dir: &Path,
-    invited: &PrincipalId,
-    now: Timestamp,
-) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
-    let purpose = ProofPurpose::ControlPlaneMachine;
-    Ok(key_proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
-}
-
-/// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
-/// who can read the keys could read the log anyway.
-pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
-    let backup: PrincipalId = BACKUP.parse()?;
-    Ok(key_proof::make(ProofPurpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
-}
-
-/// Returns a proof of access to the keys that authorizes inviting another node. That node receives
-/// the keys, which the caller could copy anyway.
-pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    let key = known_token_key(&data_dir.join("keys"))?;
-    let nobody: PrincipalId = BACKUP.parse()?;
-    Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
-}
-
-/// Returns true if the request carries a valid [`node_proof`].
-pub(crate) fn invites_node(
-    metadata: &MetadataMap,
-    keys: &ControlPlaneKeys,
-    now: Timestamp,
-) -> bool {
-    proves(metadata, ProofPurpose::NodeInvitation, keys, now)
-}
-
-/// Returns the keys that verify proofs from a control plane machine. C6: the previous key gets no
-/// overlap here, because every member has the current one.
-fn machine_keys(keys: &ControlPlaneKeys) -> [TokenKey; 1] {
-    [keys.get().current.token.token_key()]
-}
-
-fn proves(
-    metadata: &MetadataMap,
-    purpose: ProofPurpose,
-    keys: &ControlPlaneKeys,
-    now: Timestamp,
-) -> bool {
-    let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
-    let keys = machine_keys(keys);
-    let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
-    bearer(metadata).is_ok_and(is_proof)
-}
-
-/// Returns true if the request carries a valid [`backup_proof`].
-pub(crate) fn makes_backup(
-    metadata: &MetadataMap,
-    keys: &ControlPlaneKeys,
-    now: Timestamp,
-) -> bool {
-    proves(metadata, ProofPurpose::Backup, keys, now)
-}
-
 impl AdminHandler {
     /// Identifies the inviter: the system if the request proves access to the control plane's
     /// machine, and otherwise the holder of the bearer token.

@@ -20,13 +20,13 @@ use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
-use crate::grpc::admin_service::AdminHandler;
+use crate::auth::caller::{Caller, has_scim_token};
+use crate::auth::machine_proofs::makes_backup;
+use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::cluster_service::ClusterHandler;
 use crate::grpc::edge_router::EdgeRouter;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::{GrpcResponseFuture, LeaderForwarder, OriginalClient};
-use crate::grpc::login::makes_backup;
-use crate::grpc::tokens::{Caller, has_scim_token};
 use crate::leader::LeaderHandle;
 use crate::pki::ca::CertificateSubject;
 use crate::push::frames::MESSAGE_HEADER_BYTES;

@@ -11,10 +11,10 @@ use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
+use crate::auth::caller::Caller;
+use crate::convert::{id, status};
 use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
-use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
-use crate::grpc::convert::{id, status};
-use crate::grpc::tokens::Caller;
+use crate::grpc::admin_handler::{APPROVAL_READERS, AdminHandler, unknown};
 
 /// The sessions that a principal may see.
 struct SessionVisibility {

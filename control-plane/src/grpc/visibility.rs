@@ -12,7 +12,7 @@ use writ_model::{DelegatedContext, SessionChannel, Timestamp, Usage, Verdict};
 use writ_policy::{Policies, PolicySubject, RequestContext, RuleSummary};
 use writ_proto::{redaction, v1};
 
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
 
 /// Policy files and the result of compiling them.
 type CompiledPolicies = (CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>);

@@ -13,8 +13,8 @@ use writ_control_core::{Approval, ApprovalStatus, ControlState, GROUP_ADMINS};
 use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
-use crate::grpc::convert::wire_event;
-use crate::grpc::convert_approvals::{wire_approval, wire_seat};
+use crate::convert::wire_event;
+use crate::convert_approvals::{wire_approval, wire_seat};
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
 use crate::raft::RaftStore;

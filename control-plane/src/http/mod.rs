@@ -1,29 +1,39 @@
 //! The control plane's HTTP listeners, for SCIM and for the console.
 
-pub(crate) mod console;
 pub(crate) mod scim;
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::net::TcpListener;
-pub use writ_node::http_listener::HttpConfig;
-pub(crate) use writ_node::http_listener::HttpListener;
 use writ_node::http_listener::TlsFileError;
 
-use crate::app::StartError;
+use crate::config::ControlPlaneConfig;
+use crate::start_error::StartError;
+
+pub use writ_node::http_listener::HttpConfig;
+pub(crate) use writ_node::http_listener::HttpListener;
 
 /// The maximum number of SCIM connections. A further connection evicts the oldest.
-pub(crate) const SCIM_CONNECTIONS_MAX: usize = 256;
+const SCIM_CONNECTIONS_MAX: usize = 256;
 /// The same limit for the console, where each browser keeps a few connections open.
-pub(crate) const CONSOLE_CONNECTIONS_MAX: usize = 4_096;
+const CONSOLE_CONNECTIONS_MAX: usize = 4_096;
 /// The time from a connection's start, or its last response, to the next response.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
+/// Opens the SCIM listener and the console's listener, if they are configured.
+pub(crate) async fn bind_all(
+    config: &ControlPlaneConfig,
+) -> Result<(Option<HttpListener>, Option<HttpListener>), StartError> {
+    let scim = OptionFuture::from(config.http.as_ref().map(|it| bind(it, SCIM_CONNECTIONS_MAX)))
+        .await
+        .transpose()?;
+    let console = config.console.as_ref().map(|it| bind(&it.http, CONSOLE_CONNECTIONS_MAX));
+    Ok((scim, OptionFuture::from(console).await.transpose()?))
+}
+
 /// Opens the port and loads the certificate.
-pub(crate) async fn bind(
-    config: &HttpConfig,
-    connections_max: usize,
-) -> Result<HttpListener, StartError> {
+async fn bind(config: &HttpConfig, connections_max: usize) -> Result<HttpListener, StartError> {
     let socket = TcpListener::bind(config.listen).await;
     let socket = socket.map_err(|source| StartError::Listen { address: config.listen, source })?;
     HttpListener::new(socket, config, connections_max, IDLE_MAX)

@@ -9,14 +9,12 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
-use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
+use crate::auth::caller::has_scim_token;
 use crate::federation::ScimError;
-use crate::grpc::admin_service::AdminHandler;
-use crate::grpc::message_size::SizeLimitedService;
-use crate::grpc::tokens::has_scim_token;
 use crate::leader::LeaderHandle;
 
 /// The path of the SCIM service.
@@ -24,21 +22,15 @@ const PREFIX: &str = "/scim/v2";
 /// The maximum size of a request body, in bytes. It fits a group with the most members allowed.
 const BODY_BYTES_MAX: usize = 6 * 1024 * 1024;
 
-type LocalAdminService = SizeLimitedService<AdminServiceServer<AdminHandler>>;
-
 #[derive(Clone)]
 struct ScimGateway {
-    admin: LocalAdminService,
+    admin: Routes,
     leader: Arc<LeaderHandle>,
     scheme: &'static str,
 }
 
 /// Returns the routes of the SCIM service. `scheme` is used in the URLs of resources.
-pub(crate) fn router(
-    admin: LocalAdminService,
-    leader: Arc<LeaderHandle>,
-    scheme: &'static str,
-) -> Router {
+pub(crate) fn router(admin: Routes, leader: Arc<LeaderHandle>, scheme: &'static str) -> Router {
     let gateway = ScimGateway { admin, leader, scheme };
     Router::new().route(&format!("{PREFIX}/{{*path}}"), any(answer)).with_state(gateway)
 }

@@ -15,8 +15,9 @@ use writ_control_core::{
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
 
-use crate::leader::{CommandOutcome, LogClock, SubmitError};
-use crate::membership::feature_level::PeerFeatureLevel;
+use crate::leader::log_clock::LogClock;
+use crate::leader::outcome::{CommandOutcome, SubmitError};
+use crate::raft::feature_level::PeerFeatureLevel;
 use crate::raft::{
     ApplyOutcome, DedupCache, DedupEntry, EventBatch, PreparedStateSlot, Raft, RaftStore,
 };

@@ -2,152 +2,36 @@
 //! its events are durable and applied (C2, C3).
 
 pub(crate) mod batch_writer;
+mod log_clock;
+mod outcome;
 pub(crate) mod refusal_log;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::Instant;
+pub use outcome::{CommandOutcome, SubmitError};
 
-use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
+use std::sync::Arc;
+
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, ChainError, Command, ControlState, Event, Refusal, RefusalKind, Submission, decide,
+    ActorName, Command, ControlState, Refusal, RefusalKind, Submission, decide,
 };
 use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Secret, Timestamp};
+use writ_model::{PrincipalId, Timestamp};
 use writ_node::Clock;
 use writ_node::token::SignatureCache;
 
-use crate::fleet::shortened;
+use crate::ids::{REQUEST, RequestId};
 use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
-use crate::leader::refusal_log::RefusalRateLimiter;
-use crate::membership::cluster_view;
-use crate::membership::cluster_view::{ClusterView, until};
-use crate::raft::{PeerTracker, Raft, RaftNode};
+use crate::leader::log_clock::LogClock;
+use crate::leader::refusal_log::{RefusalRateLimiter, shortened};
+use crate::raft::cluster_view::{ClusterView, until};
+use crate::raft::{PeerTracker, Raft, RaftNode, cluster_view};
 
 /// Maximum number of queued commands. Further commands are refused and may be retried.
 const WAITING_COMMANDS_MAX: usize = 4_096;
 
 /// A function that checks whether a policy set compiles.
 pub type PolicyPort = Arc<dyn Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync>;
-
-/// The result of a successful command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommandOutcome {
-    /// The command's events. Empty if the command changed nothing.
-    pub events: Vec<Event>,
-    /// The last event in the log after the command.
-    pub last: EventSeq,
-    /// The epoch after the command.
-    pub epoch: Epoch,
-}
-
-/// An error from submitting a command.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum SubmitError {
-    /// The state machine refused the command.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// This node cannot write now.
-    #[error("the control plane cannot write now: {0}; try again")]
-    Unavailable(String),
-    /// The command may or may not have been applied.
-    #[error("outcome unknown: {0}; check whether the command was applied before retrying")]
-    Unknown(String),
-    /// The events could not be added to the hash chain.
-    #[error(transparent)]
-    Chain(#[from] ChainError),
-}
-
-/// A clock that is never earlier than the last event, so that a backward jump cannot revive
-/// anything that has expired.
-///
-/// A brief forward jump keeps log time ahead, along with every deadline derived from it. Tokens
-/// therefore use the system clock; otherwise nobody could log in to fix the problem.
-pub(crate) struct LogClock {
-    clock: Clock,
-    seen: Mutex<(Timestamp, Instant)>,
-}
-
-impl LogClock {
-    fn new(clock: Clock) -> Self {
-        Self { clock, seen: Mutex::new((Timestamp::default(), Instant::now())) }
-    }
-
-    /// Returns the current log time, given that the last event was written at `last`.
-    pub(crate) fn time(&self, last: Timestamp) -> Timestamp {
-        let now = (self.clock)();
-        let mut seen = self.seen.lock();
-        if last > seen.0 {
-            *seen = (last, Instant::now());
-        }
-        let (at, since) = *seen;
-        let passed = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        now.max(at.plus(DurationMs(passed)))
-    }
-}
-
-tokio::task_local! {
-    /// The request that the current task serves. Its commands take effect once, even if the request
-    /// is retried.
-    pub(crate) static REQUEST: RequestId;
-}
-
-/// Two values that are the same for each attempt of a request, and differ for any other request.
-#[derive(Debug, Clone)]
-pub(crate) struct RequestDigest {
-    /// The deduplication key. The Raft log stores it.
-    key: String,
-    /// The input of the secrets that the request generates. C6: it cannot be computed from `key`,
-    /// so a node's disk does not reveal invitations or SCIM tokens.
-    secret_seed: Secret<[u8; 32]>,
-}
-
-impl RequestDigest {
-    /// Finishes `hash`, which has been given the whole request.
-    pub(crate) fn of(hash: Sha256) -> Self {
-        let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize().into());
-        Self { key: hex::encode(hash.finalize()), secret_seed }
-    }
-}
-
-/// The id of a request, with a counter of the commands that it has submitted.
-#[derive(Debug, Clone)]
-pub(crate) struct RequestId(Arc<RequestIdState>);
-
-#[derive(Debug)]
-struct RequestIdState {
-    request: RequestDigest,
-    asked: AtomicU32,
-    has_written: AtomicBool,
-}
-
-impl RequestId {
-    pub(crate) fn new(id: &RequestDigest) -> Self {
-        let (request, asked) = (id.clone(), AtomicU32::new(0));
-        Self(Arc::new(RequestIdState { request, asked, has_written: AtomicBool::new(false) }))
-    }
-
-    /// Returns the input of the secrets that the request generates.
-    pub(crate) fn secret_seed(&self) -> &[u8] {
-        self.0.request.secret_seed.expose()
-    }
-
-    /// Returns true if the request has committed events, which proves that this node was the
-    /// leader.
-    pub(crate) fn has_written(&self) -> bool {
-        self.0.has_written.load(Ordering::Relaxed)
-    }
-
-    /// Returns the deduplication key of the request's next command. C6: it includes the actor, so
-    /// that nobody can obtain the result of another actor's request.
-    fn next(&self, actor: &ActorName) -> String {
-        let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
-        format!("{actor} {} {number}", self.0.request.key)
-    }
-}
 
 /// The entry point for submitting commands and reading the replicated state.
 pub struct LeaderHandle {
@@ -335,8 +219,7 @@ impl LeaderHandle {
         };
         let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
         if !outcome.events.is_empty() {
-            let _ =
-                REQUEST.try_with(|request| request.0.has_written.store(true, Ordering::Relaxed));
+            let _ = REQUEST.try_with(RequestId::note_written);
         }
         Ok(outcome)
     }

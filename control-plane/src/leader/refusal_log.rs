@@ -2,9 +2,11 @@
 //! keeps one principal from flooding the log.
 
 use std::collections::HashMap;
-use std::fmt::{self, Write};
+use std::fmt;
+use std::fmt::Write;
 
 use parking_lot::Mutex;
+use writ_control_core::decide::TEXT_BYTES_MAX;
 use writ_control_core::{Command, identity};
 use writ_model::{DurationMs, Timestamp};
 
@@ -78,6 +80,11 @@ impl RefusalRateLimiter {
         let unnamed = std::mem::take(&mut lately.unnamed);
         Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
     }
+}
+
+/// Truncates a reason from outside to the stored length.
+pub(crate) fn shortened(reason: &str) -> String {
+    reason.chars().take(TEXT_BYTES_MAX / 4).collect()
 }
 
 #[cfg(test)]

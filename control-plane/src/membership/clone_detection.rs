@@ -9,7 +9,7 @@ use writ_proto::v1;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use crate::leader::LeaderHandle;
-use crate::membership::peer_connector::PeerConnector;
+use crate::raft::peer_connector::PeerConnector;
 
 /// Interval at which a node checks which process answers at its own address.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

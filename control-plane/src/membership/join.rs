@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use writ_proto::v1;
 
-use crate::app::StartError;
+use crate::backup;
 use crate::backup::{BackupError, ClaimedDataDir, RecoveryKey, SealError, keys_for};
-use crate::membership::member_identity::MemberIdentity;
-use crate::raft::{Durability, RaftStore};
+use crate::raft::member_identity::MemberIdentity;
+use crate::raft::{Durability, RaftStore, member_identity};
+use crate::start_error::StartError;
 
 /// An error from joining a control plane.
 #[derive(Debug, thiserror::Error)]
@@ -62,9 +63,18 @@ impl PendingJoin {
         let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
         let own = MemberIdentity { id: *id, log: log.clone(), recorded_as: *recorded_as };
-        own.settle(&data_dir, &store)?;
+        own.settle(&data_dir, &store).map_err(StartError::from)?;
         drop(store);
         target.finish()?;
         Ok(*id)
     }
+}
+
+/// Returns true if `data_dir` holds a node that has created or joined a cluster, or a restored backup.
+#[must_use]
+pub fn has_cluster_data(data_dir: &Path) -> bool {
+    let has_data = [member_identity::FILE, ClaimedDataDir::LOG]
+        .iter()
+        .any(|name| data_dir.join(name).exists());
+    has_data && !backup::is_unfinished(data_dir)
 }

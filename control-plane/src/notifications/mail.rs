@@ -14,7 +14,7 @@ use url::Url;
 use writ_control_core::notifications::message::Notification;
 
 use super::{address, payload};
-use crate::fleet::shortened;
+use crate::leader::refusal_log::shortened;
 
 /// The default ports for STARTTLS and for implicit TLS (RFC 8314).
 const SUBMISSION_PORT: u16 = 587;

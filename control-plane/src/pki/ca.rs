@@ -14,7 +14,7 @@ use writ_model::{DurationMs, EdgeId, Timestamp};
 use writ_node::peer::{PeerIdentity, PeerRole};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::app::RandomSource;
+use crate::ids::RandomSource;
 
 /// Lifetime of an edge's certificate. The edge renews it after two thirds of that time.
 ///

@@ -7,10 +7,9 @@
 //! | `in-use.json` | The roles of the generations. It is absent until the first rotation |
 //! | `config.seed` | The key that signs configurations. It is never rotated |
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use serde::de::DeserializeOwned;
@@ -19,9 +18,10 @@ use sha2::{Digest, Sha256};
 use writ_control_core::EventHash;
 use writ_model::config::TokenKey;
 use writ_model::{Secret, Timestamp};
-use writ_node::atomic_file::{self, FileAccess};
+use writ_node::atomic_file;
+use writ_node::atomic_file::FileAccess;
 
-use crate::app::RandomSource;
+use crate::ids::RandomSource;
 use crate::pki::ca::{CaError, CertificateAuthority};
 
 const PRIVATE_DIRECTORY: u32 = 0o700;

@@ -15,8 +15,7 @@ use tokio::sync::watch;
 use writ_control_core::ControlState;
 use writ_model::{Secret, Timestamp};
 
-use crate::app::{IdGenerator, RandomSource};
-use crate::leader::{REQUEST, RequestId};
+use crate::ids::{IdGenerator, REQUEST, RandomSource, RequestId};
 use crate::pki::ca::{CaError, CertificateSubject};
 use crate::pki::key_files::{
     KeyGeneration, KeysError, KeysInUse, SigningKey, generation_file, signing_key, write_private,

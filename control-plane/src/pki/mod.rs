@@ -6,6 +6,7 @@ pub(crate) mod client_ca;
 pub(crate) mod key_files;
 pub(crate) mod keys;
 pub(crate) mod log_head;
-pub(crate) mod rotation;
 pub(crate) mod sealing;
+pub(crate) mod staging;
+pub(crate) mod tokens;
 pub(crate) mod value_sealer;

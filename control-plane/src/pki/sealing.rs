@@ -7,7 +7,7 @@ use writ_control_core::identity::password::{Salt, SealedKeys, ServicePasswords};
 use writ_model::password::{KEY_BYTES, PasswordKeys, PasswordVerifiers};
 use writ_model::{EnvironmentName, PrincipalId, Secret};
 
-use crate::app::RandomSource;
+use crate::ids::RandomSource;
 
 /// The key derivation label of the encryption key. It must not be used for anything else.
 const SEALING: &[u8] = b"writ vault: password keys";

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::app::RandomSource;
+use crate::ids::RandomSource;
 use crate::pki::sealing::SealingKeys;
 
 /// The key derivation label. It must not be used for anything else.

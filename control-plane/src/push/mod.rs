@@ -12,7 +12,7 @@ use writ_model::{ApprovalId, EdgeId, EnvironmentName};
 use writ_node::config_store::{StoreError, VerifiedEpoch, proven};
 use writ_proto::v1;
 
-use crate::grpc::convert_approvals;
+use crate::convert_approvals;
 use crate::pki::keys::ControlPlaneKeys;
 
 mod config_set;

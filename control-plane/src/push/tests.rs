@@ -13,7 +13,7 @@ use writ_proto::chunking::ChunkAssembler;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use super::*;
-use crate::app::ControlPlanePorts;
+use crate::ports::ControlPlanePorts;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 

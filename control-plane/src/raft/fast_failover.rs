@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use openraft::type_config::async_runtime::WatchReceiver;
 
-use super::start::LEASE;
 use super::{PeerNetwork, Raft};
-use crate::membership::peer_tracker::PeerTracker;
+use crate::raft::peer_tracker::PeerTracker;
 
 /// Interval between election attempts. The other nodes' leases expire slightly before or after this
 /// node's.
@@ -18,7 +17,7 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
 /// with a pre-vote, which no node grants while it hears from a leader.
-pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker) {
+pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker, lease: Duration) {
     let mut metrics = raft.server_metrics();
     loop {
         let leader = {
@@ -31,8 +30,8 @@ pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker
         };
         let wait = match leader {
             None => Duration::MAX,
-            Some((id, _)) if contact.silence(id) < LEASE => {
-                LEASE.saturating_sub(contact.silence(id))
+            Some((id, _)) if contact.silence(id) < lease => {
+                lease.saturating_sub(contact.silence(id))
             }
             Some((id, address)) => {
                 let is_gone = contact.may_lead() && network.is_gone(id, &address).await;

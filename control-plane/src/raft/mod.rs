@@ -1,12 +1,18 @@
 //! The replicated log: openraft on RocksDB, with Writ's own types and on-disk format.
 
 mod checkpoint;
+pub(crate) mod cluster_view;
 mod codec;
 mod fast_failover;
+pub(crate) mod feature_level;
 mod leadership_transfer;
 mod log;
+pub(crate) mod member_identity;
 mod network;
+mod open_error;
+pub(crate) mod peer_connector;
 mod peer_probes;
+pub(crate) mod peer_tracker;
 mod replication_service;
 mod request_dedup;
 mod start;
@@ -24,6 +30,7 @@ pub use checkpoint::check;
 pub(crate) use leadership_transfer::hand_over;
 pub use log::LogStore;
 pub use network::PeerNetwork;
+pub use open_error::OpenError;
 pub(crate) use replication_service::ReplicationHandler;
 pub use request_dedup::{DedupCache, DedupEntry};
 use serde::{Deserialize, Serialize};
@@ -34,8 +41,8 @@ use tokio::sync::watch;
 use writ_control_core::{ControlState, EventEnvelope};
 use writ_model::EventSeq;
 
-pub use crate::membership::feature_level::PeerFeatureLevel;
-pub use crate::membership::peer_tracker::PeerTracker;
+pub use feature_level::PeerFeatureLevel;
+pub use peer_tracker::PeerTracker;
 
 /// The payload of one Raft entry: the events of one or more commands, decided on the state that
 /// ends at `after`.

@@ -26,8 +26,8 @@ use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use super::state_machine::Snapshot;
 use super::{RaftVote, SnapshotRef, Types, codec, wire};
-use crate::membership::peer_connector::{CertificateStamp, PeerConnector};
-use crate::membership::peer_tracker::PeerReport;
+use crate::raft::peer_connector::{CertificateStamp, PeerConnector};
+use crate::raft::peer_tracker::PeerReport;
 
 /// Timeout for another node to persist the entries sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);

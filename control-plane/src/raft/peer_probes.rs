@@ -7,9 +7,9 @@ use futures::future::join_all;
 use openraft::type_config::async_runtime::WatchReceiver;
 
 use super::{PeerFeatureLevel, PeerNetwork, Raft, hand_over};
-use crate::membership::cluster_view::ClusterView;
-use crate::membership::feature_level::ALONE;
-use crate::membership::peer_tracker::{PeerReport, PeerTracker, is_clock_off};
+use crate::raft::cluster_view::ClusterView;
+use crate::raft::feature_level::ALONE;
+use crate::raft::peer_tracker::{PeerReport, PeerTracker, is_clock_off};
 
 /// Interval between probes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);

@@ -17,10 +17,10 @@ use writ_proto::v1::replication_service_server::ReplicationService;
 
 use super::state_machine::{Snapshot, SnapshotMeta};
 use super::{PeerTracker, Raft, RaftStore, SnapshotRef, codec, wire};
-use crate::membership::member_identity::MemberIdentity;
 use crate::pki::ca::CertificateSubject;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::rotation;
+use crate::pki::staging;
+use crate::raft::member_identity::MemberIdentity;
 
 /// The implementation of `ReplicationService`.
 pub(crate) struct ReplicationHandler {
@@ -177,7 +177,7 @@ impl ReplicationService for ReplicationHandler {
             process: self.process.clone(),
             level: LEVEL,
             now_micros: (self.clock)().0,
-            last_backup_micros: crate::backup::last_backup(&self.data_dir).0,
+            last_backup_micros: crate::last_backup::last_backup(&self.data_dir).0,
         }))
     }
 
@@ -187,7 +187,7 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::Empty>, Status> {
         self.check(&request, request.get_ref().call.as_ref())?;
         let keys = request.into_inner().keys;
-        rotation::install(&self.keys, self.state.clone(), &keys).await.map_err(failed)?;
+        staging::install(&self.keys, self.state.clone(), &keys).await.map_err(failed)?;
         Ok(Response::new(v1::Empty {}))
     }
 

@@ -14,8 +14,8 @@ use super::{
     EventStateMachine, LogStore, PeerFeatureLevel, PeerNetwork, PeerTracker, Raft, RaftNode,
     RaftStore, Types, fast_failover, peer_probes,
 };
-use crate::app::StartError;
-use crate::membership::peer_connector::PeerConnector;
+use crate::raft::OpenError;
+use crate::raft::peer_connector::PeerConnector;
 
 /// Timeout for a single-node cluster to elect itself.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ const ELECTION_MS_MIN: u64 = 350;
 /// commands.
 const ELECTION_MS_MAX: u64 = 450;
 /// A node grants no vote to another candidate for this long after it last heard from its leader.
-pub(super) const LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
+const LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
 /// A leader without a majority alternates between silence and heartbeats for this long each, in
 /// milliseconds. The others need about one second to elect a new leader.
 const SILENT_MS: u64 = 2_000;
@@ -43,11 +43,11 @@ const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
 
 type OpenraftState = openraft::RaftState<Types>;
 
-fn failed(error: impl Display) -> StartError {
-    StartError::Raft(error.to_string())
+fn failed(error: impl Display) -> OpenError {
+    OpenError::Raft(error.to_string())
 }
 
-fn settings() -> Result<openraft::Config, StartError> {
+fn settings() -> Result<openraft::Config, OpenError> {
     let settings = openraft::Config {
         cluster_name: "writ".to_owned(),
         election_timeout_min: ELECTION_MS_MIN,
@@ -68,7 +68,7 @@ fn settings() -> Result<openraft::Config, StartError> {
 pub(crate) struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
-    pub(crate) fn new() -> Result<Self, StartError> {
+    pub(crate) fn new() -> Result<Self, OpenError> {
         let mut threads = Builder::new_multi_thread();
         threads.worker_threads(THREADS).thread_name("writ-raft").enable_all();
         threads.build().map(|threads| Self(Some(threads))).map_err(failed)
@@ -77,8 +77,8 @@ impl RaftRuntime {
     /// Runs `work`, and every task that it spawns, on this runtime.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        work: impl Future<Output = Result<T, StartError>> + Send + 'static,
-    ) -> Result<T, StartError> {
+        work: impl Future<Output = Result<T, OpenError>> + Send + 'static,
+    ) -> Result<T, OpenError> {
         match &self.0 {
             Some(threads) => threads.spawn(work).await.map_err(failed)?,
             None => Err(failed("it is stopping")),
@@ -102,11 +102,11 @@ pub(crate) async fn start(
     store: Arc<RaftStore>,
     nodes: PeerConnector,
     address: String,
-) -> Result<RaftNode, StartError> {
+) -> Result<RaftNode, OpenError> {
     let machine =
         EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
-            io::ErrorKind::Unsupported => StartError::TooOld(error),
-            _ => StartError::Replay(error),
+            io::ErrorKind::Unsupported => OpenError::TooOld(error),
+            _ => OpenError::Replay(error),
         })?;
     let (state, prepared) = (machine.watch(), machine.prepared());
     let (unchecked, answered) = (machine.unchecked(), machine.answered());
@@ -141,7 +141,7 @@ pub(crate) async fn start(
         }
     }
     let contact = PeerTracker::default();
-    tokio::spawn(fast_failover::watch(raft.clone(), network.clone(), contact.clone()));
+    tokio::spawn(fast_failover::watch(raft.clone(), network.clone(), contact.clone(), LEASE));
     tokio::spawn(peer_probes::exchange(
         raft.clone(),
         network,

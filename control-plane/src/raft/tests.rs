@@ -20,11 +20,11 @@ use super::{
     ApplyOutcome, Durability, EventBatch, EventStateMachine, LogId, LogStore, PAGE_BYTES_MAX,
     PeerFeatureLevel, PeerNetwork, Raft, RaftEntry, RaftNode, RaftStore, Types,
 };
-use crate::app::ControlPlanePorts;
 use crate::leader::LeaderHandle;
-use crate::membership::member_identity::MemberIdentity;
-use crate::membership::peer_connector::PeerConnector;
 use crate::pki::keys::ControlPlaneKeys;
+use crate::ports::ControlPlanePorts;
+use crate::raft::member_identity::MemberIdentity;
+use crate::raft::peer_connector::PeerConnector;
 
 struct OnDisk;
 

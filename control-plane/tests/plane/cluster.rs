@@ -246,7 +246,10 @@ async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
     three.others[0].stop().await;
     std::fs::remove_dir_all(three.others[0].dir.path().join("control/raft")).expect("gone");
     let refused = three.others[0].start().await.expect_err("it may have voted");
-    assert!(matches!(refused, StartError::Forgetful(_)), "{refused}");
+    assert!(
+        matches!(refused, StartError::Log(writ_control_plane::raft::OpenError::Forgetful(_))),
+        "{refused}"
+    );
     // It is gone for good; who takes its place has a number of its own.
     clients.cluster(&urls[2]).remove_node(v1::NodeRequest { id: 2 }).await.expect("removed");
     assert_eq!(three.join().await, 4);

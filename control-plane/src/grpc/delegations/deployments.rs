@@ -1,90 +1,21 @@
 //! Requests, starts and ends deployments.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use tokio::time::Instant;
 use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
 use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
-use writ_control_core::{ActorName, Approval, ApprovalStatus, ControlState, EventHash};
+use writ_control_core::{ApprovalStatus, EventHash};
+use writ_model::ApprovalId;
 use writ_model::approval::deployment::RequestedDeployment;
-use writ_model::{ApprovalId, Delegation, Timestamp};
 use writ_node::token::{Audience, TokenClaims};
 use writ_policy::PolicySubject;
 use writ_proto::v1;
 
-use crate::grpc::admin_service::{AdminHandler, unknown};
-use crate::grpc::convert::{id, invalid, status};
-use crate::grpc::tokens::Caller;
-use crate::leader::LeaderHandle;
+use crate::auth::caller::Caller;
+use crate::convert::{id, invalid, status};
+use crate::deployment_leases::terms;
+use crate::grpc::admin_handler::{AdminHandler, unknown};
 
-/// The time after which a run counts as lost if `writ migrate` has not called.
-const LEASE: Duration = Duration::from_secs(60);
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 const RUN_KEY_BYTES_MIN: usize = 16;
-
-/// The time of the last call of each open run. A new leader gives every run a full lease.
-#[derive(Default)]
-pub(crate) struct DeploymentLeases(Mutex<HashMap<ApprovalId, Instant>>);
-
-impl DeploymentLeases {
-    /// Ends the deployments whose time, token or lease is over. Never returns.
-    pub(crate) async fn end_overdue(self: Arc<Self>, leader: Arc<LeaderHandle>) {
-        loop {
-            leader.leads().await;
-            self.0.lock().clear();
-            while tokio::time::timeout(CHECK_EVERY, leader.leads_no_more()).await.is_err() {
-                for (id, reason) in self.overdue(&leader.state(), leader.log_time()) {
-                    let command =
-                        DeploymentCommand::End { run_key: None, reason: reason.to_owned() };
-                    if let Err(error) = leader
-                        .submit(
-                            ActorName::System,
-                            ApprovalCommand::Deployment { id, command }.into(),
-                        )
-                        .await
-                    {
-                        tracing::warn!(%error, "could not end a deployment; will try again");
-                    }
-                }
-            }
-        }
-    }
-
-    fn overdue(&self, state: &ControlState, now: Timestamp) -> Vec<(ApprovalId, &'static str)> {
-        let is_open = |it: &Approval| {
-            it.is_deploying() || (it.request.deployment.is_some() && it.status.can_expire())
-        };
-        let mut heard = self.0.lock();
-        heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
-        let mut reason = |approval: &Approval| match &approval.run {
-            Some(run) if run.until <= now => Some("it reached its time limit"),
-            Some(_) if terms(state, approval, now).is_none() => {
-                Some("its token or its requester's login was revoked")
-            }
-            _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed() > LEASE)
-                .then_some("`writ migrate` was killed, or lost the control plane"),
-        };
-        state
-            .approvals
-            .values()
-            .filter(|it| is_open(it))
-            .filter_map(|it| Some((it.id.clone(), reason(it)?)))
-            .collect()
-    }
-}
-
-/// Returns the terms of a deployment whose token is valid.
-fn terms<'s>(
-    state: &'s ControlState,
-    approval: &Approval,
-    now: Timestamp,
-) -> Option<&'s Delegation> {
-    Some(&state.delegation(&approval.id.as_str().parse().ok()?, now)?.1.terms)
-}
 
 fn digest(run_key: &[u8]) -> Result<String, Status> {
     let digest =
@@ -164,7 +95,7 @@ impl AdminHandler {
             .get(&id)
             .filter(|it| it.check_run(&caller.name(), &run_key).is_ok())
             .ok_or_else(missing)?;
-        self.leases.0.lock().insert(id.clone(), Instant::now());
+        self.leases.renew(id.clone());
         let is_granted = approval.status == ApprovalStatus::Granted;
         let before =
             state.deployment_before(approval).filter(|_| is_granted).map(ToString::to_string);

@@ -13,9 +13,9 @@ use writ_model::{Delegation, DelegationAmounts, DurationMs, PrincipalId, Timesta
 use writ_node::token::{Audience, TokenClaims};
 use writ_proto::v1;
 
-use crate::grpc::admin_service::{AdminHandler, READERS};
-use crate::grpc::convert::{id, invalid, texts};
-use crate::grpc::tokens::Caller;
+use crate::auth::caller::Caller;
+use crate::convert::{id, invalid, texts};
+use crate::grpc::admin_handler::{AdminHandler, READERS};
 
 impl AdminHandler {
     /// Starts a delegation from the caller to an agent.

@@ -9,9 +9,9 @@ use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
 use writ_node::{Clock, peer};
 use writ_proto::v1;
 
-use crate::membership::member_identity::MemberIdentity;
 use crate::pki::ca::CertificateSubject;
 use crate::pki::keys::{ControlPlaneKeys, KeySet};
+use crate::raft::member_identity::MemberIdentity;
 
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

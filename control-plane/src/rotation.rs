@@ -10,21 +10,21 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::sync::watch;
 use writ_control_core::cluster::ClusterCommand;
-use writ_control_core::key_rotation::{KeyCommand, StagedKeys};
+use writ_control_core::key_rotation::KeyCommand;
 use writ_control_core::{ActorName, ControlState, Event};
 use writ_model::{DurationMs, EdgeId};
-use writ_node::atomic_file::{self, FileAccess};
+use writ_node::atomic_file;
+use writ_node::atomic_file::FileAccess;
 use writ_proto::v1;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use crate::fleet::FleetTracker;
 use crate::leader::{CommandOutcome, LeaderHandle, SubmitError};
-use crate::membership::peer_connector::PeerConnector;
 use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
+use crate::pki::staging::{StagingError, install};
+use crate::raft::peer_connector::PeerConnector;
 
-/// The time that a node waits for the log to announce the keys that it received.
-const ANNOUNCED_WITHIN: Duration = Duration::from_secs(5);
 /// The time that the leader waits for a node to store new keys.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(10);
 /// The interval at which the leader checks whether the overlap has ended.
@@ -51,9 +51,9 @@ pub(crate) enum RotationError {
         "this cluster's CA is from an earlier version. After its first rotation, clients built on Go or GnuTLS cannot verify Writ until they have the new ca.pem. Prepare to distribute that file, then add --force"
     )]
     LimitedCa,
-    /// A node received keys that are not the staged ones.
-    #[error("the log does not announce these keys")]
-    NotAnnounced,
+    /// The leader did not store the new keys.
+    #[error(transparent)]
+    Staging(#[from] StagingError),
     /// This node could not generate or store keys.
     #[error(transparent)]
     Keys(#[from] KeysError),
@@ -159,7 +159,7 @@ impl KeyRotator {
             sent.map_err(|reason| RotationError::Node { id: *id, reason })
         });
         try_join_all(send).await?;
-        install(&self.nodes.keys, self.leader.watch(), stored).await
+        Ok(install(&self.nodes.keys, self.leader.watch(), stored).await?)
     }
 
     async fn send(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
@@ -168,21 +168,6 @@ impl KeyRotator {
         let mut node = ReplicationServiceClient::new(self.nodes.channel(id, address)?);
         node.install_keys(request).await.map(drop).map_err(|status| status.message().to_owned())
     }
-}
-
-/// Stores keys from the leader, once this node's log announces them as staged.
-pub(crate) async fn install(
-    keys: &ControlPlaneKeys,
-    mut state: watch::Receiver<Arc<ControlState>>,
-    stored: &[u8],
-) -> Result<(), RotationError> {
-    let new = keys.parse(stored)?;
-    let expected = Some(StagedKeys { ca: new.ca_digest(), token_key_id: new.token.id });
-    let announced = state.wait_for(|state| state.log.keys.staged == expected);
-    let announced = tokio::time::timeout(ANNOUNCED_WITHIN, announced).await;
-    let announced = announced.ok().and_then(Result::ok).map(|state| Arc::clone(&state));
-    keys.follow(announced.as_deref().ok_or(RotationError::NotAnnounced)?)?;
-    Ok(keys.stage(stored)?)
 }
 
 /// Describes the keys for `writ cluster status`.

@@ -16,7 +16,7 @@ pub fn note_backup(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Records that the newest backup was made at `at`.
-pub(super) fn note_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
+pub(crate) fn note_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()> {
     let path = data_dir.join(FILE);
     let _ = std::fs::remove_file(&path);
     std::fs::File::create_new(path)?.set_modified(at)

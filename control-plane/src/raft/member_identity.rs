@@ -8,20 +8,12 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::{IdGenerator, StartError};
-use crate::backup::{self, ClaimedDataDir};
+use crate::ids::IdGenerator;
 use crate::pki::key_files::write_private;
-use crate::raft::RaftStore;
+use crate::raft::{OpenError, RaftStore};
 
 /// The file's name in the data directory.
-const FILE: &str = "member.json";
-
-/// Returns true if `data_dir` holds a node that has created or joined a cluster, or a restored backup.
-#[must_use]
-pub fn has_cluster_data(data_dir: &Path) -> bool {
-    let has_data = [FILE, ClaimedDataDir::LOG].iter().any(|name| data_dir.join(name).exists());
-    has_data && !backup::is_unfinished(data_dir)
-}
+pub(crate) const FILE: &str = "member.json";
 
 /// Removes the identity file that an unfinished join left behind.
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
@@ -57,14 +49,14 @@ impl MemberIdentity {
         store: &RaftStore,
         id: u64,
         ids: &IdGenerator,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, OpenError> {
         let path = data_dir.join(FILE);
-        let failed = |source: io::Error| StartError::File { path: path.clone(), source };
+        let failed = |source: io::Error| OpenError::Identity(path.clone(), source);
         let stored = store.member().map_err(failed)?;
         let is_there = path.exists();
         let own = match stored {
             Some(text) => serde_json::from_slice(&text).map_err(|e| failed(e.into()))?,
-            None if is_there => return Err(StartError::Forgetful(data_dir.to_owned())),
+            None if is_there => return Err(OpenError::Forgetful(data_dir.to_owned())),
             None => {
                 let own = Self { id, log: ids.secret("log"), recorded_as: id };
                 own.keep_in(store).map_err(failed)?;
@@ -81,15 +73,15 @@ impl MemberIdentity {
         store.keep_member(&serde_json::to_vec(self)?)
     }
 
-    fn note(&self, path: &Path) -> Result<(), StartError> {
+    fn note(&self, path: &Path) -> Result<(), OpenError> {
         let text = serde_json::to_vec(self).unwrap_or_default();
         Ok(write_private(path, &text)?)
     }
 
     /// Stores this identity in a new `data_dir`.
-    pub(crate) fn settle(&self, data_dir: &Path, store: &RaftStore) -> Result<(), StartError> {
+    pub(crate) fn settle(&self, data_dir: &Path, store: &RaftStore) -> Result<(), OpenError> {
         let path = data_dir.join(FILE);
-        self.keep_in(store).map_err(|source| StartError::File { path: path.clone(), source })?;
+        self.keep_in(store).map_err(|source| OpenError::Identity(path.clone(), source))?;
         self.note(&path)
     }
 }

@@ -11,7 +11,7 @@ use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
 use writ_proto::v1;
 
-use crate::grpc::convert::{digest, id, ids, invalid, model, texts};
+use crate::convert::{digest, id, ids, invalid, model, texts};
 
 /// The largest integer that a float holds exactly; estimates beyond it are clamped.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::HttpConfig;
+use writ_node::http_listener::HttpConfig;
 
 /// The settings of the console.
 #[derive(Debug, Clone)]

@@ -1,0 +1,146 @@
+//! Verifies bearer tokens (C6).
+
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use writ_control_core::{ActorName, ControlState, EventHash};
+use writ_model::{Actor, AuthenticationFacts, Delegation, EnvironmentName, PrincipalId, Timestamp};
+use writ_node::token;
+use writ_node::token::{Audience, TokenError, TokenVerifier, VerifiedToken};
+
+use crate::leader::LeaderHandle;
+
+/// Returns the bearer token of a request.
+pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
+    let header = metadata.get("authorization").and_then(|value| value.to_str().ok());
+    header.and_then(|value| value.strip_prefix("Bearer ")).map(str::trim).ok_or_else(|| {
+        Status::unauthenticated("send a token as `authorization: Bearer …`; see `writ login`")
+    })
+}
+
+/// Returns true if the bearer token of a request is a provider's SCIM token.
+pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bool {
+    let provider =
+        |token: &str| state.credentials.federation.scim_provider(EventHash::of(token.as_bytes()));
+    bearer(metadata).is_ok_and(|token| provider(token).is_some())
+}
+
+/// A caller that has been authenticated by a token for the control plane.
+pub(crate) struct Caller {
+    token: VerifiedToken,
+    /// The id of the key that signed the token.
+    key_id: String,
+}
+
+impl Caller {
+    /// Verifies the bearer token of a request. It must be a token for the control plane.
+    pub(crate) fn of(
+        metadata: &MetadataMap,
+        state: &ControlState,
+        leader: &LeaderHandle,
+    ) -> Result<Self, Status> {
+        let caller = Self::including_delegated(metadata, state, leader)?;
+        if caller.delegation().is_none() {
+            return Ok(caller);
+        }
+        Err(Status::permission_denied(format!(
+            "{} may not do this with a delegation's token; agents cannot approve, confirm or manage Writ, only users can",
+            caller.id()
+        )))
+    }
+
+    /// Like [`Self::of`], but also accepts a delegation's token, which is for edges. C6: an edge
+    /// could replay it, so the call must reveal nothing that the edge does not know.
+    pub(crate) fn including_delegated(
+        metadata: &MetadataMap,
+        state: &ControlState,
+        leader: &LeaderHandle,
+    ) -> Result<Self, Status> {
+        let text = bearer(metadata)?;
+        let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
+        let verify = |asked| verifier.verify_known(text, asked, leader.now(), leader.signatures());
+        let own = verify(&Audience::ControlPlane);
+        let token = match &own {
+            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
+            {
+                Ok(token) if token.delegation().and_then(Delegation::acts_for).is_none() => {
+                    own.clone()
+                }
+                other => other,
+            },
+            _ => own.clone(),
+        };
+        let token = token.map_err(|e| Status::unauthenticated(e.to_string()))?;
+        let key_id = token::key_id(text).map_err(|e| Status::unauthenticated(e.to_string()))?;
+        Ok(Self { token, key_id })
+    }
+
+    pub(crate) fn actor(&self) -> &Actor {
+        self.token.actor()
+    }
+
+    pub(crate) fn id(&self) -> &PrincipalId {
+        self.token.principal()
+    }
+
+    pub(crate) fn name(&self) -> ActorName {
+        ActorName::Principal(self.id().clone())
+    }
+
+    pub(crate) fn delegation(&self) -> Option<&Delegation> {
+        self.token.delegation()
+    }
+
+    /// Returns true if the caller's token may be used to learn about `environment`.
+    pub(crate) fn reaches(&self, environment: &EnvironmentName) -> bool {
+        !matches!(self.token.audience(), Audience::Edge(own) if own != environment)
+    }
+
+    /// Returns the id of the caller's login, if it is a federated one.
+    pub(crate) fn login(&self) -> Option<&str> {
+        self.authentication().map(|_| self.token.id())
+    }
+
+    /// Returns the facts of the caller's login, if it is a federated one.
+    pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
+        self.token.authentication()
+    }
+
+    /// Returns the time at which the caller authenticated at an identity provider, if it used one.
+    pub(crate) fn authenticated_at(&self) -> Option<Timestamp> {
+        self.authentication().map(|facts| Timestamp(facts.auth_time.saturating_mul(1_000_000)))
+    }
+
+    pub(crate) fn token_id(&self) -> &str {
+        self.token.id()
+    }
+
+    pub(crate) fn key_id(&self) -> &str {
+        &self.key_id
+    }
+
+    pub(crate) fn token_expires_at(&self) -> Timestamp {
+        self.token.expires_at()
+    }
+
+    /// Checks that the caller's token is still valid in `state` at `now`.
+    pub(crate) fn still(&self, state: &ControlState, now: Timestamp) -> Result<(), Status> {
+        let is_trusted = state.token_keys.iter().any(|key| key.id == self.key_id);
+        let holds =
+            if is_trusted { self.token.holds(state, now) } else { Err(TokenError::Signature) };
+        holds.map_err(|e| Status::unauthenticated(e.to_string()))
+    }
+}
+
+pub(crate) fn is_member(
+    state: &ControlState,
+    id: &PrincipalId,
+    groups: &[&str],
+) -> Result<(), Status> {
+    if state.is_member(id, groups) {
+        return Ok(());
+    }
+    let needs = groups.join(" or ");
+    Err(Status::permission_denied(format!(
+        "{id} may not do this; it requires membership in {needs}"
+    )))
+}

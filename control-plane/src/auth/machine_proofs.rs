@@ -1,0 +1,81 @@
+//! Proofs that a caller can read the keys, and so is on a control plane machine.
+
+use std::path::Path;
+
+use tonic::metadata::MetadataMap;
+use writ_model::config::TokenKey;
+use writ_model::{PrincipalId, Timestamp};
+use writ_node::key_proof;
+use writ_node::key_proof::ProofPurpose;
+
+use crate::auth::caller::bearer;
+use crate::pki::key_files::known_token_key;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::start_error::StartError;
+
+/// The placeholder principal in proofs for backups and node invitations.
+const BACKUP: &str = "service:backup";
+
+/// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
+/// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
+pub fn machine_proof(
+    data_dir: &Path,
+    invited: &PrincipalId,
+    now: Timestamp,
+) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let purpose = ProofPurpose::ControlPlaneMachine;
+    Ok(key_proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
+/// who can read the keys could read the log anyway.
+pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let backup: PrincipalId = BACKUP.parse()?;
+    Ok(key_proof::make(ProofPurpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns a proof of access to the keys that authorizes inviting another node. That node receives
+/// the keys, which the caller could copy anyway.
+pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let nobody: PrincipalId = BACKUP.parse()?;
+    Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns true if the request carries a valid [`node_proof`].
+pub(crate) fn invites_node(
+    metadata: &MetadataMap,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
+    proves(metadata, ProofPurpose::NodeInvitation, keys, now)
+}
+
+/// Returns the keys that verify proofs from a control plane machine. C6: the previous key gets no
+/// overlap here, because every member has the current one.
+pub(crate) fn machine_keys(keys: &ControlPlaneKeys) -> [TokenKey; 1] {
+    [keys.get().current.token.token_key()]
+}
+
+fn proves(
+    metadata: &MetadataMap,
+    purpose: ProofPurpose,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
+    let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
+    let keys = machine_keys(keys);
+    let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
+    bearer(metadata).is_ok_and(is_proof)
+}
+
+/// Returns true if the request carries a valid [`backup_proof`].
+pub(crate) fn makes_backup(
+    metadata: &MetadataMap,
+    keys: &ControlPlaneKeys,
+    now: Timestamp,
+) -> bool {
+    proves(metadata, ProofPurpose::Backup, keys, now)
+}

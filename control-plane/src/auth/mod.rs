@@ -1,0 +1,4 @@
+//! Authenticates callers.
+
+pub(crate) mod caller;
+pub(crate) mod machine_proofs;

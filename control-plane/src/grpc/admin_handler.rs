@@ -1,0 +1,63 @@
+//! The state that the calls of `AdminService` share.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use writ_control_core::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
+use writ_model::DurationMs;
+use writ_proto::v1;
+
+use crate::deployment_leases::DeploymentLeases;
+use crate::event_shipper::ShippingStatus;
+use crate::federation::FederationService;
+use crate::fleet::FleetTracker;
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::grpc::console_links::ConsoleLinks;
+use crate::grpc::stream_limits::EventStreamLimiter;
+use crate::grpc::visibility::DatabaseVisibility;
+use crate::ids::IdGenerator;
+use crate::leader::{CommandOutcome, LeaderHandle};
+use crate::local_settings::LocalSettings;
+use crate::notifications::Notifier;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::raft::RaftStore;
+
+pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
+pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
+
+/// The implementation of `AdminService`.
+pub(crate) struct AdminHandler {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) fleet: Arc<FleetTracker>,
+    pub(crate) lines: Arc<EdgeConnections>,
+    pub(crate) store: Arc<RaftStore>,
+    pub(crate) ids: IdGenerator,
+    pub(crate) token_valid: DurationMs,
+    pub(crate) sso: FederationService,
+    pub(crate) visible: DatabaseVisibility,
+    pub(crate) recording: watch::Receiver<ShippingStatus>,
+    pub(crate) readers: Arc<EventStreamLimiter>,
+    pub(crate) links: ConsoleLinks,
+    pub(crate) leases: Arc<DeploymentLeases>,
+    pub(crate) notifier: Arc<Notifier>,
+    pub(crate) local: Arc<LocalSettings>,
+    pub(crate) stop: CancellationToken,
+}
+
+pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
+    Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
+}
+
+/// Returns the reply that reports a command's events and epoch.
+pub(crate) fn submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
+    let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
+    v1::SubmitReply {
+        first_event: if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) },
+        last_event: if count == 0 { 0 } else { outcome.last.0 },
+        epoch: outcome.epoch.0,
+        ..v1::SubmitReply::default()
+    }
+}

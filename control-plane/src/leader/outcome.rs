@@ -1,0 +1,32 @@
+//! The results of submitting a command.
+
+use writ_control_core::{ChainError, Event, Refusal};
+use writ_model::{Epoch, EventSeq};
+
+/// The result of a successful command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommandOutcome {
+    /// The command's events. Empty if the command changed nothing.
+    pub events: Vec<Event>,
+    /// The last event in the log after the command.
+    pub last: EventSeq,
+    /// The epoch after the command.
+    pub epoch: Epoch,
+}
+
+/// An error from submitting a command.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum SubmitError {
+    /// The state machine refused the command.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// This node cannot write now.
+    #[error("the control plane cannot write now: {0}; try again")]
+    Unavailable(String),
+    /// The command may or may not have been applied.
+    #[error("outcome unknown: {0}; check whether the command was applied before retrying")]
+    Unknown(String),
+    /// The events could not be added to the hash chain.
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+}

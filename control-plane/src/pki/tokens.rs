@@ -1,0 +1,27 @@
+//! Signs tokens.
+
+use writ_model::{Actor, DurationMs, Timestamp};
+use writ_node::token;
+use writ_node::token::{Audience, TokenClaims, TokenError};
+
+use crate::ids::IdGenerator;
+use crate::pki::key_files::SigningKey;
+use crate::pki::keys::ControlPlaneKeys;
+
+/// Maximum lifetime of a token.
+pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+
+/// Signs a token that `actor` requested for itself.
+pub(crate) fn sign(
+    (keys, ids): (&ControlPlaneKeys, &IdGenerator),
+    actor: &Actor,
+    audience: Audience,
+    (now, expires_at): (Timestamp, Timestamp),
+) -> Result<String, TokenError> {
+    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
+    signed(&keys.get().current.token, &claims)
+}
+
+pub(crate) fn signed(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {
+    token::issue(claims, &key.id, key.pkcs8.expose())
+}

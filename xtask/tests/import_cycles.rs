@@ -1,0 +1,96 @@
+//! Checks that the modules of the control plane's shell have no import cycle.
+
+#![allow(clippy::expect_used)] // a test
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// The modules that each module imports, as paths from the crate's root.
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
+
+/// Reads the code of each module below `directory`, without its comments and tests.
+fn read(directory: &Path, prefix: &str, modules: &mut BTreeMap<String, String>) {
+    for path in fs::read_dir(directory).expect("a directory").flatten().map(|it| it.path()) {
+        let name = format!("{prefix}::{}", path.file_stem().expect("a name").display());
+        if path.is_dir() {
+            read(&path, &name, modules);
+        } else if !name.ends_with("::tests") {
+            let text = fs::read_to_string(&path).expect("a source file");
+            let lines = text
+                .lines()
+                .take_while(|it| *it != "mod tests {")
+                .filter(|it| !it.trim().starts_with("//"));
+            modules.insert(
+                name.trim_end_matches("::mod").to_owned(),
+                lines.collect::<Vec<_>>().join(" "),
+            );
+        }
+    }
+}
+
+fn imports(modules: &BTreeMap<String, String>) -> ImportGraph {
+    let of_module = |(name, code): (&String, &String)| {
+        let code =
+            code.replace("super::", &format!("{}::", name.rsplit_once("::").unwrap_or_default().0));
+        let mut found = BTreeSet::new();
+        for rest in code.split("crate::").skip(1) {
+            let (path, rest) = rest.split_at(
+                rest.find(|c: char| !c.is_alphanumeric() && !"_:".contains(c))
+                    .unwrap_or(rest.len()),
+            );
+            let list =
+                rest.strip_prefix('{').and_then(|it| it.split('}').next()).unwrap_or_default();
+            for item in list
+                .split(',')
+                .filter(|it| list.is_empty() || !it.trim().is_empty())
+                .map(|it| format!("crate::{path}{}::", it.trim()))
+            {
+                found.extend(
+                    modules.keys().rfind(|it| item.starts_with(&format!("{it}::"))).cloned(),
+                );
+            }
+        }
+        (name.clone(), found)
+    };
+    modules.iter().map(of_module).collect()
+}
+
+/// Returns the modules that are in a cycle, or between two cycles.
+fn cyclic(mut graph: ImportGraph) -> Vec<String> {
+    graph.iter_mut().for_each(|(name, imports)| _ = imports.remove(name));
+    loop {
+        let before = graph.clone();
+        graph.retain(|name, imports| {
+            imports.iter().any(|it| before.contains_key(it))
+                && before.values().any(|it| it.contains(name))
+        });
+        if graph == before {
+            return graph.into_keys().collect();
+        }
+    }
+}
+
+fn by_directory(files: &ImportGraph) -> ImportGraph {
+    let top = |name: &String| name.split("::").nth(1).unwrap_or_default().to_owned();
+    let mut graph = ImportGraph::new();
+    files.iter().for_each(|(name, imports)| {
+        graph.entry(top(name)).or_default().extend(imports.iter().map(top))
+    });
+    graph
+}
+
+#[test]
+fn the_control_plane_has_no_import_cycle() {
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").expect("Cargo runs the test");
+    let mut modules = BTreeMap::new();
+    read(&Path::new(&root).join("../control-plane/src"), "crate", &mut modules);
+    let files = imports(&modules);
+    let directories = by_directory(&files);
+    let importers = directories.iter().filter(|it| it.1.contains("grpc")).map(|it| it.0);
+    assert_eq!(importers.collect::<Vec<_>>(), ["app", "grpc"]);
+    assert_eq!((cyclic(directories), cyclic(files)), (vec![], vec![]));
+
+    modules.insert("crate::pki::keys".to_owned(), "use crate::{leader, ids};".to_owned());
+    assert!(cyclic(by_directory(&imports(&modules))).contains(&"pki".to_owned()), "control");
+}
