@@ -477,7 +477,10 @@ mod tests {
     #[test]
     fn the_standard_check_is_the_compilers() {
         assert_eq!(compiles(&writ_policy::default_pack()), Ok(()));
-        let file = PolicyFile { name: "mine.cedar".to_owned(), text: "permit (".to_owned() };
+        let file = writ_model::config::PolicyFile {
+            name: "mine.cedar".to_owned(),
+            text: "permit (".to_owned(),
+        };
         let problem = compiles(&[file]).expect_err("does not parse");
         assert!(problem.contains("mine.cedar"), "{problem}");
     }

@@ -268,8 +268,15 @@ fn reset_classification(wire: v1::ResetClassification) -> Result<Command, Status
 }
 
 fn override_classification(wire: v1::OverrideClassification) -> Result<Command, Status> {
-    let v1::OverrideClassification { database, schema, relation, column, tag, reason, ahead } =
-        wire;
+    let v1::OverrideClassification {
+        database,
+        schema,
+        relation,
+        column,
+        tag,
+        reason,
+        allow_missing_column: ahead,
+    } = wire;
     let column = column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(id("tag", &tag)?) };
     Ok(Command::Databases(DatabaseCommand::OverrideClassification {

@@ -129,7 +129,7 @@ impl NodeMonitor {
         }
         all.register("nodes", "Enrolled edges and lakes", counts);
         let connected = || nodes.iter().filter(|node| node.connected);
-        let unreached: usize = connected().map(|node| node.unreached.len()).sum();
+        let unreached: usize = connected().map(|node| node.unreachable_databases.len()).sum();
         gauge(
             all,
             "databases_unreached",

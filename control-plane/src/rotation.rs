@@ -183,9 +183,9 @@ pub(crate) fn status(
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
-        exposed_to: rotation.exposed_to.iter().copied().collect(),
+        exposed_to_nodes: rotation.exposed_to.iter().copied().collect(),
         ca_sha256: keys.get().current.ca_digest().0.to_vec(),
-        outdated: outdated.map(ToString::to_string).collect(),
+        outdated_nodes: outdated.map(ToString::to_string).collect(),
         holders: members.iter().map(|(id, address)| format!("{id} ({address})")).collect(),
     }
 }

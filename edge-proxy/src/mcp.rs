@@ -120,7 +120,7 @@ impl EdgeGateway {
         let stage = match approval.status() {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
             // A revoked grant may have been used, and a cancelled request may have a successor.
-            _ if approval.used > 0
+            _ if approval.sessions_executed > 0
                 || [BASIS_CHANGED, EFFECT_GREW].contains(&&*approval.ended_reason) =>
             {
                 RequestStage::MayHaveRun

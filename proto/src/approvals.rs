@@ -88,7 +88,7 @@ impl TryFrom<v1::Template> for Template {
             groups,
             principals,
             search_path,
-            definitions,
+            definitions_digest: definitions,
         } = wire;
         let definitions = DigestList::from_bytes(&definitions).filter(|it| it.0.len() == 1);
         Ok(Self {
@@ -130,7 +130,7 @@ impl From<&Template> for v1::Template {
             lifetime_ms: lifetime.0,
             groups: texts(groups),
             principals: texts(principals),
-            definitions: definitions.to_bytes(),
+            definitions_digest: definitions.to_bytes(),
         }
     }
 }

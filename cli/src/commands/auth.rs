@@ -264,9 +264,15 @@ pub(crate) async fn token(
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_tokens(v1::Empty {}).await?.into_inner();
-    let row = |token: v1::GivenToken| {
-        let v1::GivenToken { id, principal, audience, by, given_at_micros, expires_at_micros } =
-            token;
+    let row = |token: v1::IssuedToken| {
+        let v1::IssuedToken {
+            id,
+            principal,
+            audience,
+            issued_by: by,
+            issued_at_micros: given_at_micros,
+            expires_at_micros,
+        } = token;
         json!({
             "id": id, "principal": principal, "audience": audience, "by": by,
             "given_at": moment(given_at_micros), "expires_at": moment(expires_at_micros),

@@ -109,7 +109,15 @@ async fn recover(
 }
 
 fn member(member: &v1::Member, is_led: bool) -> Value {
-    let v1::Member { id, address, voter, silent, behind, clock_ahead_ms, level } = member;
+    let v1::Member {
+        id,
+        address,
+        voter,
+        unresponsive: silent,
+        entries_behind: behind,
+        clock_ahead_ms,
+        level,
+    } = member;
     let role = if *voter { "voter" } else { "learner" };
     let state = match (silent, behind) {
         _ if !is_led => "not known".to_owned(),
@@ -153,7 +161,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
         "last_applied": reply.last_applied, "last_event": reply.last_event,
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
-        "recorded": reply.recorded, "unrecorded": reply.unrecorded, "diverged": reply.diverged,
+        "recorded": reply.last_event_in_lake, "unrecorded": reply.lake_problem, "diverged": reply.diverged,
         "level": reply.level, "upgrade": upgrade, "address": setup::token::cluster_address(settings, reply.cluster.clone()),
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
         "keys_summary": reply.keys.as_ref().map(key_rotation::summary).unwrap_or_default(),
@@ -194,7 +202,7 @@ async fn status(settings: &ClientSettings) -> Result<CommandOutcome> {
         );
     }
     // Exit with 1 if the cluster has no leader, or if its events do not reach the lake.
-    let is_well = is_led && reply.unrecorded.is_empty();
+    let is_well = is_led && reply.lake_problem.is_empty();
     Ok(if is_well { CommandOutcome::Done } else { CommandOutcome::No })
 }
 

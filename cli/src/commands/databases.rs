@@ -28,7 +28,8 @@ pub(crate) fn done(
     what: &str,
     reply: v1::SubmitReply,
 ) -> Result<CommandOutcome> {
-    let v1::SubmitReply { first_event, last_event, epoch, waiting: _, left_to_do } = reply;
+    let v1::SubmitReply { first_event, last_event, epoch, waiting: _, next_steps: left_to_do } =
+        reply;
     let value = json!({
         "first_event": first_event, "last_event": last_event, "epoch": epoch, "left_to_do": left_to_do,
     });
@@ -194,7 +195,8 @@ impl DatabaseReachability {
         };
         let edges: Vec<v1::EdgeStatus> = edges.into_iter().filter(serves).collect();
         let reached = |edge: &&v1::EdgeStatus| {
-            edge.served_epoch >= epoch && !edge.unreached.iter().any(|unreached| unreached == name)
+            edge.served_epoch >= epoch
+                && !edge.unreachable_databases.iter().any(|unreached| unreached == name)
         };
         let met_pooler = |edge: &v1::EdgeStatus| {
             edge.served_epoch >= epoch && edge.behind_pooler.iter().any(|behind| behind == name)
@@ -464,8 +466,15 @@ fn classification(
     ahead: bool,
 ) -> Result<Command> {
     let [schema, relation, column] = parts(column)?;
-    let said =
-        v1::OverrideClassification { database, schema, relation, column, tag, reason, ahead };
+    let said = v1::OverrideClassification {
+        database,
+        schema,
+        relation,
+        column,
+        tag,
+        reason,
+        allow_missing_column: ahead,
+    };
     Ok(Command::OverrideClassification(said))
 }
 
@@ -488,7 +497,7 @@ mod tests {
             environment: environment.into(),
             connected: true,
             served_epoch,
-            unreached: unreached.iter().map(|name| (*name).to_owned()).collect(),
+            unreachable_databases: unreached.iter().map(|name| (*name).to_owned()).collect(),
             ..v1::EdgeStatus::default()
         };
         let of =

@@ -185,8 +185,8 @@ fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         format!("behind (newest epoch: {epoch})")
     } else if edge.epoch_acknowledged > epoch {
         format!("ignores updates: its epoch is ahead of the control plane's ({epoch}); see its log")
-    } else if !edge.unreached.is_empty() {
-        format!("has not reached {}; see its log", edge.unreached.join(", "))
+    } else if !edge.unreachable_databases.is_empty() {
+        format!("has not reached {}; see its log", edge.unreachable_databases.join(", "))
     } else {
         "up to date".to_owned()
     };
@@ -194,13 +194,13 @@ fn row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         "id": edge.id, "kind": kind, "environment": edge.environment, "state": state,
         "connected": edge.connected, "epoch_acknowledged": edge.epoch_acknowledged,
         "epoch_rejected": edge.epoch_rejected, "reject_reason": edge.reject_reason,
-        "sessions": edge.sessions, "held": edge.held, "spool_bytes": edge.spool_bytes,
+        "sessions": edge.sessions, "held": edge.held_statements, "spool_bytes": edge.spool_bytes,
         "last_seen": moment(edge.last_seen_micros), "seen": ago(edge.last_seen_micros, now),
         "certificate_expires_at": moment(edge.certificate_expires_at_micros),
         "software_version": edge.software_version, "draining": edge.draining,
         "drained_by": edge.drained_by, "drain_reason": edge.drain_reason,
         "drain_deadline": moment(edge.drain_deadline_micros), "diverged": edge.diverged,
-        "unreached": edge.unreached,
+        "unreached": edge.unreachable_databases,
     })
 }
 
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(row(&drained(true, 0), 5, 0)["state"], "drained by user:ada");
         let reaches = |name: &str| v1::EdgeStatus {
             epoch_rejected: 0,
-            unreached: vec![name.into()],
+            unreachable_databases: vec![name.into()],
             ..edge.clone()
         };
         let state = row(&reaches("shop"), 4, 0)["state"].to_string();

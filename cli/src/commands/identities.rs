@@ -101,7 +101,7 @@ async fn disable(
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;
     let late = edges::not_obeying(admin, reply.epoch).await?.into_iter();
-    reply.left_to_do.extend(late.map(|late| {
+    reply.next_steps.extend(late.map(|late| {
         format!("{id} may still have access on a node that has not applied the change ({late}): stop that node, or repair it and check `writ edges list`")
     }));
     done(settings, &what, reply)

@@ -37,7 +37,7 @@ Next steps:
 pub(super) async fn finish(settings: &ClientSettings) -> Result<CommandOutcome> {
     let keys = client::cluster(settings).await?.retire_keys(v1::Empty {}).await?.into_inner();
     // Somebody who believes that this command replaces the keys must not be reassured.
-    let is_safe = keys.rotated_at_micros != 0 && keys.exposed_to.is_empty();
+    let is_safe = keys.rotated_at_micros != 0 && keys.exposed_to_nodes.is_empty();
     let retired = match keys.rotated_at_micros {
         0 => "The keys have never been rotated, so there is no overlap to end.".to_owned(),
         at => format!(
@@ -57,12 +57,12 @@ pub(super) async fn finish(settings: &ClientSettings) -> Result<CommandOutcome> 
 
 /// Returns a line that names the edges and lakes that have not switched keys, or nothing.
 fn outdated(keys: &v1::KeyStatus) -> String {
-    if keys.outdated.is_empty() {
+    if keys.outdated_nodes.is_empty() {
         return String::new();
     }
     format!(
         "\nThese nodes have not switched keys yet, and will when they connect: {}.",
-        keys.outdated.join(", ")
+        keys.outdated_nodes.join(", ")
     )
 }
 
@@ -75,11 +75,11 @@ pub(super) fn summary(keys: &v1::KeyStatus) -> String {
     if keys.overlap_ends_micros != 0 {
         parts.push(format!("previous keys trusted until {}", moment(keys.overlap_ends_micros)));
     }
-    if !keys.outdated.is_empty() {
-        parts.push(format!("not switched yet: {}", keys.outdated.join(", ")));
+    if !keys.outdated_nodes.is_empty() {
+        parts.push(format!("not switched yet: {}", keys.outdated_nodes.join(", ")));
     }
-    if !keys.exposed_to.is_empty() {
-        let nodes: Vec<String> = keys.exposed_to.iter().map(u64::to_string).collect();
+    if !keys.exposed_to_nodes.is_empty() {
+        let nodes: Vec<String> = keys.exposed_to_nodes.iter().map(u64::to_string).collect();
         let nodes = nodes.join(" and ");
         parts.push(format!(
             "removed node {nodes} has the current keys, so run `writ cluster rotate-keys`"
@@ -93,9 +93,9 @@ pub(super) fn to_json(keys: &v1::KeyStatus) -> Value {
     let v1::KeyStatus {
         rotated_at_micros,
         overlap_ends_micros,
-        exposed_to,
+        exposed_to_nodes: exposed_to,
         ca_sha256,
-        outdated,
+        outdated_nodes: outdated,
         holders,
     } = keys;
     let time = |micros: &i64| (*micros != 0).then(|| moment(*micros));

@@ -74,7 +74,7 @@ pub(crate) async fn kill(
 
 /// Returns a note if the edge's list of sessions is incomplete.
 fn note(of: &v1::EdgeSessions) -> Option<String> {
-    match (of.problem.as_str(), of.left_off) {
+    match (of.problem.as_str(), of.omitted_sessions) {
         ("", 0) => None,
         ("", more) => Some(format!(
             "{}: {more} more sessions are not shown (the most active are listed first)",
@@ -87,7 +87,7 @@ fn note(of: &v1::EdgeSessions) -> Option<String> {
 fn edge_row(of: &v1::EdgeSessions) -> Value {
     json!({
         "edge": of.edge, "answered": of.problem.is_empty(), "problem": of.problem,
-        "left_off": of.left_off,
+        "left_off": of.omitted_sessions,
     })
 }
 
@@ -157,7 +157,7 @@ mod tests {
         let of = |problem: &str, left_off| v1::EdgeSessions {
             edge: "edge-1".into(),
             problem: problem.into(),
-            left_off,
+            omitted_sessions: left_off,
             sessions: Vec::new(),
         };
         assert_eq!(note(&of("", 0)), None);

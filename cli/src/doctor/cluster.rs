@@ -22,7 +22,7 @@ pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply
             "Start the stopped nodes; `writ cluster status` lists all nodes.",
         );
     }
-    for v1::Member { id, address, voter, silent, .. } in &status.members {
+    for v1::Member { id, address, voter, unresponsive: silent, .. } in &status.members {
         if *silent {
             let fix = format!(
                 "Start it, and check that the leader can reach it. If it is gone, run `writ cluster remove {id}`."
@@ -119,7 +119,7 @@ pub(super) fn check_certificates(
             "Run `writ cluster rotate-keys`, and distribute the new ca.pem.",
         );
     }
-    if status.keys.as_ref().is_some_and(|keys| !keys.exposed_to.is_empty()) {
+    if status.keys.as_ref().is_some_and(|keys| !keys.exposed_to_nodes.is_empty()) {
         report.warn(
             CHECK,
             "the disk of a removed node holds the current keys",
@@ -175,9 +175,9 @@ pub(super) fn check_audit(
             "the control plane sends its events to no lake",
             "Set lake_ingest on every control plane node, and restart it.",
         );
-    } else if !status.unrecorded.is_empty() {
+    } else if !status.lake_problem.is_empty() {
         let message =
-            format!("the control plane's events do not reach the lake: {}", status.unrecorded);
+            format!("the control plane's events do not reach the lake: {}", status.lake_problem);
         report.fail(
             CHECK,
             message,
@@ -272,7 +272,7 @@ mod tests {
         use Severity::{Failure, Warning};
         assert_eq!(problems(|_, _| {}), []);
         assert_eq!(
-            problems(|status, _| status.members[2].silent = true),
+            problems(|status, _| status.members[2].unresponsive = true),
             [("control plane", Failure)]
         );
         assert_eq!(problems(|status, _| status.members.truncate(1)), [("control plane", Warning)]);

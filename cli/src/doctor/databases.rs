@@ -111,7 +111,7 @@ fn serving_edge<'a>(
         );
         report.fail(REACHED, format!("no edge serves {name}"), fix);
     }
-    for edge in edges().filter(|it| it.unreached.contains(&database.name)) {
+    for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
         let fix = match edge.behind_pooler.contains(&database.name) {
             true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER}."),
             false => "Check the host, the password file, `tls` and pg_hba.conf. On the edge, `journalctl -u writ-edge` has the error.".to_owned(),
@@ -119,7 +119,7 @@ fn serving_edge<'a>(
         report.fail(REACHED, format!("{} has not reached {name}", edge.id), fix);
     }
     edges()
-        .find(|it| !it.draining && !it.unreached.contains(&database.name))
+        .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))
         .map(|it| it.address.as_str())
 }
 

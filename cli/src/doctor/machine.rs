@@ -111,7 +111,7 @@ pub(super) async fn check_reachability(
     let members = status
         .members
         .iter()
-        .filter(|it| !it.silent)
+        .filter(|it| !it.unresponsive)
         .map(|it| (format!("node {}", it.id), &it.address));
     let edges = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), &it.address));
     let lake = status.cluster.iter().map(|it| ("the lake's SQL port".to_owned(), &it.lake_sql));

@@ -126,7 +126,8 @@ impl ClientFactory {
     pub(crate) async fn are_well(&self) -> bool {
         let is_well = |status: v1::ClusterStatusReply| {
             let members = &status.members;
-            status.leader > 0 && members.iter().all(|m| m.voter && !m.silent && m.behind < 100)
+            status.leader > 0
+                && members.iter().all(|m| m.voter && !m.unresponsive && m.entries_behind < 100)
         };
         self.status().await.is_ok_and(is_well)
     }

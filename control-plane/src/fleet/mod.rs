@@ -297,7 +297,7 @@ impl FleetTracker {
                 epoch_rejected: said.rejected,
                 reject_reason: said.reject_reason,
                 sessions: said.heartbeat.sessions,
-                held: said.heartbeat.held,
+                held_statements: said.heartbeat.held,
                 spool_bytes: said.heartbeat.spool_bytes,
                 last_seen_micros: said.last_seen.0,
                 certificate_expires_at_micros: node.certificate_expires_at.0,
@@ -308,7 +308,7 @@ impl FleetTracker {
                 drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
                 diverged: said.heartbeat.diverged,
                 served_epoch: said.heartbeat.epoch,
-                unreached: said.heartbeat.unreached,
+                unreachable_databases: said.heartbeat.unreached,
                 behind_pooler: said.heartbeat.behind_pooler,
             }
         });

@@ -73,7 +73,7 @@ impl AdminService for AdminHandler {
             environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));
         Ok(Response::new(v1::SubmitReply {
             waiting: waiting.unwrap_or_default(),
-            left_to_do: disabled.map(|id| convert::passwords_left(&state, &id)).unwrap_or_default(),
+            next_steps: disabled.map(|id| convert::passwords_left(&state, &id)).unwrap_or_default(),
             ..submit_reply(&outcome)
         }))
     }

@@ -183,7 +183,7 @@ impl AdminHandler {
                 .map(|url| format!("{url}/approvals/{}", approval.id))
                 .next()
                 .unwrap_or_default(),
-            cannot_vote: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
+            cannot_vote_reason: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
             ..wire
         }
     }

@@ -22,7 +22,15 @@ impl AdminHandler {
             let said = self.leader.contact().greeting(*id);
             let clock_ahead_ms = if said.clocks_differ() { said.clock_ahead_ms } else { 0 };
             let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
-            v1::Member { id: *id, address, voter, silent: is_silent, behind, clock_ahead_ms, level }
+            v1::Member {
+                id: *id,
+                address,
+                voter,
+                unresponsive: is_silent,
+                entries_behind: behind,
+                clock_ahead_ms,
+                level,
+            }
         });
         v1::ClusterStatusReply {
             node: metrics.id,
@@ -33,8 +41,8 @@ impl AdminHandler {
             last_event_hash: state.last_hash.0.to_vec(),
             epoch: state.epoch.0,
             members: members.collect(),
-            recorded,
-            unrecorded,
+            last_event_in_lake: recorded,
+            lake_problem: unrecorded,
             diverged: state.log.diverged.clone().unwrap_or_default(),
             level: state.log.level,
             now_micros: self.leader.now().0,

@@ -288,7 +288,8 @@ impl EdgeService for EdgeHandler {
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
         let name = self.edge(&request)?;
         let wire = request.into_inner();
-        let (change, place, places_after) = (wire.change.clone(), wire.place, wire.places_after);
+        let (change, place, places_after) =
+            (wire.change_id.clone(), wire.position, wire.following_statements);
         let request = Box::new(convert_approvals::approval_request(wire)?);
         let command = if change.is_empty() {
             let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;

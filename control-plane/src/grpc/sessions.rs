@@ -70,12 +70,17 @@ fn gathered(
     let EdgeReplies { answers, problem } = heard;
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
     for answer in answers {
-        if let FromEdge::LiveSessions(v1::LiveSessions { number: _, sessions, left_off }) = answer {
+        if let FromEdge::LiveSessions(v1::LiveSessions {
+            number: _,
+            sessions,
+            omitted_sessions: left_off,
+        }) = answer
+        {
             let seen =
                 |s: &v1::LiveSession| sight.all || sight.own_at(state, edge).contains(&s.database);
             let seen = |s: &v1::LiveSession| seen(s) && is_possible(state, edge, s);
             all.sessions.extend(sessions.into_iter().filter(seen));
-            all.left_off = all.left_off.saturating_add(left_off);
+            all.omitted_sessions = all.omitted_sessions.saturating_add(left_off);
         }
     }
     all

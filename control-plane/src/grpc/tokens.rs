@@ -21,7 +21,7 @@ use crate::pki::tokens::{TOKEN_VALID_MAX, signed};
 
 impl AdminHandler {
     /// Returns the unexpired issued tokens that `reader` may see.
-    pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::GivenToken> {
+    pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::IssuedToken> {
         let (state, now) = (self.leader.state(), self.leader.now());
         let all = state.is_member(reader, &READERS);
         let is_seen = |given: &&OutstandingToken| {
@@ -30,12 +30,12 @@ impl AdminHandler {
         let wire = |given: &OutstandingToken| {
             let OutstandingToken { token, by, at } = given;
             let IssuedToken { id, principal, audience, expires_at, delegation: _ } = token;
-            v1::GivenToken {
+            v1::IssuedToken {
                 id: id.clone(),
                 principal: principal.to_string(),
                 audience: audience.clone(),
-                by: by.to_string(),
-                given_at_micros: at.0,
+                issued_by: by.to_string(),
+                issued_at_micros: at.0,
                 expires_at_micros: expires_at.0,
             }
         };

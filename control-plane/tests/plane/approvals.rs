@@ -174,7 +174,7 @@ async fn sessions_of_two_edges_wait_in_one_request_and_nobody_approves_more_than
     }
     let listed = ben.list_approvals(v1::ListApprovalsRequest::default()).await.expect("list");
     let listed = listed.into_inner().approvals;
-    assert_eq!(listed.iter().map(|a| a.waiting).collect::<Vec<_>>(), [3]);
+    assert_eq!(listed.iter().map(|a| a.sessions_waiting).collect::<Vec<_>>(), [3]);
     let unsaid = submit(&mut ben, vote(&first, true)).await.expect_err("three wait");
     assert_eq!(unsaid.code(), Code::FailedPrecondition, "{unsaid}");
     assert!(unsaid.message().contains("--sessions 3"), "{unsaid}");

@@ -50,7 +50,7 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
     let refused = rotate(&clients, &first).await.expect_err("a member is down");
     assert!(refused.message().contains("node 3 did not receive them"), "{refused}");
     clients.cluster(&first).remove_node(v1::NodeRequest { id: 3 }).await.expect("removed");
-    assert_eq!(clients.status(&first).await.keys.expect("keys").exposed_to, [3]);
+    assert_eq!(clients.status(&first).await.keys.expect("keys").exposed_to_nodes, [3]);
     let disk = three.others[1].dir.path().join("control");
     let (mut connected, request) = impersonate(&disk, &first);
     connected.events_held(request.clone()).await.expect("control: the disk works before");
@@ -61,7 +61,7 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
 
     // Through a follower, so that the request is interrupted by the activation and repeated.
     let rotated = rotate(&clients, &three.others[0].url()).await.expect("rotated");
-    assert!(rotated.exposed_to.is_empty() && rotated.overlap_ends_micros > 0, "{rotated:?}");
+    assert!(rotated.exposed_to_nodes.is_empty() && rotated.overlap_ends_micros > 0, "{rotated:?}");
     let ended = tokio::time::timeout(Duration::from_secs(30), unfinished).await;
     let ended = ended.expect("a request from before the rotation is still open");
     ended.expect("the task").expect_err("its connection is closed");
@@ -91,7 +91,7 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     })
     .await;
     for _ in 0..3 {
-        assert_eq!(rotate(&clients, &url).await.expect("rotated").outdated, ["edge-1"]);
+        assert_eq!(rotate(&clients, &url).await.expect("rotated").outdated_nodes, ["edge-1"]);
     }
     let fresh = world.let_in("user:admin").await.token;
     clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
@@ -106,7 +106,7 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     assert_eq!(ca_pem, std::fs::read_to_string(&world.running.ca_file).expect("the CA"));
     edge.until(|config| config.token_keys.len() == 1).await;
     eventually(|| async {
-        clients.status(&url).await.keys.filter(|keys| keys.outdated.is_empty())
+        clients.status(&url).await.keys.filter(|keys| keys.outdated_nodes.is_empty())
     })
     .await;
 }

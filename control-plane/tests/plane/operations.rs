@@ -22,7 +22,7 @@ async fn serve(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeComm
             NodeCommand::ListSessions(v1::ListSessions { number, session, texts_of: _ }) => {
                 let there = session.is_empty() || session == "s-1";
                 let sessions = if there { vec![live("s-1")] } else { Vec::new() };
-                let answer = v1::LiveSessions { number, sessions, left_off: 0 };
+                let answer = v1::LiveSessions { number, sessions, omitted_sessions: 0 };
                 edge.followed.answers.sessions(answer);
             }
             NodeCommand::EndSession(order) => {

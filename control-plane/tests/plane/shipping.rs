@@ -54,7 +54,7 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     let last = world.run(policies("// kept")).await.last_event;
     eventually(|| async {
         let status = world.admin().cluster_status(v1::Empty {}).await.expect("answered");
-        (status.into_inner().recorded >= last).then_some(())
+        (status.into_inner().last_event_in_lake >= last).then_some(())
     })
     .await;
     let World { dir, running } = world;
@@ -145,7 +145,7 @@ async fn a_replaced_log_is_recorded_and_says_so() {
     recorded(&lake, SECOND, acted).await;
     eventually(|| async { is_said(&lake, SECOND).then_some(()) }).await;
     let said = status(&world).await;
-    assert!(said.diverged.contains("another copy") && said.unrecorded.is_empty(), "{said:?}");
+    assert!(said.diverged.contains("another copy") && said.lake_problem.is_empty(), "{said:?}");
 
     let world = replace(world, "old again", Some("late")).await;
     eventually(|| async { is_said(&lake, OWN).then_some(()) }).await;

@@ -386,7 +386,7 @@ async fn a_token_that_was_given_is_listed_and_ended() {
         reader.list_tokens(v1::Empty {}).await.expect("listed").into_inner().tokens
     };
     let tokens = list(&mut dana).await;
-    let seen = |t: &v1::GivenToken| (t.principal.clone(), t.audience.clone(), t.by.clone());
+    let seen = |t: &v1::IssuedToken| (t.principal.clone(), t.audience.clone(), t.issued_by.clone());
     let hers = |audience: &str| ("agent:copilot".into(), audience.into(), "user:dana".into());
     assert_eq!(
         tokens.iter().map(seen).collect::<Vec<_>>(),

@@ -40,7 +40,7 @@ pub async fn list(sessions: &SessionRegistry, ask: v1::ListSessions) -> v1::Live
     let left_off = listed.len().saturating_sub(SESSIONS_LISTED_MAX);
     listed.truncate(SESSIONS_LISTED_MAX);
     let left_off = u64::try_from(left_off).unwrap_or(u64::MAX);
-    v1::LiveSessions { number, sessions: listed, left_off }
+    v1::LiveSessions { number, sessions: listed, omitted_sessions: left_off }
 }
 
 async fn gather(
@@ -160,7 +160,7 @@ mod tests {
         );
         let held = &listed.sessions[0];
         assert_eq!((held.approval.as_str(), held.since_micros, held.statements), ("apr-1", 8, 3));
-        assert_eq!((listed.number, listed.left_off), (4, 0));
+        assert_eq!((listed.number, listed.omitted_sessions), (4, 0));
     }
 
     #[tokio::test]

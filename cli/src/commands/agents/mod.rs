@@ -114,7 +114,7 @@ fn row(delegation: &v1::Delegation, now: i64) -> Value {
         "budget": amounts(delegation.budget),
         "used": amounts(delegation.used),
         "most_used": delegation.most_used(),
-        "has_read": delegation.has_read,
+        "has_read": delegation.tags_read,
         "started_at": moment(delegation.started_at_micros),
         "expires_at": moment(delegation.expires_at_micros),
         "ends": distance(delegation.expires_at_micros, now),

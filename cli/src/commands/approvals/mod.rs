@@ -140,7 +140,9 @@ async fn show(
         let hidden: &[&str] = match request.access {
             _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
             Some(_) => &["database", "environment", "waiting"],
-            None if !request.statements.is_empty() || !request.has_statement() => &["waiting"],
+            None if !request.statement_digests.is_empty() || !request.has_statement() => {
+                &["waiting"]
+            }
             None if is_measured => &["rows_estimate"],
             None => &[],
         };
@@ -454,9 +456,9 @@ fn row(approval: v1::Approval, now: i64) -> Value {
         "requested_at": moment(approval.requested_at_micros),
         "expires_at": moment(approval.expires_at_micros),
         "deadline": deadline,
-        "waiting": approval.waiting,
-        "joined": approval.joined,
-        "used": approval.used,
+        "waiting": approval.sessions_waiting,
+        "joined": approval.sessions_joined,
+        "used": approval.sessions_executed,
         "follow_up": approval.follow_up,
         "sessions": approval.sessions.iter().map(session).collect::<Vec<_>>(),
     });

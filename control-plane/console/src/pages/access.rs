@@ -83,10 +83,10 @@ pub(crate) async fn sessions(
     };
     let rows = html! { @for (edge, session) in shown { (session_row(edge, session, may_end(&session.database))) } };
     let list = html! {
-        @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.left_off > 0) {
+        @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.omitted_sessions > 0) {
             p.notice.warning {
                 strong { "This list is incomplete. " } (Untrusted(&edge.edge)) " "
-                @if edge.problem.is_empty() { "has " (grouped(edge.left_off)) " more sessions" } @else { (Untrusted(&edge.problem)) } "."
+                @if edge.problem.is_empty() { "has " (grouped(edge.omitted_sessions)) " more sessions" } @else { (Untrusted(&edge.problem)) } "."
             }
         }
         section.card {
@@ -261,7 +261,7 @@ pub(crate) async fn disable(
         "Account disabled",
         &html! {
             p { (PrincipalName(&form.id)) " can no longer connect." }
-            @for step in &reply.left_to_do { p.notice.warning { (Message(step)) } }
+            @for step in &reply.next_steps { p.notice.warning { (Message(step)) } }
             p { a.button href=(list) { "Back to the list" } }
         },
     ))

@@ -61,7 +61,7 @@ fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
             td.name { (text::actor(&delegation.agent, &delegation.person)) }
             td.wide {
                 a href=(link("/agents", &[("delegation", &delegation.id)])) { (Untrusted(&delegation.purpose)) }
-                @if !delegation.has_read.is_empty() { small { "Has read " @for tag in &delegation.has_read { (badge(Tone::Info, tag)) " " } } }
+                @if !delegation.tags_read.is_empty() { small { "Has read " @for tag in &delegation.tags_read { (badge(Tone::Info, tag)) " " } } }
             }
             td { (Untrusted(&delegation.environment)) }
             td { (delegation.most_used()) }

@@ -39,7 +39,7 @@ pub(crate) struct InboxQuery {
 
 /// Returns true if the signed-in user can vote on the request now.
 pub(crate) fn waits_for_user(approval: &v1::Approval) -> bool {
-    approval.status() == v1::ApprovalStatus::Pending && approval.cannot_vote.is_empty()
+    approval.status() == v1::ApprovalStatus::Pending && approval.cannot_vote_reason.is_empty()
 }
 
 /// Returns true if the user, or an agent that acts for the user, made the request.

@@ -112,12 +112,12 @@ async fn page(
     let request = approval.request.clone().unwrap_or_default();
     let view = view.unwrap_or_else(|| InboxView::of(&approval, user));
     let run = approval.run();
-    let runs = if approval.used > 0 || run.is_some() {
+    let runs = if approval.sessions_executed > 0 || run.is_some() {
         runs(user, &approval).await
     } else {
         Some(Ok(Vec::new()))
     };
-    let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.used.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
+    let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
     let decided_at =
         approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
     let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
@@ -202,8 +202,8 @@ fn facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Ma
                 span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
             }))
             @if request.has_statement() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
-            @if approval.waiting > 1 {
-                (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.waiting)))
+            @if approval.sessions_waiting > 1 {
+                (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.sessions_waiting)))
             }
             @if !approval.confirmer.is_empty() {
                 (fact("Confirmation", &html! {
@@ -277,10 +277,10 @@ fn vote_form(
             form method="post" action=(url) {
                 (user.csrf_field())
                 input type="hidden" name="vote" value=(vote);
-                input type="hidden" name="sessions" value=(approval.waiting.max(1));
+                input type="hidden" name="sessions" value=(approval.sessions_waiting.max(1));
                 button.primary {
                     (label) (Untrusted(&approval.consequence))
-                    @if approval.waiting > 1 { ", in each of " (approval.waiting) " sessions" }
+                    @if approval.sessions_waiting > 1 { ", in each of " (approval.sessions_waiting) " sessions" }
                 }
             }
             details {
@@ -364,7 +364,7 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
             (Tone::Bad, "Denied.", "The requester does not have the access.")
         }
         ApprovalStatus::Pending if approval.awaits_confirmation() => {
-            (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote.as_str())
+            (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
         }
         ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own(approval, user) => (
             Tone::Warning,
@@ -379,9 +379,11 @@ fn verdict<'a>(user: &SignedInUser, approval: &'a v1::Approval) -> (Tone, &'stat
         ApprovalStatus::Pending if has_voted => {
             (Tone::Warning, "Your approval is recorded.", "The request needs another approver.")
         }
-        ApprovalStatus::Pending => {
-            (Tone::Neutral, "You cannot vote on this request.", approval.cannot_vote.as_str())
-        }
+        ApprovalStatus::Pending => (
+            Tone::Neutral,
+            "You cannot vote on this request.",
+            approval.cannot_vote_reason.as_str(),
+        ),
         ApprovalStatus::Granted => (Tone::Good, "Approved.", "The statement can now run."),
         ApprovalStatus::Used => {
             (Tone::Good, "Approved.", "The statement was sent to the database.")
@@ -425,14 +427,14 @@ fn outcome(
         div class={ "notice outcome " (tone.class()) } {
             p { strong { (title) } " " (Message(detail)) }
             @match runs {
-                Some(Ok(runs)) if runs.is_empty() && approval.used > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
+                Some(Ok(runs)) if runs.is_empty() && approval.sessions_executed > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
                 Some(Ok(runs)) => @for run in &runs {
                     p { (super::statement::result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
                 },
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },
             }
-            @if approval.used > 1 { p { (counted(approval.used.into(), "session")) " used this approval." } }
+            @if approval.sessions_executed > 1 { p { (counted(approval.sessions_executed.into(), "session")) " used this approval." } }
             @if !approval.follow_up.is_empty() {
                 p { "Sessions that arrived later wait in " a href={ "/approvals/" (approval.follow_up) } { "a new request" } "." }
             }

@@ -66,8 +66,8 @@ fn health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static str, String) {
         it if it.draining || !it.drained_by.is_empty() => {
             (Tone::Warning, "Draining", it.drain_reason.clone())
         }
-        it if !it.unreached.is_empty() => {
-            (Tone::Warning, "Database unreachable", it.unreached.join(", "))
+        it if !it.unreachable_databases.is_empty() => {
+            (Tone::Warning, "Database unreachable", it.unreachable_databases.join(", "))
         }
         it if it.epoch_acknowledged < epoch => {
             (Tone::Warning, "Behind", format!("at epoch {}", it.epoch_acknowledged))
@@ -89,7 +89,7 @@ fn nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
                 td { (time::moment(node.certificate_expires_at_micros)) }
                 td { (Excerpt(&node.software_version, 40)) }
                 // The last report of a disconnected edge is not its current state.
-                @for count in [node.sessions, node.held].into_iter().filter(|_| is_edge) {
+                @for count in [node.sessions, node.held_statements].into_iter().filter(|_| is_edge) {
                     td.number { @if node.connected { (grouped(count)) } @else { "Unknown" } }
                 }
             }
@@ -110,7 +110,7 @@ async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
         @for member in &status.members {
             tr {
                 th scope="row" { "Node " (member.id) }
-                td { @match (member.silent, member.behind) {
+                td { @match (member.unresponsive, member.entries_behind) {
                     (true, _) => (badge(Tone::Bad, "Not answering")),
                     (_, 0) => (badge(Tone::Good, "Up to date")),
                     (_, behind) => (badge(Tone::Warning, &format!("Behind by {}", grouped(behind)))),
@@ -121,11 +121,11 @@ async fn cluster(user: &SignedInUser) -> PageResult<Markup> {
         }
     };
     Ok(html! {
-        @for problem in [&status.unrecorded, &status.diverged].into_iter().filter(|it| !it.is_empty()) {
+        @for problem in [&status.lake_problem, &status.diverged].into_iter().filter(|it| !it.is_empty()) {
             p.notice.warning { strong { "The lake's copy of the event log is not current: " } (Untrusted(problem)) }
         }
         (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
-        p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.recorded)) "." }
+        p.hint { "The event log has " (counted(status.last_event, "event")) ". The lake has recorded " (grouped(status.last_event_in_lake)) "." }
     })
 }
 

@@ -167,7 +167,7 @@ fn wire(
         purpose: terms.purpose.clone(),
         budget: Some(terms.budget.into()),
         used: Some(usage.used.into()),
-        has_read: texts(&usage.has_read),
+        tags_read: texts(&usage.has_read),
         started_at_micros: started_at.0,
         expires_at_micros: terms.expires_at.0,
     }

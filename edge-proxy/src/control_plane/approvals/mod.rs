@@ -228,7 +228,7 @@ impl ApprovalClient {
         news: &ApprovalNotifier,
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
-        let for_later = !request.statements.is_empty();
+        let for_later = !request.statement_digests.is_empty();
         let mut blocks = Box::pin(self.deployment_blocks(request.delegation.clone()));
         let ticket = self.submit(request).await?;
         let id = approval_id(&ticket.id)?;
